@@ -17,14 +17,13 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (root, mut files, mut code) = (
-        Path::new("../../../standards").canonicalize()?,
-        Vec::new(),
-        String::new(),
-    );
+    let root = Path::new("../../../standards").canonicalize()?;
+    let mut files = Vec::new();
+    let mut code = String::new();
     println!("cargo::rerun-if-changed={}", root.display());
     collect(&root, &mut files)?;
     files.sort();
+
     for file in files {
         writeln!(
             code,
@@ -33,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             file.to_string_lossy()
         )?;
     }
+
     Ok(fs::write(
         Path::new(&env::var("OUT_DIR")?).join("built_in.rs"),
         format!("&[{code}]"),

@@ -79,6 +79,7 @@ impl Cluster {
             fs::read_to_string(cluster.manifest()).map_err(failed("read the manifest"))?;
         text.push_str(&witness);
         fs::write(cluster.manifest(), text).map_err(failed("write the manifest"))?;
+
         Ok(cluster)
     }
 
@@ -103,9 +104,11 @@ impl Cluster {
             .prefix("dujiang-cluster-")
             .tempdir();
         let dir = dir.map_err(failed("create a temporary directory"))?;
+
         // Under root, PostgreSQL runs as another user that must traverse this directory.
         let open = fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755));
         open.map_err(failed("set the directory's permissions"))?;
+
         let data = dir.path().join("data");
         let reaper = reaper(&bin_dir, &data).map_err(failed("start the reaper"))?;
         let text = manifest(&networks, None);
@@ -119,6 +122,7 @@ impl Cluster {
             primaries,
             _lock: lock,
         };
+
         fs::write(cluster.manifest(), text).map_err(failed("write the manifest"))?;
         Ok(cluster)
     }
@@ -206,7 +210,9 @@ impl Cluster {
         if output.status.success() {
             return Ok(text(&output.stdout));
         }
-        let (command, status) = (args.join(" "), output.status.to_string());
+
+        let command = args.join(" ");
+        let status = output.status.to_string();
         let output = format!("{}{}", text(&output.stderr), text(&output.stdout));
         Err(Failure::failed(format!(
             "dujiang {command} ended with {status}: {output}"
@@ -222,6 +228,7 @@ impl Cluster {
             .args(args)
             .stdin(Stdio::null())
             .kill_on_drop(true);
+
         command
     }
 
@@ -244,10 +251,12 @@ impl Cluster {
             .args(["down", "--purge", "--yes", "--data"])
             .arg(&self.data)
             .stdin(Stdio::null());
+
         let output = command.output()?;
         if output.status.success() {
             return Ok(());
         }
+
         Err(io::Error::other(
             String::from_utf8_lossy(&output.stderr).into_owned(),
         ))
@@ -297,6 +306,7 @@ impl Cluster {
         );
         let client = options.client()?;
         let generator = ListGenerator::new(seed, client.routing_keys(&options.run, 1).concat());
+
         Ok(Load::spawn(&options, client, generator))
     }
 
@@ -351,6 +361,7 @@ impl Cluster {
             |_| {},
         )
         .await?;
+
         violations::record(&report.violations);
         Ok(report)
     }
@@ -376,11 +387,13 @@ impl Drop for Cluster {
         if let Err(error) = self.reaper.kill().and_then(|()| self.reaper.wait()) {
             tracing::warn!(%error, "cannot stop the test platform's reaper");
         }
+
         if self.data.exists()
             && let Err(error) = processes::kill_all(&self.data, None)
         {
             tracing::error!(%error, "processes of a test platform are left over");
         }
+
         if (std::thread::panicking() || self.primaries.has_conflicts())
             && let Some(dir) = self.dir.take()
         {
@@ -404,6 +417,7 @@ fn reaper(bin_dir: &Path, data: &Path) -> io::Result<Child> {
         .args(["sh", "-c", script])
         .arg(bin_dir.join("dujiang"))
         .arg(data);
+
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -438,6 +452,7 @@ fn claim_networks() -> Result<Networks, Failure> {
             });
         }
     }
+
     Err(Failure::failed("all loopback networks are in use"))
 }
 
@@ -450,6 +465,7 @@ fn binaries() -> Result<PathBuf, Failure> {
     if let Some(dir) = std::env::var_os(BUILT_ENV) {
         return Ok(dir.into());
     }
+
     BUILT
         .get_or_init(build)
         .clone()
@@ -458,7 +474,7 @@ fn binaries() -> Result<PathBuf, Failure> {
 
 fn build() -> Result<PathBuf, String> {
     // Tests are in TARGET/PROFILE/deps, binaries in TARGET/PROFILE.
-    let test = std::env::current_exe().map_err(|e| e.to_string())?;
+    let test = std::env::current_exe().map_err(|error| error.to_string())?;
     let dir = test
         .parent()
         .ok_or("the test binary has no parent directory")?;
@@ -467,6 +483,7 @@ fn build() -> Result<PathBuf, String> {
     } else {
         Some(dir)
     };
+
     let profile = profile.ok_or("the test is not in a target directory")?;
     let target = profile
         .parent()
@@ -479,10 +496,11 @@ fn build() -> Result<PathBuf, String> {
     if profile.ends_with("release") {
         command.arg("--release");
     }
+
     let output = command
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
-        .map_err(|e| e.to_string())?;
+        .map_err(|error| error.to_string())?;
     if output.status.success() {
         Ok(profile.to_owned())
     } else {

@@ -43,6 +43,7 @@ pub fn move_leader(cluster: &Cluster, dc: &DcId) -> io::Result<()> {
         &all,
         &["endpoint", "status", "--write-out", "json"],
     )?;
+
     let members: Vec<Member> = serde_json::from_slice(&output)?;
     let id = |member: &Member| member.status.header.member_id;
     let target = members
@@ -51,6 +52,7 @@ pub fn move_leader(cluster: &Cluster, dc: &DcId) -> io::Result<()> {
     let leader = members
         .iter()
         .find(|member| id(member) == member.status.leader);
+
     match (target, leader) {
         (Some(target), Some(leader)) if id(target) == id(leader) => Ok(()),
         (Some(target), Some(leader)) => etcdctl(
@@ -72,7 +74,8 @@ fn etcdctl(cluster: &Cluster, endpoints: &str, args: &[&str]) -> io::Result<Vec<
         .join("dc")
         .join(DATA_CENTERS[0])
         .join("identity");
-    let (certificate, ca) = (identity.join("store.pem"), identity.join("store.ca"));
+    let certificate = identity.join("store.pem");
+    let ca = identity.join("store.ca");
     let mut command = Command::new(ETCDCTL);
     command
         .env("ETCDCTL_API", "3")
@@ -85,10 +88,12 @@ fn etcdctl(cluster: &Cluster, endpoints: &str, args: &[&str]) -> io::Result<Vec<
         .arg(&certificate)
         .arg("--cacert")
         .arg(ca);
+
     let output = command.output()?;
     if output.status.success() {
         return Ok(output.stdout);
     }
+
     Err(io::Error::other(
         String::from_utf8_lossy(&output.stderr).trim().to_owned(),
     ))

@@ -33,6 +33,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     if !prefix.starts_with("127.") {
         text.push_str("allow_non_loopback: true\n");
     }
+
     let _ = write!(text, "control:\n  listen: {prefix}.1.1:7000\nregions:\n");
     for (region, dcs) in [("chengdu", 0..2), ("guiyang", 2..3)] {
         let _ = writeln!(text, "  - name: {region}\n    data_centers:");
@@ -44,11 +45,13 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
                 11 + dc
             );
             let _ = writeln!(text, "        gateway: {{ port: 8080, threads: 1 }}");
+
             if let Some(launcher) = networks.launchers.get(dc) {
                 let _ = writeln!(text, "        launcher: {launcher:?}");
             }
         }
     }
+
     let all = DATA_CENTERS.join(", ");
     let _ = write!(
         text,
@@ -90,6 +93,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     dns: {{ zone: bank.example, names: [www], port: 5300, ttl_s: 2 }}
 "
     );
+
     if let Some(args) = lists {
         let _ = write!(
             text,
@@ -105,6 +109,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
 "
         );
     }
+
     text.push_str("units:\n");
     let slots = ["0-5460", "5461-10922", "10923-16383"];
     let bank = DATA_CENTERS
@@ -112,6 +117,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
         .zip(slots)
         .map(|(home, slots)| (BANK, *home, slots));
     let lists = lists.map(|_| (LISTS, DATA_CENTERS[0], "0-16383"));
+
     for (number, (application, home, slots)) in bank.chain(lists).enumerate() {
         let port = usize::from(DATABASE_PORT) + number;
         let _ = write!(
@@ -127,6 +133,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
             number + 1
         );
     }
+
     text
 }
 
@@ -152,6 +159,7 @@ mod tests {
             .arg(script)
             .current_dir(dir.path())
             .env_remove("MANIFEST");
+
         let output = command.output().unwrap();
         let manifest = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{output:?}");
@@ -159,6 +167,7 @@ mod tests {
             manifest.contains(&format!("--first-day, \"{FIRST_DAY}\"")),
             "{manifest}"
         );
+
         // A scheduled cut-off would close all past days before the drill starts.
         assert!(!manifest.contains("--cut-off"), "{manifest}");
     }

@@ -56,6 +56,7 @@ impl PrimaryMonitor {
                 let Some(dirs) = weak.upgrade().map(|history| lock(&history).dirs.clone()) else {
                     return;
                 };
+
                 let replicas = scan(&dirs);
                 for _ in 0..SAMPLES_PER_SCAN {
                     let Some(history) = weak.upgrade() else {
@@ -66,6 +67,7 @@ impl PrimaryMonitor {
                 }
             }
         });
+
         Self(history)
     }
 
@@ -136,6 +138,7 @@ impl History {
                 self.intervals[index].until = now;
                 self.open.insert(key, index);
             }
+
             // Checked twice: the first primary may have stopped before the second was sampled.
             if primaries.len() > 1
                 && primaries
@@ -162,6 +165,7 @@ fn scan(dirs: &[PathBuf]) -> Replicas {
             .into_owned()
     };
     let mut replicas = Replicas::new();
+
     for dc_dir in dirs
         .iter()
         .flat_map(|data| subdirs(&data.join("dc")).unwrap_or_default())
@@ -175,6 +179,7 @@ fn scan(dirs: &[PathBuf]) -> Replicas {
             }
         }
     }
+
     replicas
 }
 
@@ -208,8 +213,10 @@ mod tests {
     fn fake_primary(data: &Path, dc: &str) -> Child {
         let pgdata = data.join("dc").join(dc).join("units/unit-1/pgdata");
         fs::create_dir_all(pgdata.join("global")).unwrap();
+
         let control = [&[0; STATE_OFFSET][..], &IN_PRODUCTION.to_ne_bytes()].concat();
         fs::write(pgdata.join("global/pg_control"), control).unwrap();
+
         let process = Command::new("cat")
             .current_dir(&pgdata)
             .stdin(Stdio::piped())

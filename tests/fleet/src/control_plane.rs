@@ -59,18 +59,20 @@ pub(crate) struct ControlPlane {
 impl ControlPlane {
     /// Starts both processes. The server is ready once it responds as the leader.
     pub(crate) fn start(dujiang: &Path) -> Result<Self> {
-        let (dir, platform) = (tempfile::tempdir()?, PlatformId::new("fleet")?);
-        let (data, authorities) = (dir.path(), CaDirectory::of(dir.path()));
+        let dir = tempfile::tempdir()?;
+        let platform = PlatformId::new("fleet")?;
+        let data = dir.path();
+        let authorities = CaDirectory::of(dir.path());
         authorities.prepare(&platform, IssuancePolicy::default())?;
         std::fs::write(data.join("secret"), "5".repeat(64))?;
-        let (member, bundle) = (
-            SpiffeId::in_dc(&platform, &DcId::new("a")?, Role::Store),
-            data.join("store.pem"),
-        );
+
+        let member = SpiffeId::in_dc(&platform, &DcId::new("a")?, Role::Store);
+        let bundle = data.join("store.pem");
         authorities
             .store()?
             .issue(&member, &[LOOPBACK])?
             .write(&bundle)?;
+
         let [client, peer, url] = [(); 3].map(|()| format!("https://{LOOPBACK}:{}", free_port()));
         let mut etcd = Command::new("etcd");
         etcd.args(["--name", "one", "--data-dir"])
@@ -89,10 +91,12 @@ impl ControlPlane {
         ]);
         etcd.args(["--initial-cluster", &format!("one={peer}")])
             .args(EtcdFiles::of(&bundle)?.member_options());
+
         let etcd = Daemon::spawn(&mut etcd, &data.join("etcd.log"))?;
         while std::net::TcpStream::connect(client.trim_start_matches("https://")).is_err() {
             std::thread::sleep(crate::model::POLL_INTERVAL);
         }
+
         let mut server = Command::new(dujiang);
         server.args([
             "control",
@@ -101,6 +105,7 @@ impl ControlPlane {
             "--store",
             &format!("etcd:{client}"),
         ]);
+
         let server = Daemon::spawn(server.arg("--data").arg(data), &data.join("control.log"))?;
         Ok(Self {
             server,

@@ -45,11 +45,14 @@ impl Host {
         (name, dc): (HostId, DcId),
     ) -> Result<impl Future<Output = Result<()>> + use<>> {
         let client = |role| control.client(&format!("dc/{dc}/host/{name}/{role}"));
-        let (agent, gateway) = (client("agent")?, client("gateway")?);
+        let agent = client("agent")?;
+        let gateway = client("gateway")?;
         let mut resources = agent.watch(&format!("/v1/agents/{name}/watch")).await?;
         let mut tables = gateway.watch("/v1/routing/watch?patches=true").await?;
+
         // The snapshot equals the fleet's list, and decoding it for every host would dominate the run.
         resources.next().await?;
+
         let version = tables.next().await?.json::<Versioned>()?.version;
         let units = lock(&fleet.units)
             .iter()
@@ -65,6 +68,7 @@ impl Host {
             units: Mutex::new(units),
             changed: Notify::new(),
         };
+
         Ok(async move {
             let version = watch::Sender::new(version);
             tokio::select! {
@@ -85,6 +89,7 @@ impl Host {
             .ok_or("the host received another host's unit")?
             .0 = unit;
         self.changed.notify_one();
+
         Ok(())
     }
 
@@ -103,11 +108,13 @@ impl Host {
             );
             response?.bytes().await?;
         }
+
         Ok(())
     }
 
     fn report(&self, sequence: u64) -> AgentReport {
-        let (mut units, mut renew) = (BTreeMap::new(), BTreeMap::new());
+        let mut units = BTreeMap::new();
+        let mut renew = BTreeMap::new();
         for (id, (unit, primary_epoch)) in &mut *lock(&self.units) {
             let report = self.fleet.report(&self.dc, unit, primary_epoch);
             if let ReplicaState::Primary { epoch, .. } = report.state {
@@ -115,6 +122,7 @@ impl Host {
             }
             units.insert(id.clone(), report);
         }
+
         AgentReport {
             dc: self.dc.clone(),
             session: "simulated".to_owned(),
@@ -141,6 +149,7 @@ impl Host {
                 .body(&GatewayReportRequest { report })
                 .send()
                 .await?;
+
             let _ = timeout(GATEWAY_INTERVAL, version.changed()).await;
         }
     }

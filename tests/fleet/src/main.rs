@@ -36,27 +36,29 @@ async fn main() -> Result<()> {
     let [_, dujiang, count] = &std::env::args().collect::<Vec<_>>()[..] else {
         return Err("usage: fleet DUJIANG HOSTS".into());
     };
-    let (control, count) = (
-        ControlPlane::start(dujiang.as_ref())?,
-        count.parse::<u32>()?,
-    );
+
+    let control = ControlPlane::start(dujiang.as_ref())?;
+    let count = count.parse::<u32>()?;
     let operator = control.client("operator/bench")?;
     let has_leader = async || {
         operator
             .get::<Status>("/v1/status")
             .await
-            .is_ok_and(|it| !it.leader.is_empty())
+            .is_ok_and(|status| !status.leader.is_empty())
     };
     wait_until("the control server leads", has_leader).await?;
+
     let names = create_resources(&operator, count).await?;
     let fleet = Arc::new(Fleet::default());
     for unit in operator.resources::<UnitSpec>().list(None).await? {
         lock(&fleet.units).insert(UnitId::new(unit.name())?, unit);
     }
+
     let mut hosts = Vec::new();
     for name in names {
         hosts.push(Host::connect(&control, &fleet, name).await?);
     }
+
     let mut tasks = JoinSet::new();
     for (number, host) in (0..).zip(hosts) {
         tasks.spawn(async move {
@@ -64,6 +66,7 @@ async fn main() -> Result<()> {
             host.await
         });
     }
+
     let failure = async {
         while let Some(result) = tasks.join_next().await {
             result??;
@@ -74,6 +77,7 @@ async fn main() -> Result<()> {
         result = measure(&control, &operator, &fleet) => result,
         result = failure => result,
     };
+
     Ok(serde_json::to_writer(std::io::stdout(), &result?)?)
 }
 
@@ -85,6 +89,7 @@ async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) -> Result<()>
         }
         sleep(POLL_INTERVAL).await;
     }
+
     Ok(())
 }
 
@@ -97,14 +102,17 @@ async fn create_resources(client: &Client, count: u32) -> Result<Vec<(HostId, Dc
             .send()
             .await
     };
+
     for (index, dc) in DATA_CENTERS.iter().enumerate() {
         let gateway = json!({"port": 8443, "threads": 1});
         let spec =
             json!({"region": "r", "network": format!("10.{index}.0.0/16"), "gateway": gateway});
         put(format!("datacenters/{dc}"), spec).await?;
     }
+
     let application = json!({"command": "shop", "data_centers": DATA_CENTERS, "instances": 1, "port": 9000, "routes": []});
     put("applications/shop".to_owned(), application).await?;
+
     let numbers = || (0..count).zip(DATA_CENTERS.iter().enumerate().cycle());
     let mut hosts = Vec::new();
     for (number, (index, dc)) in numbers() {
@@ -116,11 +124,13 @@ async fn create_resources(client: &Client, count: u32) -> Result<Vec<(HostId, Dc
         .await?;
         hosts.push((HostId::new(format!("h{number}"))?, DcId::new(*dc)?));
     }
+
     for (number, (_, home)) in numbers() {
         let spec = json!({"application": "shop", "home": home, "replicas": DATA_CENTERS,
             "slots": [format!("{number}-{number}")], "durability": "synchronous"});
         put(format!("units/u{number}"), spec).await?;
     }
+
     Ok(hosts)
 }
 
@@ -141,7 +151,8 @@ async fn measure(control: &ControlPlane, operator: &Client, fleet: &Fleet) -> Re
         .collect();
 
     let cpu_ms = || Result::Ok([control.server.cpu_ms()?, control.etcd.cpu_ms()?]);
-    let (started, cpu_before) = (Instant::now(), cpu_ms()?);
+    let started = Instant::now();
+    let cpu_before = cpu_ms()?;
     // Requests are sent on schedule, so that a stall counts for all that it delays.
     let requests = (0..SAMPLES)
         .zip(before.keys().cycle())
@@ -154,7 +165,8 @@ async fn measure(control: &ControlPlane, operator: &Client, fleet: &Fleet) -> Re
                 .map(|_| sent_at.elapsed())
         });
     let mut latencies = try_join_all(requests).await?;
-    let (cpu_after, elapsed_ms) = (cpu_ms()?, u64::try_from(started.elapsed().as_millis())?);
+    let cpu_after = cpu_ms()?;
+    let elapsed_ms = u64::try_from(started.elapsed().as_millis())?;
     let [server_cpu, etcd_cpu] =
         [0, 1].map(|index| (cpu_after[index] - cpu_before[index]) * 1_000 / elapsed_ms);
     latencies.sort_unstable();

@@ -34,7 +34,7 @@ impl Fleet {
     pub(crate) fn observe(&self, id: &UnitId, unit: &Unit) {
         if let Some(known) = lock(&self.units)
             .get_mut(id)
-            .filter(|it| it.metadata.revision < unit.metadata.revision)
+            .filter(|known| known.metadata.revision < unit.metadata.revision)
         {
             known.clone_from(unit);
         }
@@ -64,6 +64,7 @@ impl Fleet {
                 .replicas
                 .iter()
                 .filter(|other| *other != dc && self.is_alive(other));
+
             let standbys = others
                 .map(|other| (other.clone(), standby.clone()))
                 .collect();
@@ -80,6 +81,7 @@ impl Fleet {
                 streaming: true,
             }
         };
+
         ReplicaReport {
             revision: unit.metadata.revision,
             epoch_seen: status.epoch,

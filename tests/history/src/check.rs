@@ -75,19 +75,23 @@ pub fn check(history: &[Transaction]) -> Result<Report, HistoryError> {
         *count += 1;
         *count <= DIRECT_MAX
     });
+
     let graph = Graph::of(history, &observations);
     let mut excluded = vec![false; history.len()];
+
     // Each round excludes one transaction per reported cycle, which exposes further cycles.
     while findings.len() < FINDINGS_MAX {
         let found = round(history, &graph, &observations, &excluded);
         if found.is_empty() {
             break;
         }
+
         for (finding, guilty) in found {
             findings.push(finding);
             excluded[guilty] = true;
         }
     }
+
     findings.truncate(FINDINGS_MAX);
     let count = |outcome, happened| {
         let of = history.iter().zip(&observations.committed);
@@ -119,6 +123,7 @@ fn unread(transaction: &Transaction, observations: &Observations) -> usize {
         Step::Append { list, element } => !seen(list, element),
         Step::Read { .. } => false,
     });
+
     if transaction.outcome == Outcome::Committed {
         unread.count()
     } else {
@@ -151,6 +156,7 @@ fn round(
                 };
                 one.or_else(|| cycle::shortest(graph, component, allowed))
             });
+
             let found: Vec<_> = cycles
                 .map(|cycle| {
                     let anomaly = classify(&cycle, observations);
@@ -175,7 +181,7 @@ fn classify(cycle: &[Link], observations: &Observations) -> Anomaly {
             Dependency::ReadWrite { list, element } => !observations
                 .orders
                 .get(&list)
-                .is_some_and(|o| o.contains(&element)),
+                .is_some_and(|order| order.contains(&element)),
             _ => false,
         });
         return match missed {
@@ -184,6 +190,7 @@ fn classify(cycle: &[Link], observations: &Observations) -> Anomaly {
             _ => Anomaly::TimeContradicted,
         };
     }
+
     match (
         missed,
         count(|dependency| matches!(dependency, Dependency::WriteRead { .. })),

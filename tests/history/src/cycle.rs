@@ -47,22 +47,29 @@ impl Filter<'_> {
 pub(crate) fn components(graph: &Graph, allowed: Filter<'_>) -> Vec<Vec<usize>> {
     const UNSEEN: usize = usize::MAX;
     let count = graph.edges.len();
-    let (mut index, mut low) = (vec![UNSEEN; count], vec![0; count]);
-    let (mut open, mut on_stack) = (Vec::new(), vec![false; count]);
-    let (mut next, mut found) = (0, Vec::new());
+    let mut index = vec![UNSEEN; count];
+    let mut low = vec![0; count];
+    let mut open = Vec::new();
+    let mut on_stack = vec![false; count];
+    let mut next = 0;
+    let mut found = Vec::new();
+
     for root in (0..count).filter(|node| allowed.node(*node)) {
         if index[root] != UNSEEN {
             continue;
         }
+
         // The DFS stack: each node with the index of its next edge.
         let mut path = vec![(root, 0)];
         while let Some((node, edge)) = path.pop() {
             if edge == 0 {
-                (index[node], low[node]) = (next, next);
+                index[node] = next;
+                low[node] = next;
                 next += 1;
                 open.push(node);
                 on_stack[node] = true;
             }
+
             let rest = graph.edges[node].iter().enumerate().skip(edge);
             let mut usable =
                 rest.filter(|(_, edge)| allowed.edge(edge.dependency) && allowed.node(edge.to));
@@ -78,12 +85,14 @@ pub(crate) fn components(graph: &Graph, allowed: Filter<'_>) -> Vec<Vec<usize>> 
                     low[node] = low[node].min(index[edge.to]);
                 }
             }
+
             if descended {
                 continue;
             }
             if let Some((parent, _)) = path.last() {
                 low[*parent] = low[*parent].min(low[node]);
             }
+
             if low[node] == index[node] {
                 let at = open
                     .iter()
@@ -93,12 +102,14 @@ pub(crate) fn components(graph: &Graph, allowed: Filter<'_>) -> Vec<Vec<usize>> 
                 for member in &component {
                     on_stack[*member] = false;
                 }
+
                 if component.len() > 1 {
                     found.push(component);
                 }
             }
         }
     }
+
     found
 }
 
@@ -132,6 +143,7 @@ pub(crate) fn shortest_with_one_rw(
             .filter(|edge| subgraph.inside[edge.to])
             .map(|edge| (*from, *edge))
     });
+
     let cycles = missed.take(STARTS_MAX).filter_map(|(from, edge)| {
         let mut cycle = vec![Link {
             from,
@@ -146,8 +158,10 @@ pub(crate) fn shortest_with_one_rw(
                 ..allowed
             },
         )?);
+
         Some(cycle)
     });
+
     cycles.min_by_key(Vec::len)
 }
 
@@ -177,13 +191,16 @@ impl<'a> Subgraph<'a> {
                 arrived = true;
                 break;
             }
+
             if node != from && cost > distance[node] {
                 continue;
             }
+
             for edge in &self.graph.edges[node] {
                 if !self.inside[edge.to] || !allowed.edge(edge.dependency) {
                     continue;
                 }
+
                 let free = node >= self.graph.transactions;
                 let next = cost + usize::from(!free);
                 if next < distance[edge.to] {
@@ -197,6 +214,7 @@ impl<'a> Subgraph<'a> {
                 }
             }
         }
+
         arrived.then(|| self.links(from, to, &predecessors))
     }
 
@@ -208,7 +226,8 @@ impl<'a> Subgraph<'a> {
         predecessors: &[Option<(usize, Dependency)>],
     ) -> Vec<Link> {
         let mut links = Vec::new();
-        let (mut end, mut node) = (to, to);
+        let mut end = to;
+        let mut node = to;
         while let Some((before, dependency)) = predecessors[node] {
             node = before;
             if node < self.graph.transactions {
@@ -223,6 +242,7 @@ impl<'a> Subgraph<'a> {
                 }
             }
         }
+
         links.reverse();
         links
     }

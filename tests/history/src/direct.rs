@@ -40,6 +40,7 @@ impl Observations {
             writers: writers(history)?,
             ..Self::default()
         };
+
         // Reader, list, elements, and how many of them precede the reader's own appends.
         let mut seen: Vec<(usize, u64, &[u64], usize)> = Vec::new();
         for (index, transaction) in history.iter().enumerate() {
@@ -47,12 +48,14 @@ impl Observations {
                 observations.check_reads(history, index, &mut seen, findings);
             }
         }
+
         for &(_, list, elements, _) in &seen {
             let order = observations.orders.entry(list).or_default();
             if elements.len() > order.len() {
                 *order = elements.to_vec();
             }
         }
+
         for (reader, list, elements, before) in seen.iter().copied() {
             let order = &observations.orders[&list];
             if order.starts_with(elements) {
@@ -79,6 +82,7 @@ impl Observations {
                 });
             }
         }
+
         let observed: HashSet<usize> = seen
             .iter()
             .flat_map(|(_, list, elements, _)| elements.iter().map(|element| (*list, *element)))
@@ -91,6 +95,7 @@ impl Observations {
                 Outcome::Unknown => observed.contains(&index),
             })
             .collect();
+
         Ok(observations)
     }
 
@@ -131,6 +136,7 @@ impl Observations {
                         });
                         continue;
                     };
+
                     *before = Some(found);
                     self.check_read(history, index, *list, found, findings);
                     seen.push((index, *list, elements, found.len()));
@@ -158,6 +164,7 @@ impl Observations {
                 transactions: describe(history, &involved),
             });
         };
+
         let mut visited = HashSet::new();
         for element in found {
             let writer = self.writers.get(&(list, *element)).copied();
@@ -170,6 +177,7 @@ impl Observations {
                 );
                 continue;
             }
+
             match writer {
                 None => {
                     let reason =
@@ -186,10 +194,12 @@ impl Observations {
                 Some(_) => {}
             }
         }
+
         let Some(end) = found.last() else { return };
         let Some(writer) = self.writers.get(&(list, *end)).copied() else {
             return;
         };
+
         if writer != reader && last_append(&history[writer], list) != Some(*end) {
             let other = &history[writer].name;
             let reason = format!(
@@ -228,5 +238,6 @@ fn writers(history: &[Transaction]) -> Result<HashMap<(u64, u64), usize>, (u64, 
             }
         }
     }
+
     Ok(writers)
 }

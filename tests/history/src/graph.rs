@@ -43,6 +43,7 @@ impl Graph {
         let unordered = graph.appends(history, observations);
         graph.reads(observations, &unordered);
         graph.time(history, observations);
+
         graph
     }
 
@@ -65,7 +66,8 @@ impl Graph {
             });
             let happened: Vec<_> = happened.collect();
             for pair in happened.windows(2) {
-                let ((before, first), (then, second)) = (pair[0], pair[1]);
+                let (before, first) = pair[0];
+                let (then, second) = pair[1];
                 self.add(
                     first,
                     second,
@@ -77,6 +79,7 @@ impl Graph {
                 );
             }
         }
+
         let mut unordered = Vec::new();
         for (index, transaction) in history
             .iter()
@@ -87,6 +90,7 @@ impl Graph {
                 let Step::Append { list, element } = *step else {
                     continue;
                 };
+
                 let order = observations
                     .orders
                     .get(&list)
@@ -94,6 +98,7 @@ impl Graph {
                 if order.contains(&element) {
                     continue;
                 }
+
                 unordered.push((list, element, index));
                 let last = order.iter().rev().find_map(|before| {
                     let writer = observations.writers.get(&(list, *before)).copied()?;
@@ -112,13 +117,15 @@ impl Graph {
                 }
             }
         }
+
         unordered
     }
 
     /// Adds *wr* and *rw* edges.
     fn reads(&mut self, observations: &Observations, unordered: &[(u64, u64, usize)]) {
         for read in &observations.reads {
-            let (list, reader) = (read.list, read.reader);
+            let list = read.list;
+            let reader = read.reader;
             let order = &observations.orders[&list];
             let writer_of = |element: &u64| {
                 let writer = observations.writers.get(&(list, *element)).copied()?;
@@ -127,6 +134,7 @@ impl Graph {
             if let Some((element, writer)) = order[..read.len].iter().rev().find_map(writer_of) {
                 self.add(writer, reader, Dependency::WriteRead { list, element });
             }
+
             if let Some((element, writer)) = order[read.len..].iter().find_map(writer_of) {
                 self.add(reader, writer, Dependency::ReadWrite { list, element });
             } else {
@@ -151,6 +159,7 @@ impl Graph {
             .map(|(index, transaction)| (transaction.ended_us, index))
             .collect();
         ends.sort_unstable();
+
         let first = self.edges.len();
         self.edges.resize(first + ends.len(), Vec::new());
         for (place, (_, index)) in ends.iter().enumerate() {
@@ -159,6 +168,7 @@ impl Graph {
                 self.add(first + place, first + place + 1, Dependency::Time);
             }
         }
+
         for (index, transaction) in history
             .iter()
             .enumerate()
@@ -179,8 +189,10 @@ pub(crate) fn describe_edge(
     dependency: Dependency,
     to: usize,
 ) -> String {
-    let (a, b) = (&history[from], &history[to]);
-    let (one, other) = (&a.name, &b.name);
+    let a = &history[from];
+    let b = &history[to];
+    let one = &a.name;
+    let other = &b.name;
     match dependency {
         Dependency::WriteWrite { list, before, then } => {
             format!("{other} appended {then} to list {list} after {before} of {one}")

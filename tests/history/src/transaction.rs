@@ -98,6 +98,7 @@ impl fmt::Display for Transaction {
             steps.join(", "),
             Seconds(self.started_us)
         )?;
+
         match self.outcome {
             Outcome::Committed => write!(f, " to {})", Seconds(self.ended_us)),
             Outcome::Failed => write!(f, " to {}, failed)", Seconds(self.ended_us)),

@@ -174,6 +174,7 @@ impl Testbed {
         if let (Some(clock), Some(launcher)) = (&clock, nets.launchers.first_mut()) {
             launcher.extend(clock.launcher());
         }
+
         let cluster = Cluster::prepare_in(nets)?
             .with_lists(&[])?
             .with_fast_failover()?
@@ -186,6 +187,7 @@ impl Testbed {
         };
         cluster.wait_healthy().await?;
         tunnels::open(lab, &cluster);
+
         Ok(Self {
             injector: Injector {
                 lab: lab.clone(),
@@ -218,6 +220,7 @@ impl Testbed {
             LOCAL_RATE,
             LOCAL_RETRY,
         );
+
         Ok(Loads { bank, lists, local })
     }
 
@@ -235,6 +238,7 @@ impl Testbed {
         let units = TARGET_UNITS.map(unit).to_vec();
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let mut rejected = String::new();
+
         loop {
             let away: Vec<_> = units
                 .iter()
@@ -245,20 +249,24 @@ impl Testbed {
                 let missing = format!("{first} has not moved{rejected}");
                 return Err(missing.into());
             }
+
             // A move is rejected while another is in progress, and aborted if draining is slow, so retry.
             for unit in away {
                 if let Err(error) = control.request_move(unit, &dc).await {
                     rejected = format!("; the last move was rejected: {error}");
                 }
             }
+
             tokio::time::sleep(MOVE_RETRY_INTERVAL).await;
             status = control
                 .wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status))
                 .await?;
         }
+
         if both_leaders {
             etcd::move_leader(self.cluster(), &dc)?;
         }
+
         let leader = DcId::new(self.status().await?.leader).unwrap_or_else(|_| dc.clone());
         Ok(Target { dc, units, leader })
     }
@@ -273,6 +281,7 @@ impl Testbed {
         let mut result = CaseResult::default();
         let before = self.status().await?;
         tokio::time::sleep(WARM_UP).await;
+
         let mut cut_off = self.cut_off().await?;
         if let Err(reason) = self.enter_phase(phase, &target).await? {
             result.not_injected = Some(reason);
@@ -285,11 +294,13 @@ impl Testbed {
             self.await_recovery(&mut result, load.as_ref().map(Loads::run))
                 .await?;
             self.await_closed(&mut result, cut_off).await?;
+
             if fault.is_tolerated() && !matches!(phase, Activity::Move | Activity::Failover) {
                 result
                     .failures
                     .extend(raised_epochs(&before, &self.status().await?));
             }
+
             if let Some(load) = load {
                 let run = load.run().to_owned();
                 result.transactions = load.stop().await?.1.total.acknowledged;
@@ -297,11 +308,14 @@ impl Testbed {
             } else {
                 self.verify(&mut result, None).await?;
             }
+
             return Ok(result);
         }
+
         if let Some(load) = load {
             load.stop().await?;
         }
+
         Ok(result)
     }
 
@@ -318,6 +332,7 @@ impl Testbed {
             Err(error) => return Ok(Some(error.to_string())),
         };
         cut_off.release();
+
         let effective = fault != Fault::IgnoresShutdown || self.shut_down(phase, target).await;
         tokio::time::sleep(fault.duration()).await;
         self.injector.heal(active, &[])?;
@@ -330,6 +345,7 @@ impl Testbed {
         let Ok(control) = self.cluster().control() else {
             return false;
         };
+
         if phase != Activity::Move {
             // Avoid the data center whose replicas may be rebuilding.
             let to = other_than(&other_than(&target.dc));
@@ -338,6 +354,7 @@ impl Testbed {
                 let _ = control.request_move(unit, &to).await;
             }
         }
+
         self.reaches(|status| target.units.iter().any(|unit| is_sealing(status, unit)))
             .await
     }
@@ -358,6 +375,7 @@ impl Testbed {
             result.failures.push(format!("did not recover: {error}"));
             return Ok(());
         }
+
         result.recovery_s = Some(healed_at.elapsed().as_secs_f64());
         let Some(run) = run else { return Ok(()) };
         let recovered_at = Timestamp::now();
@@ -369,6 +387,7 @@ impl Testbed {
             healed_at + RECOVERY_TIMEOUT,
         )
         .await?;
+
         let describe = |unit: &UnitId| {
             format!("{unit} acknowledged no payment since it recovered at {recovered_at}")
         };
@@ -394,6 +413,7 @@ impl Testbed {
         result.failures.extend(
             open.map(|(unit, cut_off)| format!("{unit} did not end its business day: {cut_off:?}")),
         );
+
         Ok(())
     }
 
@@ -411,14 +431,18 @@ impl Testbed {
                 .into_iter()
                 .take(3),
         );
+
         if let Some((run, started_at)) = load {
             let (outage_s, acknowledged) =
                 payments::outage(&self.cluster().journal(), run, started_at)?;
-            (result.outage_s, result.acknowledged) = (Some(outage_s), acknowledged);
+            result.outage_s = Some(outage_s);
+            result.acknowledged = acknowledged;
         }
+
         if !self.cluster().journal().exists() {
             return Ok(());
         }
+
         result.failures.extend(
             self.cluster()
                 .verify_lists()?
@@ -426,6 +450,7 @@ impl Testbed {
                 .into_iter()
                 .take(REPORTED_VIOLATIONS_MAX),
         );
+
         match tunnels::verify(self.cluster()).await {
             Ok(report) => {
                 result.failures.extend(
@@ -438,6 +463,7 @@ impl Testbed {
             }
             Err(error) => result.failures.push(error.to_string()),
         }
+
         Ok(())
     }
 
@@ -458,19 +484,22 @@ impl Testbed {
                 Box::new(move |status| units.iter().any(|unit| is_changing(status, unit)))
             }
             Activity::Failover => {
-                let (units, status) = (FAILOVER_UNITS.map(unit), self.status().await?);
+                let units = FAILOVER_UNITS.map(unit);
+                let status = self.status().await?;
                 for unit in &units {
                     let home = &status.units[unit].unit.status.home;
                     if let Some(postmaster) = self.cluster().postmaster(home, unit)? {
                         postmaster.signal(Signal::SIGKILL)?;
                     }
                 }
+
                 Box::new(move |status| units.iter().any(|unit| is_changing(status, unit)))
             }
             Activity::Rebuild => {
                 for unit in &target.units {
                     self.wipe(&other_than(&target.dc), unit)?;
                 }
+
                 let units = target.units.clone();
                 Box::new(move |status| {
                     units
@@ -479,6 +508,7 @@ impl Testbed {
                 })
             }
         };
+
         Ok(if self.reaches(reached).await {
             Ok(())
         } else {
@@ -495,6 +525,7 @@ impl Testbed {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         false
     }
 
@@ -508,6 +539,7 @@ impl Testbed {
             .join("units")
             .join(unit.as_str());
         self.stop_database(dc, unit)?;
+
         // The agent may restart it meanwhile, so rename the directory and stop it again.
         let away = dir.join("wiped");
         fs::rename(dir.join("pgdata"), &away)?;
@@ -521,11 +553,13 @@ impl Testbed {
         let Some(postmaster) = self.cluster().postmaster(dc, unit)? else {
             return Ok(());
         };
+
         postmaster.signal(Signal::SIGQUIT)?;
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         while postmaster.is_alive() && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
+
         Ok(postmaster.kill()?)
     }
 }

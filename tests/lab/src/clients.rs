@@ -44,6 +44,7 @@ impl LocalClients {
                     .block_on(clients)
             })
         });
+
         let threads = threads.collect();
         Self { stopping, threads }
     }
@@ -58,6 +59,7 @@ impl LocalClients {
                 _ => return Err("a client thread panicked".into()),
             }
         }
+
         Ok(())
     }
 }

@@ -26,8 +26,10 @@ impl Clock {
         if !Path::new(LIBRARY).exists() {
             return Ok(None);
         }
+
         // Under root, PostgreSQL runs as another user that must traverse this directory.
         fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+
         let clock = Self {
             file: dir.join("clock"),
         };
@@ -64,10 +66,12 @@ impl Clock {
             .trim()
             .parse::<i64>()
             .map_err(io::Error::other)?;
+
         let actual_s = observed_s - Timestamp::now().as_second();
         if (actual_s - offset_s).abs() <= TOLERANCE_S {
             return Ok(());
         }
+
         Err(io::Error::other(format!(
             "the clock offset is {actual_s} s, expected {offset_s} s"
         )))
@@ -100,6 +104,7 @@ mod tests {
         for offset_s in [3_600, -3_600, 0] {
             clock.set(offset_s).unwrap();
         }
+
         assert!(
             !is_read_by(std::process::id().cast_signed()),
             "the test process runs without libfaketime"

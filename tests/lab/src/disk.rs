@@ -40,6 +40,7 @@ impl Disk {
     pub fn install(data: &Path, dc: &DcId) -> io::Result<Self> {
         set_power(data, dc, false)?;
         processes::kill_all(data, Some(dc))?;
+
         let dir = data.join("dc").join(dc.as_str());
         let backing_dir = data.with_file_name("disk");
         fs::create_dir_all(&backing_dir)?;
@@ -54,6 +55,7 @@ impl Disk {
                 &text(&backing_dir),
             ],
         )?;
+
         let disk = if geteuid().is_root() {
             let image = backing_dir.join("image");
             run("truncate", &["-s", &format!("{SIZE_MB}M"), &text(&image)])?;
@@ -65,6 +67,7 @@ impl Disk {
         } else {
             Self { dir, image: None }
         };
+
         let content = data.with_file_name("content");
         fs::rename(&disk.dir, &content)?;
         fs::create_dir(&disk.dir)?;
@@ -73,6 +76,7 @@ impl Disk {
             "cp",
             &["-a", &format!("{}/.", text(&content)), &text(&disk.dir)],
         )?;
+
         // Data that was durable before the copy must be durable after it.
         run("sync", &["-f", &text(&disk.dir)])?;
         fs::remove_dir_all(&content)?;
@@ -123,6 +127,7 @@ impl Disk {
         if filled.is_err() {
             self.free_space()?;
         }
+
         filled
     }
 
@@ -144,10 +149,12 @@ impl Disk {
             format!("/sys/fs/ext4/{device}/trigger_fs_error"),
             "injected fault",
         )?;
+
         let probe = self.dir.join("probe");
         if fs::write(&probe, "").is_err() {
             return Ok(());
         }
+
         fs::remove_file(probe)?;
         Err(io::Error::other("the disk can still be written"))
     }
@@ -162,6 +169,7 @@ impl Disk {
             }
             thread::sleep(THAWED_TIME);
         }
+
         if let Some(image) = &self.image {
             // Exit status 1 means that errors were corrected.
             let status = Command::new("e2fsck")
@@ -172,6 +180,7 @@ impl Disk {
                 return Err(io::Error::other(format!("e2fsck: {status}")));
             }
         }
+
         self.mount()
     }
 
@@ -189,9 +198,12 @@ impl Disk {
     pub fn slow(&self) -> io::Result<Throttle> {
         self.require_loop_device()?;
         let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, dir) = (Arc::clone(&stop), text(&self.dir));
+        let stopped = Arc::clone(&stop);
+        let dir = text(&self.dir);
+
         // Fail early if freezing is not supported.
         freeze_once(&dir, FROZEN_TIME)?;
+
         let thread = thread::spawn(move || -> io::Result<()> {
             while !stopped.load(Ordering::Relaxed) {
                 thread::sleep(THAWED_TIME);
@@ -199,6 +211,7 @@ impl Disk {
             }
             Ok(())
         });
+
         Ok(Throttle { stop, thread })
     }
 }
@@ -248,6 +261,7 @@ fn run(program: &str, args: &[&str]) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
+
     Err(io::Error::other(format!(
         "{program} {args:?}: {}",
         String::from_utf8_lossy(&output.stderr)

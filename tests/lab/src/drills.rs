@@ -53,6 +53,7 @@ impl DrillSeries {
             .iter()
             .map(|outcome| outcome.failed_requests)
             .sum();
+
         let failed = (failed > 0).then(|| format!("{failed} requests failed during planned moves"));
         self.add(
             outage_ms,
@@ -82,6 +83,7 @@ pub async fn run(
     let mut other = named("loss of another data center");
     let mut crash = named("primary crash");
     let mut moves = named("planned move (median)");
+
     for round in 1..=rounds {
         progress(&format!("round {round} of {rounds}"));
         let drill = async |scenario, duration| {
@@ -96,6 +98,7 @@ pub async fn run(
             )
             .await
         };
+
         let target = testbed.prepare_target(Fault::KillDataCenter).await?;
         leader_loss.report(&drill(Scenario::DcLoss(target.dc), FAULT_DURATION).await?);
         other.report(
@@ -108,6 +111,7 @@ pub async fn run(
         crash.report(&drill(Scenario::PrimaryCrash(unit(2)), FAULT_DURATION).await?);
         moves.report(&drill(Scenario::Moves(unit(1), MOVES), PAUSE).await?);
     }
+
     Ok([leader_loss, other, crash, moves])
 }
 
@@ -123,6 +127,7 @@ async fn non_leader_home(testbed: &Testbed) -> Result<DcId, CaseError> {
     {
         return Ok(dc);
     }
+
     let item = unit(1);
     let away = status.units[&item]
         .unit
@@ -138,6 +143,7 @@ async fn non_leader_home(testbed: &Testbed) -> Result<DcId, CaseError> {
         .control()?
         .request_move(&item, &away)
         .await?;
+
     let missing = |status: &Status| {
         (status.units[&item].unit.status.home != away).then(|| format!("{item} is not in {away}"))
     };
@@ -147,6 +153,7 @@ async fn non_leader_home(testbed: &Testbed) -> Result<DcId, CaseError> {
         .control()?
         .wait_for(crate::case::RECOVERY_TIMEOUT, missing)
         .await?;
+
     Ok(away)
 }
 
@@ -171,9 +178,11 @@ pub fn section(results: &[DrillSeries], origin: &Origin) -> String {
             item.limit_ms / 1000.0
         );
     }
+
     for failures in results.iter().flat_map(|item| &item.failures) {
         let _ = write!(text, "\n* {failures}");
     }
+
     text
 }
 
@@ -197,9 +206,11 @@ mod tests {
             section(std::slice::from_ref(&item), &origin)
                 .contains("| a primary crashed | 1.2, 2.0 | 2.0 | met |")
         );
+
         let mut slow = item.clone();
         slow.add(2001.0, 2000.0, None);
         assert!(!slow.passed());
+
         item.add(1.0, 2000.0, Some("a payment is lost".to_owned()));
         let section = section(&[item], &origin);
         assert!(

@@ -7,10 +7,10 @@ use std::thread;
 use std::time::Duration;
 
 use dujiang_api::{DcId, UnitId};
-use dujiang_install::DataDir;
 use dujiang_drill::faults::set_power;
 use dujiang_drill::processes::{self, Kind, Process};
 use dujiang_e2e::cluster::Cluster;
+use dujiang_install::DataDir;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -171,6 +171,7 @@ impl Fault {
             Self::Jitter => lab.change_all(|link| link.jitter_us = 200_000),
             _ => return false,
         }
+
         true
     }
 }
@@ -315,6 +316,7 @@ impl Injector {
                 {
                     return Err(missing("a powered-on data center"));
                 }
+
                 set_power(self.cluster.data(), &target.dc, false)?;
                 processes::kill_all(self.cluster.data(), Some(&target.dc))?;
                 Undo::PowerOn(target.dc.clone())
@@ -337,6 +339,7 @@ impl Injector {
                             .take(1),
                     );
                 }
+
                 Self::kill(&sessions)?
             }
             Fault::IgnoresShutdown => {
@@ -359,6 +362,7 @@ impl Injector {
                 Undo::Links
             }
         };
+
         Ok(ActiveFault {
             fault,
             network,
@@ -424,10 +428,12 @@ impl Injector {
         {
             return Err(missing("an agent that uses the lab's clock"));
         }
+
         if let Err(error) = clock.set(offset_s) {
             clock.set(0)?;
             return Err(error);
         }
+
         Ok(Undo::Clock)
     }
 

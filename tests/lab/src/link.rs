@@ -50,18 +50,21 @@ impl LinkQueue {
         {
             return None;
         }
+
         let mut sent_us = now_us;
         if link.rate_bps > 0 {
             let begins_us = self.free_at_us.max(now_us);
             if begins_us - now_us > QUEUE_US_MAX {
                 return None;
             }
+
             let bits = u64::try_from(packet.len())
                 .unwrap_or(u64::MAX)
                 .saturating_mul(8);
             sent_us = begins_us + bits.saturating_mul(1_000_000).div_euclid(link.rate_bps);
             self.free_at_us = sent_us;
         }
+
         Some(sent_us + link.delay_us + link.jitter_us * random.jitter / 1_000_000)
     }
 }
@@ -82,6 +85,7 @@ fn is_control_traffic(packet: &[u8]) -> bool {
         let port = |at: usize| Some(u16::from_be_bytes(packet.get(at..at + 2)?.try_into().ok()?));
         Some([port(header)?, port(header + 2)?])
     };
+
     ports().is_some_and(|ports| ports.iter().any(|port| CONTROL_PORTS.contains(port)))
 }
 
@@ -119,6 +123,7 @@ mod tests {
             ..Link::default()
         });
         assert_eq!(queue.arrival_us(5, &tcp(1, 2), NO_IMPAIRMENT), Some(12_005));
+
         let worst = RandomDraw {
             loss: 999,
             jitter: 1_000_000,
@@ -133,6 +138,7 @@ mod tests {
             ..Link::default()
         };
         assert_eq!(lane(cut).arrival_us(0, &tcp(1, 2), NO_IMPAIRMENT), None);
+
         let lossy = Link {
             loss_per_mille: 200,
             ..Link::default()
@@ -189,9 +195,11 @@ mod tests {
         let packet = tcp(1, 2);
         assert_eq!(queue.arrival_us(0, &packet, NO_IMPAIRMENT), Some(100_000));
         assert_eq!(queue.arrival_us(0, &packet, NO_IMPAIRMENT), Some(200_000));
+
         for _ in 0..4 {
             queue.arrival_us(0, &packet, NO_IMPAIRMENT);
         }
+
         assert_eq!(queue.arrival_us(0, &packet, NO_IMPAIRMENT), None);
         assert_eq!(
             queue.arrival_us(600_000, &packet, NO_IMPAIRMENT),

@@ -53,6 +53,7 @@ impl Selection {
             Activity::Rebuild,
             Activity::Idle,
         ];
+
         let all = phases
             .into_iter()
             .flat_map(|phase| Fault::ALL.map(|fault| (fault, phase)));
@@ -60,6 +61,7 @@ impl Selection {
             named(fault.to_string(), &self.faults) && named(phase.to_string(), &self.phases)
         });
         let is_inconclusive = |cell: &Cell| cell.result.inconclusive().is_some();
+
         chosen
             .filter(|cell| !self.resume || matrix.cells.get(cell).is_none_or(is_inconclusive))
             .collect()
@@ -135,6 +137,7 @@ impl Matrix {
         let inconclusive = self.inconclusive();
         let done = self.cells.len() - inconclusive;
         let runs: BTreeSet<&str> = self.cells.values().map(|cell| cell.run.as_str()).collect();
+
         // UTC timestamps sort lexicographically.
         let first = runs.first().copied().unwrap_or_default();
         let last = self
@@ -148,12 +151,16 @@ impl Matrix {
         } else {
             String::new()
         };
-        let (commit, machine, failed) = (&origin.commit, &origin.machine, self.failed());
+
+        let commit = &origin.commit;
+        let machine = &origin.machine;
+        let failed = self.failed();
         let others = if inconclusive > 0 {
             format!("; {inconclusive} inconclusive")
         } else {
             String::new()
         };
+
         format!(
             "Commit {commit}, {first} to {last}{runs}, on {machine}: {done} cells run, {failed} failed{others}."
         )
@@ -170,6 +177,7 @@ impl Matrix {
             phases.join(" | "),
             "---|".repeat(phases.len())
         );
+
         let mut notes = String::new();
         for fault in Fault::ALL {
             let cells = Activity::ALL.map(|phase| {
@@ -178,6 +186,7 @@ impl Matrix {
                     .map_or("-".to_owned(), |cell| brief(&cell.result))
             });
             let _ = writeln!(text, "| {fault} | {} |", cells.join(" | "));
+
             for phase in Activity::ALL {
                 let Some(cell) = self.cells.get(&(fault, phase)) else {
                     continue;
@@ -187,9 +196,11 @@ impl Matrix {
                 }
             }
         }
+
         if !notes.is_empty() {
             let _ = write!(text, "\n## Failed and inconclusive cells\n{notes}");
         }
+
         text
     }
 }
@@ -198,6 +209,7 @@ fn brief(result: &CaseResult) -> String {
     if result.inconclusive().is_some() {
         return "**inconclusive**".to_owned();
     }
+
     let verdict = if result.failures.is_empty() {
         "ok"
     } else {
@@ -246,6 +258,7 @@ mod tests {
         ];
         let matrix: Matrix = cells.into_iter().collect();
         assert!(!matrix.passed());
+
         let page = matrix.page(&origin());
         assert!(
             page.contains("Commit c, 1 to 3, on m: 2 cells run, 1 failed."),
@@ -324,6 +337,7 @@ mod tests {
             CaseResult::default(),
         ));
         assert!(matrix.passed());
+
         let page = matrix.page(&origin());
         assert!(
             page.contains("Commit c, 1 to 5 in 2 runs, on m: 2 cells run, 0 failed."),
@@ -341,6 +355,7 @@ mod tests {
         };
         let all = Fault::ALL.len() * Activity::ALL.len();
         assert_eq!(chosen(&[], &[], false).cells(&matrix).len(), all);
+
         matrix.add(cell(
             "1",
             "2",
@@ -354,6 +369,7 @@ mod tests {
             "a full run starts over"
         );
         assert_eq!(chosen(&[], &[], true).cells(&matrix).len(), all - 1);
+
         let loss = chosen(&["% loss"], &["load", "idle"], false);
         assert_eq!(
             loss.cells(&matrix),

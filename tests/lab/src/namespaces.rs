@@ -44,6 +44,7 @@ fn unshare(program: &str, args: &[String]) -> Command {
     if !geteuid().is_root() {
         command.args(["--user", "--map-current-user", "--keep-caps"]);
     }
+
     command.args([
         "--net",
         "--mount",
@@ -56,6 +57,7 @@ fn unshare(program: &str, args: &[String]) -> Command {
         .args(["sh", "-c", "\"$0\" \"$@\"; exit $?", program])
         .args(args)
         .env(ENV_INSIDE, "1");
+
     command
 }
 
@@ -67,6 +69,7 @@ pub fn check() -> Result<(), NamespaceError> {
     if probe.status.success() {
         return Ok(());
     }
+
     Err(NamespaceError::Unsupported(
         String::from_utf8_lossy(&probe.stderr).trim().to_owned(),
     ))
@@ -77,6 +80,7 @@ pub fn enter() -> Result<(), NamespaceError> {
     if is_inside() {
         return Ok(());
     }
+
     check()?;
     let program = env::current_exe().map_err(NamespaceError::Run)?;
     let args: Vec<String> = env::args().skip(1).collect();
@@ -94,9 +98,11 @@ pub fn test(name: &str, body: impl FnOnce()) {
         body();
         return fs::write(marker, name).expect("cannot write the completion marker");
     }
+
     if let Err(error) = check() {
         panic!("{error}");
     }
+
     let marker = tempfile::NamedTempFile::new().expect("cannot create the completion marker");
     let program = env::current_exe().map(|path| path.to_string_lossy().into_owned());
     let args = [name, "--exact", "--include-ignored", "--nocapture"].map(str::to_owned);

@@ -17,10 +17,12 @@ pub fn replace_section(page: &str, part: &str) -> String {
         let (before, section) = rest.split_at(rest.find(heading).unwrap_or(rest.len()));
         parts.splice(0..0, [before, section]);
     }
+
     let number = SECTIONS
         .iter()
         .position(|heading| part.starts_with(heading));
     parts[number.map_or(0, |number| number + 1)] = part;
+
     let parts: Vec<&str> = parts
         .into_iter()
         .map(str::trim_end)

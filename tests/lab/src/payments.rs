@@ -25,7 +25,8 @@ fn is_payment(ended: &Ended, run: &str) -> bool {
 pub fn outage(journal: &Path, run: &str, started_at: Timestamp) -> Result<(f64, u64), Failure> {
     let fault_us = microseconds(started_at);
     let mut gaps = WriteGaps::default();
-    let (mut longest, mut count) = (Duration::ZERO, 0);
+    let mut longest = Duration::ZERO;
+    let mut count = 0;
     journal::scan(journal, |line| match line {
         Line::Sent(sent) if sent.key.starts_with(run) => {
             gaps.sent(sent.unit, sent.attempt, microseconds(sent.at));
@@ -39,6 +40,7 @@ pub fn outage(journal: &Path, run: &str, started_at: Timestamp) -> Result<(f64, 
         }
         Line::Header(_) | Line::Sent(_) | Line::Ended(_) => {}
     })?;
+
     // A load that ended before the fault does not prove availability.
     let last = gaps.last().map(|(_, last)| WriteGap {
         until_us: last.until_us.max(fault_us),
@@ -71,9 +73,11 @@ pub async fn missing(
         {
             units.remove(&ended.unit);
         }
+
         if units.is_empty() || Instant::now() > deadline {
             return Ok(units);
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -103,12 +107,15 @@ impl JournalTail {
             if !self.line.ends_with(b"\n") {
                 break;
             }
+
             // The first line may lack its beginning.
             if let Ok(Line::Ended(ended)) = serde_json::from_slice(&self.line) {
                 new.push(ended);
             }
+
             self.line.clear();
         }
+
         Ok(new)
     }
 }
@@ -157,7 +164,10 @@ mod tests {
     }
 
     fn ended(number: u32, second: i64, outcome: Outcome) -> Line {
-        let (gateway, passed_over, unit, at) = (None, vec![], unit(number), at(second));
+        let gateway = None;
+        let passed_over = vec![];
+        let unit = unit(number);
+        let at = at(second);
         let key = format!("{RUN}-{number}-{second}");
         Line::Ended(Ended {
             key,
@@ -187,10 +197,12 @@ mod tests {
             let (outage_s, count) = outage(&path, RUN, at(100)).unwrap();
             (format!("{outage_s:.1}"), count)
         };
+
         // A gap before the fault is ignored.
         for (number, second) in [(1, 10), (2, 10), (1, 99), (2, 99), (1, 103)] {
             record(number, second, paid());
         }
+
         assert_eq!(longest(), ("4.0".to_owned(), 5));
         // A read does not end a gap.
         record(2, 105, Outcome::Acknowledged(json!({"posting": null})));
@@ -207,10 +219,12 @@ mod tests {
             ("10.0".to_owned(), 6),
             "unit-2 has a gap from 99 to 109"
         );
+
         // Retries after the load has ended do not extend the gap.
         writer.write(&sent(2, 108, 2)).unwrap();
         writer.write(&sent(2, 140, 2)).unwrap();
         assert_eq!(longest(), ("10.0".to_owned(), 6));
+
         // Without any payment, the gap starts at the first request.
         record(
             3,
@@ -262,10 +276,12 @@ mod tests {
         let (_dir, path, writer) = journal();
         let mut tail = JournalTail::from_now(&path).unwrap();
         writer.write(&ended(1, 1, paid())).unwrap();
+
         let next = serde_json::to_string(&ended(2, 2, paid())).unwrap();
         let (half, rest) = next.split_at(20);
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(half.as_bytes()).unwrap();
+
         let units = |tail: &mut JournalTail| -> Vec<UnitId> {
             tail.read()
                 .unwrap()
@@ -275,6 +291,7 @@ mod tests {
         };
         assert_eq!(units(&mut tail), [unit(1)]);
         assert!(units(&mut tail).is_empty());
+
         file.write_all(format!("{rest}\n").as_bytes()).unwrap();
         assert_eq!(units(&mut tail), [unit(2)]);
     }

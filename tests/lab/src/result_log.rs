@@ -43,11 +43,13 @@ impl<T: Serialize + DeserializeOwned> ResultLog<T> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
         }
+
         let text = if resume && path.exists() {
             fs::read_to_string(path)?
         } else {
             String::new()
         };
+
         // A killed run may leave a truncated last line; that case runs again.
         let lines = text
             .lines()
@@ -60,9 +62,11 @@ impl<T: Serialize + DeserializeOwned> ResultLog<T> {
             origin: origin.clone(),
             results: Vec::new(),
         };
+
         for item in results {
             log.add(item)?;
         }
+
         // The rename is atomic, so a crash before it loses nothing.
         fs::rename(&temporary, path)?;
         Ok(log)
@@ -88,6 +92,7 @@ impl<T: Serialize + DeserializeOwned> ResultLog<T> {
         bytes.push(b'\n');
         self.file.write_all(&bytes)?;
         self.results.push(line.result);
+
         Ok(())
     }
 }
@@ -112,6 +117,7 @@ mod tests {
             number: log.results().len(),
         })
         .unwrap();
+
         log.results().iter().map(|item| item.number).collect()
     }
 
@@ -121,6 +127,7 @@ mod tests {
         let path = dir.path().join("made/numbers.jsonl");
         assert_eq!(numbers(&path, "a", "m", true), [0]);
         assert_eq!(numbers(&path, "a", "m", true), [0, 1]);
+
         // Simulate a torn write.
         let mut text = fs::read_to_string(&path).unwrap();
         text.truncate(text.len() - 3);
@@ -129,6 +136,7 @@ mod tests {
         assert_eq!(numbers(&path, "a", "another", true), [0]);
         assert_eq!(numbers(&path, "b", "another", true), [0]);
         assert_eq!(numbers(&path, "b", "another", false), [0]);
+
         for _ in 0..2 {
             assert_eq!(
                 numbers(&path, UNKNOWN, "m", true),

@@ -77,12 +77,10 @@ pub async fn forward(
     let started_at = Instant::now();
     let (sender, mut packets) = mpsc::channel(IN_FLIGHT_MAX);
     for from in 0..devices.len() {
-        let (devices, links, sender, route) = (
-            Arc::clone(&devices),
-            links.clone(),
-            sender.clone(),
-            route.clone(),
-        );
+        let devices = Arc::clone(&devices);
+        let links = links.clone();
+        let sender = sender.clone();
+        let route = route.clone();
         let mut rng =
             StdRng::seed_from_u64(seed.wrapping_add(u64::try_from(from).unwrap_or_default()));
         tokio::spawn(async move {
@@ -92,6 +90,7 @@ pub async fn forward(
                 let Some(to) = destination(packet).and_then(&route) else {
                     continue;
                 };
+
                 let now_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
                 let random = RandomDraw {
                     loss: rng.random_range(0..1_000),
@@ -104,6 +103,7 @@ pub async fn forward(
             }
         });
     }
+
     let mut in_flight: BinaryHeap<Reverse<ScheduledPacket>> = BinaryHeap::new();
     let mut number = 0;
     loop {
@@ -116,6 +116,7 @@ pub async fn forward(
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
             received = packets.recv() => {
                 let Some((at_us, to, packet)) = received else { return };

@@ -74,10 +74,8 @@ pub fn plan(seed: u64) -> Vec<ScheduledFault> {
     while at_ms < end_ms {
         let until_ms = (at_ms + rng.random_range(FAULT_MS)).min(end_ms);
         let fault = CANDIDATES[rng.random_range(0..CANDIDATES.len())];
-        let (dc, unit) = (
-            rng.random_range(0..DATA_CENTERS.len()),
-            rng.random_range(1..=UNITS),
-        );
+        let dc = rng.random_range(0..DATA_CENTERS.len());
+        let unit = rng.random_range(1..=UNITS);
         planned.push(ScheduledFault {
             fault,
             dc,
@@ -87,6 +85,7 @@ pub fn plan(seed: u64) -> Vec<ScheduledFault> {
         });
         at_ms += rng.random_range(INTERVAL_MS);
     }
+
     planned
 }
 
@@ -117,20 +116,24 @@ async fn try_run(
 ) -> Result<CaseResult, CaseError> {
     let mut result = CaseResult::default();
     testbed.injector.cluster.wait_healthy().await?;
+
     let load = testbed.load(Mix::default()).await?;
     let mut cut_off = testbed.cut_off().await?;
-    let (start, started_at) = (Instant::now(), Timestamp::now());
+    let start = Instant::now();
+    let started_at = Timestamp::now();
     let mut active = Vec::new();
     let mut waiting = planned.iter().peekable();
+
     loop {
         let begins = waiting.peek().map(|next| (next.from_ms, None));
-        let ends = (0..active.len()).map(|n| {
-            let (until_ms, _): &(u64, _) = &active[n];
-            (*until_ms, Some(n))
+        let ends = (0..active.len()).map(|index| {
+            let (until_ms, _): &(u64, _) = &active[index];
+            (*until_ms, Some(index))
         });
         let Some((at_ms, which)) = begins.into_iter().chain(ends).min() else {
             break;
         };
+
         sleep_until(start + Duration::from_millis(at_ms)).await;
         if let Some(number) = which {
             let (_, expired) = active.swap_remove(number);
@@ -146,11 +149,13 @@ async fn try_run(
             }
         }
     }
+
     testbed.injector.lab.heal();
     testbed
         .await_recovery(&mut result, Some(load.run()))
         .await?;
     testbed.await_closed(&mut result, cut_off).await?;
+
     let run = load.run().to_owned();
     result.transactions = load.stop().await?.1.total.acknowledged;
     testbed
@@ -171,6 +176,7 @@ async fn target(testbed: &Testbed, planned: &ScheduledFault) -> Target {
     let leader = status
         .and_then(|status| DcId::new(status.leader).ok())
         .unwrap_or_else(|| dc.clone());
+
     Target {
         dc,
         units: vec![unit],
@@ -186,6 +192,7 @@ mod tests {
     fn seed_determines_sequence() {
         assert_eq!(plan(7), plan(7));
         assert_ne!(plan(7), plan(8));
+
         for seed in 0..50 {
             let planned = plan(seed);
             assert!(planned.len() >= 4, "{seed}: {planned:?}");

@@ -91,6 +91,7 @@ impl SequenceLog {
         } else {
             String::new()
         };
+
         let sum = |of: fn(&CaseResult) -> u64| {
             self.results()
                 .iter()
@@ -103,6 +104,7 @@ impl SequenceLog {
                 .filter_map(|item| of(&item.result))
                 .fold(0.0, f64::max)
         };
+
         format!(
             "Commit {}, on {}: {} sequences of 30 s run (seeds {}), {faults} faults{of}, {} sequences failed. {} payments and {} list transactions acknowledged; longest write gap {:.1} s, longest recovery {:.1} s.",
             self.log.origin().commit,
@@ -135,6 +137,7 @@ impl SequenceLog {
                 let _ = writeln!(text, "| {} | {} | {message} |", item.seed, item.at);
             }
         }
+
         text
     }
 }
@@ -149,6 +152,7 @@ fn seeds(mut seeds: Vec<u64>) -> String {
             _ => ranges.push((seed, seed)),
         }
     }
+
     let words = ranges.iter().map(|(first, last)| {
         if first == last {
             first.to_string()
@@ -156,6 +160,7 @@ fn seeds(mut seeds: Vec<u64>) -> String {
             format!("{first} to {last}")
         }
     });
+
     words.collect::<Vec<_>>().join(", ")
 }
 
@@ -224,6 +229,7 @@ mod tests {
             format!("{{\"commit\":\"a\",\"machine\":\"m\",{record}}}\n"),
         )
         .unwrap();
+
         let origin = Origin {
             commit: "a".to_owned(),
             machine: "m".to_owned(),

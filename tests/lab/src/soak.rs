@@ -57,6 +57,7 @@ impl SoakResult {
         for message in &self.result.failures {
             let _ = writeln!(text, "* {message}");
         }
+
         text
     }
 }

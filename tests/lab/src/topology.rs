@@ -74,6 +74,7 @@ impl Lab {
         let (sender, receiver) = mpsc::channel();
         let links = Links::new(SUBNETS.len());
         let shared = links.clone();
+
         // The router gets a dedicated runtime.
         thread::spawn(move || {
             let runtime = match Builder::new_current_thread().enable_all().build() {
@@ -85,6 +86,7 @@ impl Lab {
                     return;
                 }
             };
+
             let networks =
                 (0..SUBNETS.len()).map(|network| create_network(network, runtime.handle()));
             match networks.collect::<Result<Vec<_>, _>>() {
@@ -99,6 +101,7 @@ impl Lab {
                 Err(error) => drop(sender.send(Err(error))),
             }
         });
+
         let ended =
             |_| LabError::system::<io::Error>("start the router")(io::ErrorKind::BrokenPipe.into());
         let paths = receiver.recv().map_err(ended)??;
@@ -214,6 +217,7 @@ fn create_network(network: usize, runtime: &Handle) -> Result<(Tun, String), Lab
             thread::park();
         }
     });
+
     let ended =
         |_| LabError::system::<io::Error>("make a network")(io::ErrorKind::BrokenPipe.into());
     receiver.recv().map_err(ended)?
@@ -223,12 +227,15 @@ fn configure_network(network: usize) -> Result<(Tun, String), LabError> {
     if network != CLIENTS {
         unshare(CloneFlags::CLONE_NEWNET).map_err(LabError::system("make a network namespace"))?;
     }
+
     let mut devices = Tun::builder().name(DEVICE).mtu(MTU).build()?;
     let net = format!("{}.{}.{}", PREFIX[0], PREFIX[1], SUBNETS[network]);
+
     // Agent, gateway and databases use .1; application instances use .10.
     ip(&["link", "set", "lo", "up"])?;
     ip(&["addr", "add", &format!("{net}.1/32"), "dev", DEVICE])?;
     ip(&["link", "set", DEVICE, "up"])?;
+
     let all = format!("{}.{}.0.0/16", PREFIX[0], PREFIX[1]);
     ip(&[
         "route",
@@ -239,6 +246,7 @@ fn configure_network(network: usize) -> Result<(Tun, String), LabError> {
         "src",
         &format!("{net}.1"),
     ])?;
+
     let device = devices.pop().ok_or_else(|| {
         LabError::system::<io::Error>("make a network device")(io::ErrorKind::NotFound.into())
     })?;
@@ -257,6 +265,7 @@ fn ip(args: &[&str]) -> Result<(), LabError> {
     if output.status.success() {
         return Ok(());
     }
+
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     Err(LabError::System {
         action,
@@ -270,11 +279,9 @@ mod tests {
 
     #[test]
     fn assigns_latencies_and_addresses() {
-        let (chengdu_1, chengdu_2, guiyang_1) = (
-            Lab::network_of("chengdu-1"),
-            Lab::network_of("chengdu-2"),
-            Lab::network_of("guiyang-1"),
-        );
+        let chengdu_1 = Lab::network_of("chengdu-1");
+        let chengdu_2 = Lab::network_of("chengdu-2");
+        let guiyang_1 = Lab::network_of("guiyang-1");
         assert_eq!((chengdu_1, chengdu_2, guiyang_1), (1, 2, 3));
         assert_eq!(baseline(chengdu_1, chengdu_2).delay_us, INTRA_REGION_US);
         assert_eq!(baseline(chengdu_2, guiyang_1).delay_us, INTER_REGION_US);

@@ -59,6 +59,7 @@ pub fn environment(cluster: &Cluster) -> Result<Environment, Failure> {
     {
         replica.port += PORT_OFFSET;
     }
+
     Ok(environment)
 }
 

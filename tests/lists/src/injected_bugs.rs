@@ -48,6 +48,7 @@ impl BugInjector {
         let Some(history) = &self.stale else {
             return fresh;
         };
+
         let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
         let versions = history.entry((owner.to_owned(), list)).or_default();
         let now = Instant::now();
@@ -60,6 +61,7 @@ impl BugInjector {
         if versions.len() > VERSIONS_MAX {
             versions.pop_front();
         }
+
         response
     }
 }

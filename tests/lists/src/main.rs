@@ -35,6 +35,7 @@ const WORKER_THREADS: usize = 2;
 fn main() -> ExitCode {
     let args = Args::parse();
     log_to_stderr();
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
         .enable_all()
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
     let result = runtime
         .map_err(Into::into)
         .and_then(|runtime| runtime.block_on(serve(args)));
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -62,6 +64,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     for bug in &args.inject_bug {
         tracing::warn!(?bug, "bug injected");
     }
+
     let server = Server::bind(Lists::with_bugs(&args.inject_bug), &options).await?;
     tracing::info!(address = %server.address(), "listening");
     server.run(shutdown).await;

@@ -98,6 +98,7 @@ impl TransactionBody for Transact<'_> {
         if !self.bugs.loses_updates() {
             tx.query(LOCK, &[&self.owner, &touched]).await?;
         }
+
         let mut lists = Vec::new();
         for step in self.steps {
             match *step {
@@ -113,6 +114,7 @@ impl TransactionBody for Transact<'_> {
                 }
             }
         }
+
         StoredResponse::json(StatusCode::OK, &ReadResults { lists })
     }
 }
@@ -150,6 +152,7 @@ pub(crate) async fn transact(
         (1..=STEPS_MAX).contains(&steps.len()),
         "a transaction has 1 to 16 steps",
     )?;
+
     let negative = steps.iter().any(|step| match *step {
         Step::Append { list, element } => list < 0 || element < 0,
         Step::Read { list } => list < 0,
@@ -159,6 +162,7 @@ pub(crate) async fn transact(
         "list numbers and elements must be non-negative integers",
     )?;
     validate_owner(&context, &owner)?;
+
     let work = Transact {
         owner: &owner,
         steps,
@@ -209,6 +213,7 @@ pub(crate) async fn read(
             "of: expected 1 to 16 comma-separated non-negative integers",
         ));
     };
+
     validate_owner(&context, &owner)?;
     let values = context
         .read(&Read {
@@ -220,6 +225,7 @@ pub(crate) async fn read(
         .iter()
         .zip(values)
         .map(|(list, fresh)| bugs.maybe_stale(&owner, *list, fresh));
+
     Ok(Json(ReadResults {
         lists: aged.collect(),
     }))

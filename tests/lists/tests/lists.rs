@@ -33,6 +33,7 @@ impl Instance {
             "database": "app", "role": "app", "slots": ["0-16383"]}]});
         std::fs::write(&units, file.to_string()).unwrap();
         secret(dir.path());
+
         let identity = instance_identity(dir.path(), "app");
         let secret = dir.path().join("secret");
         let options = Options {
@@ -45,6 +46,7 @@ impl Instance {
             .await
             .unwrap();
         let url = format!("https://{}/v1/lists", server.address());
+
         tokio::spawn(server.run(std::future::pending()));
         Self {
             url,
@@ -95,17 +97,22 @@ impl Instance {
                     {"do": "read", "list": list}]);
                 let (status, response) = self.transact(&element.to_string(), steps).await;
                 assert_eq!(status, 200, "{response}");
+
                 let seen = |at: usize| serde_json::from_value(response["lists"][at].clone()).unwrap();
                 let steps = vec![
                     Step::Read { list: other, seen: Some(seen(0)) },
                     Step::Append { list, element },
                     Step::Read { list, seen: Some(seen(1)) },
                 ];
-                let (name, outcome, ended_us) = (element.to_string(), Outcome::Committed, now_us());
+                let name = element.to_string();
+                let outcome = Outcome::Committed;
+                let ended_us = now_us();
                 history.push(Transaction { name, steps, outcome, started_us: began_us, ended_us });
             }
+
             history
         });
+
         join_all(clients).await.concat()
     }
 }
@@ -125,9 +132,11 @@ async fn appends_are_idempotent_and_serializable() {
         lists.read("/o?of=1,2").await,
         (200, json!({"lists": [[5], []]}))
     );
+
     for path in ["/o?of=", "/o?of=1,,2", "/o?of=-1", "/o"] {
         assert_eq!(lists.read(path).await.0, 400, "{path}");
     }
+
     for steps in [
         json!([]),
         json!([{"do": "append", "list": -1, "element": 1}]),
@@ -135,6 +144,7 @@ async fn appends_are_idempotent_and_serializable() {
     ] {
         assert_eq!(lists.transact("bad", steps).await.0, 400);
     }
+
     let history = lists.history().await;
     let report = check(&history).unwrap();
     assert!(report.is_clean(), "{:#?}", report.findings);
@@ -155,5 +165,6 @@ async fn checker_detects_lost_updates() {
         Anomaly::LostAppend,
         Anomaly::IncompatibleOrder,
     ];
+
     assert!(lost.iter().any(|kind| kinds.contains(kind)), "{kinds:?}");
 }

@@ -36,13 +36,15 @@ impl World {
     /// Observes a replica as its agent would.
     pub fn observe(&mut self, at: ReplicaId) -> LocalState {
         self.follow_confirmation(at);
-        let (replica, promoting) = (self.replica(at), self.is_promoting(at));
+        let replica = self.replica(at);
+        let promoting = self.is_promoting(at);
         let leads_twice = self.options.has_bug(InjectedBug::LeadTwice);
         let data = match self.db(at).content {
             Content::Absent => Data::Absent,
             Content::Broken => Data::Broken,
             Content::Present => Data::Present,
         };
+
         LocalState {
             epoch_seen: replica.epoch_seen,
             primary_epoch: replica.primary_epoch.filter(|_| !leads_twice),
@@ -60,7 +62,8 @@ impl World {
     }
 
     fn observe_process(&self, at: ReplicaId) -> Seen {
-        let (db, replica) = (self.db(at), self.replica(at));
+        let db = self.db(at);
+        let replica = self.replica(at);
         let responses = self.processes.runs(Proc::Postgres(at));
         match db.process {
             Process::Down if db.sealed && db.content == Content::Present => {
@@ -83,7 +86,8 @@ impl World {
                 Seen::Standby {
                     upstream: upstream.map(dc_id),
                     receiving,
-                    streaming: receiving && db.receiver.as_ref().map(|r| r.from) == upstream,
+                    streaming: receiving
+                        && db.receiver.as_ref().map(|receiver| receiver.from) == upstream,
                     position: self.observe_position(at, receiving),
                     replayed: Some(Lsn(db.end_of(db.replayed))),
                 }
@@ -115,6 +119,7 @@ impl World {
                 .desired_set()
                 .cloned()
         };
+
         if relaxed {
             recorded()
         } else {
@@ -154,6 +159,7 @@ impl World {
             flushed: Lsn(db.end_of(flushed.min(db.log.len()))),
             lag_bytes: all.saturating_sub(db.end_of(flushed.min(db.log.len()))),
         };
+
         db.senders
             .iter()
             .map(|(dc, sender)| (dc_id(*dc), standby(sender.flushed)))
@@ -165,10 +171,12 @@ impl World {
         let Some((setting, from)) = self.replica(at).confirming else {
             return;
         };
+
         let db = self.db(at);
         if !db.is_primary() || db.file_setting != setting {
             return;
         }
+
         if self.options.has_bug(InjectedBug::ConfirmByStatistics) {
             if setting.list().filter(|dc| db.reports_sync(*dc)).count()
                 >= usize::from(setting.required_acks)
@@ -177,6 +185,7 @@ impl World {
             }
             return;
         }
+
         match from {
             None if db.setting_seen_by_all() => {
                 let later = self.write_record(at, RecordKind::Probe) + 1;
@@ -202,6 +211,7 @@ impl World {
         if !self.processes.runs(Proc::Postgres(at)) || !self.db(at).is_primary() {
             return;
         }
+
         self.relax(at);
         let flushed = self.db(at).flushed;
         let now = self.now;
@@ -214,6 +224,7 @@ impl World {
                 return;
             }
         }
+
         if now.saturating_sub(self.replica(at).probed) >= PROBE {
             let index = self.write_record(at, RecordKind::Probe);
             self.replica_mut(at).probe = Some((index, now));
@@ -231,17 +242,20 @@ impl World {
         {
             self.persist_epoch(at, record.status.epoch, Continuation::Nothing);
         }
+
         let Some(action) = &step.action else { return };
         let replica = self.replica(at);
         let occupied = replica.persisting || self.is_promoting(at);
         if occupied && *action != Action::StopNow {
             return;
         }
+
         let Some(record) = record else {
             // Only a stop is decided without a record.
             self.begin_kill(at);
             return;
         };
+
         let duration = self.between(100, 3 * MS);
         self.after(
             duration,
@@ -263,6 +277,7 @@ impl World {
     fn persist_epoch(&mut self, at: ReplicaId, epoch: Epoch, then: Continuation) {
         let replica = self.replica_mut(at);
         replica.persisting = true;
+
         let duration = self.between(200, 3 * MS) + self.stalled_for(at.dc);
         self.after(
             duration,
@@ -278,6 +293,7 @@ impl World {
         if self.replica(at).persisting && action != Action::StopNow {
             return;
         }
+
         let again = self.replica(at).last_action.as_ref() == Some(&action);
         if !again {
             self.log(Proc::Agent(at.dc), || {
@@ -285,14 +301,17 @@ impl World {
             });
             self.replica_mut(at).last_action = Some(action.clone());
         }
+
         self.fault_at_action(at);
         if !self.processes.runs(Proc::Agent(at.dc)) {
             return;
         }
+
         if action == Action::StopNow {
             self.begin_kill(at);
             return;
         }
+
         let epoch = record.status.epoch.max(self.replica(at).epoch_seen);
         let then = match action {
             Action::Promote { .. } => Continuation::Promote(step),
@@ -331,6 +350,7 @@ impl World {
             }
             Continuation::Fence => self.fence(at, epoch),
         }
+
         self.reconcile(at);
     }
 
@@ -338,6 +358,7 @@ impl World {
         if !self.processes.runs(Proc::Agent(at.dc)) {
             return;
         }
+
         match action {
             Action::Init => self.work(at, "init", at.dc),
             Action::Clone { from } | Action::Rebuild { from, .. } => {
@@ -373,10 +394,12 @@ impl World {
             }
             Action::Promote { .. } | Action::StopNow | Action::ResumeReplay => {}
         }
+
         if matches!(action, Action::SetSync { .. }) {
             // Regular polling completes the confirmation.
             return;
         }
+
         let soon = self.between(5 * MS, 30 * MS);
         self.after(soon, Proc::Agent(at.dc), Event::Reconcile { at });
     }
@@ -386,6 +409,7 @@ impl World {
         let Some(dc) = self.db(at).file_upstream else {
             return false;
         };
+
         let reached = self
             .processes
             .runs(Proc::Postgres(ReplicaId { dc, unit: at.unit }))
@@ -398,10 +422,12 @@ impl World {
         if !self.db(at).is_primary() {
             return;
         }
+
         let changed = self.db(at).file_setting != setting;
         if changed {
             self.set_names(at, setting);
         }
+
         let replica = self.replica_mut(at);
         if changed || replica.confirming.map(|(s, _)| s) != Some(setting) {
             replica.confirmed = None;
@@ -417,6 +443,7 @@ impl World {
         if !self.processes.runs(Proc::Agent(at.dc)) || self.db(at).process != Process::Standby {
             return;
         }
+
         let now = self.now;
         let replica = self.replica_mut(at);
         replica.promoting = Some((epoch, now));
@@ -424,9 +451,11 @@ impl World {
         replica.confirming = Some((setting_of(set), None));
         replica.probe = None;
         replica.probed = now;
+
         let db = self.db_mut(at);
         db.file_setting = setting_of(set);
         self.armed(at, epoch, lease.until_ms);
+
         let timeline = u32::try_from(epoch.0 + 1).unwrap_or(u32::MAX);
         self.promote_database(at, timeline);
     }
@@ -462,6 +491,7 @@ impl World {
         replica.confirmed = None;
         replica.confirming = None;
         replica.pretends_detached = false;
+
         let soon = self.between(100, 5 * MS);
         self.after(soon, Proc::Agent(at.dc), Event::Reconcile { at });
     }
@@ -481,6 +511,7 @@ impl World {
         let Some(kind) = self.replica_mut(at).busy.take() else {
             return;
         };
+
         let from = ReplicaId {
             dc: source,
             unit: at.unit,
@@ -500,7 +531,8 @@ impl World {
     }
 
     fn initialised(&mut self, at: ReplicaId) -> bool {
-        let (first, second) = (self.fresh_id(), self.fresh_id());
+        let first = self.fresh_id();
+        let second = self.fresh_id();
         let db = self.db_mut(at);
         db.log.clear();
         db.append(first, 1, 1_000, RecordKind::Created);
@@ -508,6 +540,7 @@ impl World {
         db.flushed = db.log.len();
         db.replayed = db.flushed;
         db.content = Content::Present;
+
         true
     }
 
@@ -519,15 +552,18 @@ impl World {
         if at.dc == from.dc || !source_runs || !linked || self.db(at).process != Process::Down {
             return false;
         }
+
         // A source that was promoted a moment ago has no checkpoint on its new timeline: the rewind sees no
         // difference and changes nothing. The standby fails to follow and the agent tries again.
         if rewind && self.chance(100) {
             self.db_mut(at).content = Content::Present;
             return true;
         }
+
         if !rewind {
             self.replica_mut(at).primary_epoch = None;
         }
+
         self.replica_mut(at).mismatch = None;
         let (copy, source) = self.db_pair(at, from);
         copy.copy_from(source);

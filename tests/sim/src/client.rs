@@ -31,11 +31,13 @@ impl World {
         if state.waiting.is_some() {
             return;
         }
+
         let (key, tries) = state.unsettled.unwrap_or_else(|| {
             clients.last_key += 1;
             (clients.last_key, 0)
         });
         state.unsettled = Some((key, tries + 1));
+
         let attempt = clients.attempts.len() as u64;
         state.waiting = Some(attempt);
         clients.attempts.push(Attempt {
@@ -62,22 +64,26 @@ impl World {
     }
 
     pub(crate) fn client_response(&mut self, client: usize, attempt: u64, outcome: Outcome) {
-        let (think, healed) = (self.clients.think_us, self.healed());
+        let think = self.clients.think_us;
+        let healed = self.healed();
         let state = &mut self.clients.all[client];
         if state.waiting != Some(attempt) {
             return;
         }
+
         state.waiting = None;
         let spent = state.unsettled.is_none_or(|(_, tries)| tries >= TRIES_MAX);
         if outcome == Outcome::Acknowledged || spent {
             state.unsettled = None;
         }
+
         if outcome == Outcome::Acknowledged {
             self.clients.acknowledged += 1;
             if healed {
                 self.clients.served_since_heal[state.unit] += 1;
             }
         }
+
         let pause = self.between(think / 2, think + think / 2);
         self.after(pause, Proc::Client(client), Event::ClientSend { client });
     }

@@ -39,12 +39,14 @@ impl World {
             if forgets {
                 memory.last_grant_ms = 0;
             }
+
             UnitState {
                 memory,
                 reports: BTreeMap::new(),
                 arrived_ms: BTreeMap::new(),
             }
         };
+
         let units = (0..self.unit_count).map(|_| memory()).collect();
         let control = &mut self.control;
         control.units = units;
@@ -67,6 +69,7 @@ impl World {
         let Some(dc) = dc_index(&report.dc) else {
             return;
         };
+
         let sessions = self
             .control
             .sessions
@@ -77,10 +80,12 @@ impl World {
         {
             return;
         }
+
         if sessions.0 != report.session {
             let past = std::mem::replace(&mut sessions.0, report.session.clone());
             sessions.2.insert(past);
         }
+
         sessions.1 = report.sequence;
         let now_ms = self.clock_ms(CONTROL_SITE);
         let mut leases = BTreeMap::new();
@@ -103,6 +108,7 @@ impl World {
                 );
             }
         }
+
         let reply = AgentReply {
             is_leader: true,
             leases,
@@ -115,16 +121,19 @@ impl World {
             sequence: report.sequence,
             reply,
         };
+
         self.send(
             Channel::AgentControl,
             CONTROL_SITE,
             Proc::Agent(dc),
             &message,
         );
+
         for (unit, replica) in report.units {
             let Some(index) = unit_index(&unit) else {
                 continue;
             };
+
             self.check_report(ReplicaId { dc, unit: index }, &replica);
             let memory = &mut self.control.units[index];
             memory.reports.insert(
@@ -149,6 +158,7 @@ impl World {
                 &record,
             );
         }
+
         // The resync also delivers a routing table that the gateway missed.
         self.send_table(dc);
     }
@@ -161,15 +171,18 @@ impl World {
             .gateways
             .get(&dc_id(dc))
             .is_none_or(|seen| seen.report.table <= report.table);
+
         if newer {
             self.control
                 .gateways
                 .insert(dc_id(dc), Observation { report, age_ms: 0 });
             self.control.gateways_ms.insert(dc_id(dc), now_ms);
         }
+
         if behind {
             self.send_table(dc);
         }
+
         for unit in 0..self.unit_count {
             if self.control.unit(unit).status.phase.holds() {
                 self.decide_unit(unit);
@@ -188,6 +201,7 @@ impl World {
         for (dc, seen) in &mut control.gateways {
             seen.age_ms = now_ms.saturating_sub(control.gateways_ms.get(dc).copied().unwrap_or(0));
         }
+
         let record = &control.store.units[unit];
         let shortens = self.options.has_bug(InjectedBug::ShortenAtOnce);
         let timing = self.options.timing(if shortens {
@@ -197,6 +211,7 @@ impl World {
         });
         let trusting = self.options.has_bug(InjectedBug::UnknownIsAbsent);
         let guesses = trusting.then(|| with_guesses(record, &memory.reports, timing.fresh_ms));
+
         let requested = control.store.operations.iter().find(|operation| {
             operation.status.state == OperationState::Pending
                 && operation.spec.target.name == record.name()
@@ -215,9 +230,11 @@ impl World {
             wall: wall(now_ms),
             timing: &timing,
         };
+
         let Decision::Change(change) = decide(&view, &mut memory.memory) else {
             return;
         };
+
         let elected = record.status.phase == Phase::Electing;
         let missing = record.spec.replicas.iter().any(|dc| {
             view.reports
@@ -227,6 +244,7 @@ impl World {
         if elected && missing && self.options.has_bug(InjectedBug::WaitForAll) {
             return;
         }
+
         let intent = PendingWrite {
             unit,
             based_on: record.metadata.revision,
@@ -243,11 +261,13 @@ impl World {
         if store.units[intent.unit].metadata.revision != intent.based_on {
             return;
         }
+
         store.revision.0 += 1;
         let revision = store.revision;
         let record = &mut store.units[intent.unit];
         let before = std::mem::replace(&mut record.status, intent.change.status);
         record.metadata.revision = revision;
+
         let record = record.clone();
         for effect in intent.change.operations {
             if let Some(operation) = store
@@ -258,10 +278,13 @@ impl World {
                 effect.apply(&mut operation.status);
             }
         }
+
         let status = &record.status;
         self.trace.log(self.now, Proc::Control, || {
             let claims: Vec<String> = status.claims.iter().map(show_claim).collect();
-            let (name, home, epoch) = (&record.metadata.name, &status.home, status.epoch);
+            let name = &record.metadata.name;
+            let home = &status.home;
+            let epoch = status.epoch;
             format!(
                 "{name}: {} at {home} epoch {epoch} claims [{}]: {}",
                 status.phase,
@@ -274,6 +297,7 @@ impl World {
         if !self.processes.runs(Proc::Control) {
             return;
         }
+
         for dc in 0..DC_COUNT {
             let message = Message::Record(Box::new(record.clone()));
             self.send(
@@ -283,6 +307,7 @@ impl World {
                 &message,
             );
         }
+
         self.publish_routes();
     }
 
@@ -319,8 +344,10 @@ impl World {
         self.log(Proc::World, || {
             format!("an operator requests a move of {} to {to}", unit_id(unit))
         });
+
         let store = &mut self.control.store;
         store.revision.0 += 1;
+
         let spec = OperationSpec::new(&Move {
             unit: unit_id(unit),
             to,
@@ -380,5 +407,6 @@ fn with_guesses(
             guesses.insert(dc.clone(), Observation { report, age_ms: 0 });
         }
     }
+
     guesses
 }

@@ -20,14 +20,17 @@ impl World {
         {
             return;
         }
+
         self.processes.start(Proc::Guard(at));
         self.processes.start(Proc::Postgres(at));
         self.agents[at.dc].guard_mut(at.unit).reset();
+
         let db = self.db_mut(at);
         db.process = Process::Starting;
         db.sealed = false;
         db.upstream = db.file_upstream;
         db.open = false;
+
         let duration = if self.plan.fast {
             self.between(MS, 20 * MS)
         } else {
@@ -40,6 +43,7 @@ impl World {
         if self.db(at).process != Process::Starting {
             return;
         }
+
         let db = self.db_mut(at);
         db.process = Process::Standby;
         db.replayed = db.flushed;
@@ -54,6 +58,7 @@ impl World {
         if db.process != Process::Standby {
             return;
         }
+
         db.process = Process::Promoting;
         let behind = db.flushed.saturating_sub(db.replayed) as u64;
         let duration = if self.plan.fast {
@@ -78,15 +83,18 @@ impl World {
             );
             return;
         }
+
         if self.db(at).process != Process::Promoting {
             return;
         }
         if self.db(at).receiver.is_some() {
             self.stop_receiver(at);
         }
+
         let id = self.fresh_id();
         let db = self.db_mut(at);
         db.log.truncate(db.flushed);
+
         let timeline = timeline.max(db.timeline() + 1);
         db.append(id, timeline, 100, RecordKind::Promoted);
         db.flushed = db.log.len();
@@ -97,6 +105,7 @@ impl World {
         db.open = false;
         db.waits = db.file_setting.required_acks > 0;
         db.rebuild();
+
         // Cascading standbys reconnect on the new timeline.
         self.hang_up_all(at);
         self.db_mut(at).senders.clear();
@@ -106,6 +115,7 @@ impl World {
         if let Some(epoch) = self.replica(at).primary_epoch {
             self.check_promotion(at, epoch);
         }
+
         self.checker.promoted(at.unit);
         self.agent_sees_promotion(at);
         self.checker.touch(at.unit);
@@ -116,9 +126,11 @@ impl World {
         if !self.db(at).is_primary() {
             return;
         }
+
         self.end_sessions(at);
         self.write_record(at, RecordKind::Shutdown);
         self.db_mut(at).process = Process::Stopping;
+
         let since = self.now;
         self.after(5 * MS, Proc::Postgres(at), Event::Stopping { at, since });
     }
@@ -133,6 +145,7 @@ impl World {
             self.after(10 * MS, Proc::Postgres(at), Event::Stopping { at, since });
             return;
         }
+
         self.db_mut(at).sealed = true;
         self.log(Proc::Postgres(at), || "shut down cleanly".to_owned());
         self.database_ends(at, 0);
@@ -184,6 +197,7 @@ impl World {
         if index >= self.db(at).flushed {
             return;
         }
+
         self.db_mut(at).waiting.remove(&index);
         self.log(Proc::Postgres(at), || {
             format!("attempt {} is cancelled while it waits", waiter.attempt)
@@ -201,6 +215,7 @@ impl World {
             self.respond(at, attempt, Outcome::NotExecuted);
             return;
         }
+
         let key = self.clients.key_of(attempt);
         let first = db.keys.get(&key).copied();
         if first.is_some_and(|index| db.waiting.contains_key(&index)) {
@@ -208,12 +223,14 @@ impl World {
             self.respond(at, attempt, Outcome::NotExecuted);
             return;
         }
+
         if let Some(index) =
             first.filter(|_| self.options.has_bug(crate::InjectedBug::ReplayAtOnce))
         {
             self.acknowledge(at, vec![(index, Waiter { attempt })], None);
             return;
         }
+
         let kind = if first.is_some() {
             RecordKind::Retry { key }
         } else {

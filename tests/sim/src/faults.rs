@@ -21,6 +21,7 @@ impl World {
         for time in self.plan.moves.clone() {
             self.later(time, Event::RequestMove);
         }
+
         self.later(self.plan.heal, Event::Heal);
     }
 
@@ -33,6 +34,7 @@ impl World {
         if self.healed() {
             return;
         }
+
         let fault = self.aim(fault);
         self.log("FAULT", || format!("{fault:?}"));
         match fault {
@@ -101,6 +103,7 @@ impl World {
         let Some(dc) = home.filter(|_| self.rng.random_bool(0.5)) else {
             return fault;
         };
+
         let at = ReplicaId { dc, unit };
         let aimed = |proc| match proc {
             Proc::Agent(_) => Proc::Agent(dc),
@@ -108,6 +111,7 @@ impl World {
             Proc::Postgres(_) => Proc::Postgres(at),
             other => other,
         };
+
         match fault {
             Fault::Crash(proc) => Fault::Crash(aimed(proc)),
             Fault::Freeze(proc, duration) => Fault::Freeze(aimed(proc), duration),
@@ -131,6 +135,7 @@ impl World {
                 Proc::Postgres(ReplicaId { dc, unit }),
             ]);
         }
+
         all.retain(|proc| self.processes.alive(*proc));
         all
     }
@@ -142,6 +147,7 @@ impl World {
         if let Proc::Guard(at) = proc {
             self.checker.exempt(at, self.now + GUARD_GRACE);
         }
+
         for event in self.processes.thaw(proc) {
             self.queue
                 .push(self.now, event.owner, event.incarnation, event.event);
@@ -175,6 +181,7 @@ impl World {
         if self.processes.alive(proc) || powered_off {
             return;
         }
+
         self.log(proc, || "starts".to_owned());
         match proc {
             Proc::Control => self.start_control(),
@@ -197,6 +204,7 @@ impl World {
         if self.power[dc] {
             return;
         }
+
         self.power[dc] = true;
         for proc in [Proc::Agent(dc), Proc::Gateway(dc)] {
             let duration = self.between(10 * MS, SECOND);
@@ -213,11 +221,13 @@ impl World {
         for dc in 0..DC_COUNT {
             self.power_on(dc);
         }
+
         for proc in self.processes.all_frozen() {
             while self.processes.frozen(proc) {
                 self.thaw(proc);
             }
         }
+
         for proc in [
             Proc::Control,
             Proc::Agent(0),
@@ -226,6 +236,7 @@ impl World {
         ] {
             self.later(SECOND, Event::Restart(proc));
         }
+
         for dc in 0..DC_COUNT {
             self.later(SECOND, Event::Restart(Proc::Gateway(dc)));
         }
@@ -238,6 +249,7 @@ impl World {
         if self.now >= self.plan.faults_end || !self.chance(self.plan.at_step) {
             return;
         }
+
         let duration = random_duration(&mut self.rng);
         let fault = match self.rng.random_range(0..6) {
             0..=1 => Fault::Crash(Proc::Agent(at.dc)),
@@ -254,6 +266,7 @@ impl World {
         if self.now >= self.plan.faults_end || !self.chance(self.plan.at_step * 2) {
             return;
         }
+
         let duration = random_duration(&mut self.rng);
         let crash = self.rng.random_bool(0.7);
         self.fault(if crash {

@@ -50,15 +50,21 @@ impl World {
             cutovers: BTreeMap::new(),
             requests: BTreeMap::new(),
         };
+
         for (unit, route) in gateway.table.1.iter().enumerate() {
             if route.hold {
-                let in_flight = gateway.in_flight.values().filter(|u| **u == unit).count() as u64;
+                let in_flight = gateway
+                    .in_flight
+                    .values()
+                    .filter(|other| **other == unit)
+                    .count() as u64;
                 report.in_flight.insert(unit_id(unit), in_flight);
                 report
                     .held
                     .insert(unit_id(unit), gateway.held[unit].len() as u64);
             }
         }
+
         self.send(
             Channel::GatewayControl,
             dc,
@@ -71,12 +77,14 @@ impl World {
         if version <= self.gateways[dc].table.0 {
             return;
         }
+
         self.gateways[dc].table = (version, routes);
         for unit in 0..self.unit_count {
             for attempt in std::mem::take(&mut self.gateways[dc].held[unit]) {
                 self.gateway_route(dc, attempt);
             }
         }
+
         self.gateway_reports(dc);
     }
 
@@ -99,10 +107,12 @@ impl World {
             self.gateway_responds(dc, attempt, Outcome::NotExecuted);
             return;
         }
+
         let Some(route) = gateway.table.1.get(unit).cloned() else {
             self.after(RETRY, Proc::Gateway(dc), Event::Retry { dc, attempt });
             return;
         };
+
         if route.hold {
             if gateway.held[unit].len() >= HELD_MAX {
                 self.gateway_responds(dc, attempt, Outcome::NotExecuted);
@@ -113,15 +123,18 @@ impl World {
             }
             return;
         }
+
         let Some(home) = dc_index(&route.home) else {
             return;
         };
+
         gateway.in_flight.insert(attempt, unit);
         self.after(
             RESPONSE_MAX,
             Proc::Gateway(dc),
             Event::UpstreamTimeout { dc, attempt },
         );
+
         let forward = Message::Forward {
             attempt,
             epoch: route.epoch,
@@ -151,6 +164,7 @@ impl World {
         let unit = self.clients.attempt(attempt).unit;
         let gateway = &mut self.gateways[dc];
         gateway.held[unit].retain(|held| *held != attempt);
+
         let open =
             gateway.arrived.contains_key(&attempt) && !gateway.in_flight.contains_key(&attempt);
         if open {
@@ -169,11 +183,13 @@ impl World {
         let Some(unit) = gateway.in_flight.remove(&attempt) else {
             return;
         };
+
         let holding = gateway.table.1.get(unit).is_some_and(|route| route.hold);
-        let drained = holding && !gateway.in_flight.values().any(|u| *u == unit);
+        let drained = holding && !gateway.in_flight.values().any(|other| *other == unit);
         if drained {
             self.gateway_reports(dc);
         }
+
         if outcome == Outcome::NotExecuted {
             self.after(RETRY, Proc::Gateway(dc), Event::Retry { dc, attempt });
         } else {
@@ -204,6 +220,7 @@ impl World {
             self.application_responds(dc, attempt, Outcome::NotExecuted);
             return;
         }
+
         let duration = self.between(200, 5 * MS);
         self.after(
             duration,
@@ -218,6 +235,7 @@ impl World {
         if !self.power[dc] {
             return;
         }
+
         let result = Message::Result { attempt, outcome };
         if gateway == dc {
             let delay = self.between(50, 500);

@@ -38,6 +38,7 @@ impl World {
         agent.sequence = 0;
         agent.sent.clear();
         agent.last_response_ms = 0;
+
         for (replica, guard) in agent.replicas.iter_mut().zip(&agent.guards) {
             let written = std::mem::take(&mut replica.cached);
             *replica = Replica::new((replica.epoch_seen, replica.primary_epoch), written, now_ms);
@@ -45,19 +46,23 @@ impl World {
                 .lease
                 .map(|(epoch, until_ms)| HeldLease { epoch, until_ms });
         }
+
         for unit in 0..self.unit_count {
             let found = self.between(0, CACHED_MAX as Micros);
             let replica = &mut self.agents[dc].replicas[unit];
             replica.startup_record = usize::try_from(found)
                 .ok()
-                .and_then(|n| replica.cached.get(n).cloned());
+                .and_then(|index| replica.cached.get(index).cloned());
+
             let alive = self.processes.alive(Proc::Guard(ReplicaId { dc, unit }));
             if !alive {
                 self.agents[dc].replicas[unit].lease = None;
             }
+
             let soon = self.between(MS, POLL);
             self.after(soon, Proc::Agent(dc), Event::Poll { dc, unit });
         }
+
         self.after(MS, Proc::Agent(dc), Event::Resync { dc });
         self.after(5 * MS, Proc::Agent(dc), Event::Renew { dc });
     }
@@ -89,6 +94,7 @@ impl World {
         else {
             return;
         };
+
         let at = ReplicaId { dc, unit };
         if self
             .replica(at)
@@ -98,11 +104,13 @@ impl World {
         {
             return;
         }
+
         let replica = self.replica_mut(at);
         replica.cached.push_back(record.clone());
         if replica.cached.len() > CACHED_MAX {
             replica.cached.pop_front();
         }
+
         replica.record = Some(record);
         self.reconcile(at);
     }
@@ -127,6 +135,7 @@ impl World {
         if !self.processes.runs(Proc::Agent(at.dc)) {
             return;
         }
+
         self.probe(at);
         let local = self.observe(at);
         let now_ms = self.clock_ms(at.dc);
@@ -140,6 +149,7 @@ impl World {
             promises: replica.promises,
             now_ms,
         };
+
         let step = agent::next(&view);
         let report = agent::report(&view, &step.reason);
         let changed = replica
@@ -151,6 +161,7 @@ impl World {
         if changed {
             self.after(MS, Proc::Agent(at.dc), Event::SendReport { dc: at.dc });
         }
+
         self.begin_step(at, step, record);
     }
 
@@ -158,6 +169,7 @@ impl World {
     pub(crate) fn renew(&mut self, dc: Dc) {
         self.send_report(dc);
         self.request_promises(dc);
+
         let next = if self.is_leaderless(dc) {
             Timing::FAST.renew_ms
         } else {
@@ -188,7 +200,8 @@ impl World {
     /// Sends a report with lease renewal requests.
     pub(crate) fn send_report(&mut self, dc: Dc) {
         let now_ms = self.clock_ms(dc);
-        let (dc_name, units) = (dc_id(dc), self.unit_count);
+        let dc_name = dc_id(dc);
+        let units = self.unit_count;
         let mut renew = BTreeMap::new();
         let mut reports = BTreeMap::new();
         for unit in 0..units {
@@ -205,17 +218,20 @@ impl World {
             if let Some(epoch) = agent::renewal(&view) {
                 renew.insert(unit_id(unit), epoch);
             }
+
             if let Some(mut report) = replica.report.clone() {
                 report.promised_ms = replica.promises.remaining_ms(now_ms);
                 reports.insert(unit_id(unit), report);
             }
         }
+
         let agent = &mut self.agents[dc];
         agent.sequence += 1;
         agent.sent.insert(agent.sequence, now_ms);
         if agent.sent.len() > SENT_MAX {
             agent.sent.pop_first();
         }
+
         let report = AgentReport {
             dc: dc_name,
             session: agent.session.to_string(),
@@ -228,6 +244,7 @@ impl World {
             versions: BTreeMap::new(),
             preflight: None,
         };
+
         self.send(
             Channel::AgentControl,
             dc,
@@ -242,10 +259,12 @@ impl World {
         if agent.session != session {
             return;
         }
+
         agent.last_response_ms = now_ms;
         let Some(sent_ms) = agent.sent.get(&sequence).copied() else {
             return;
         };
+
         for (unit, lease) in &reply.leases {
             if let Some(unit) = unit_index(unit) {
                 self.extend_lease(
@@ -254,14 +273,16 @@ impl World {
                 );
             }
         }
+
         let behind =
             (0..self.unit_count).any(|unit| self.replica(ReplicaId { dc, unit }).record.is_none());
         let newest = self.agents[dc]
             .replicas
             .iter()
-            .filter_map(|r| r.record.as_ref())
-            .map(|r| r.metadata.revision)
+            .filter_map(|replica| replica.record.as_ref())
+            .map(|record| record.metadata.revision)
             .max();
+
         if behind || newest < Some(reply.revision) && newest != Some(Revision(0)) {
             self.send(Channel::AgentControl, dc, Proc::Control, &Message::List(dc));
         }
@@ -276,10 +297,12 @@ impl World {
         if awaited {
             self.after(MS, Proc::Agent(at.dc), Event::Reconcile { at });
         }
+
         let armed = self.guard(at).lease;
         if armed.is_some_and(|(epoch, until_ms)| epoch == lease.epoch && until_ms < lease.until_ms)
         {
-            let (epoch, until_ms) = (lease.epoch, lease.until_ms);
+            let epoch = lease.epoch;
+            let until_ms = lease.until_ms;
             let duration = self.between(50, 2 * MS);
             self.after(
                 duration,
@@ -303,6 +326,7 @@ impl World {
         if newer {
             guard.lease = Some((epoch, until_ms));
         }
+
         self.set_timer(at);
     }
 
@@ -310,10 +334,12 @@ impl World {
         let Some((_, until_ms)) = self.guard(at).lease else {
             return;
         };
+
         let due = self.now + self.until_clock_ms(at.dc, until_ms);
         if self.guard(at).timer.is_some_and(|timer| timer <= due) {
             return;
         }
+
         self.agents[at.dc].guard_mut(at.unit).timer = Some(due);
         self.after(due - self.now, Proc::Guard(at), Event::Deadline { at });
     }
@@ -329,6 +355,7 @@ impl World {
             self.set_timer(at);
             return;
         }
+
         self.log(Proc::Guard(at), || {
             "the lease has expired; killing the database".to_owned()
         });
@@ -361,6 +388,7 @@ impl World {
         if !self.is_leaderless(dc) {
             return;
         }
+
         let name = dc_id(dc);
         for unit in 0..self.unit_count {
             let at = ReplicaId { dc, unit };
@@ -374,12 +402,14 @@ impl World {
                 promises: replica.promises,
                 now_ms,
             };
+
             let Some(promisers) = agent::required_promisers(&view) else {
                 continue;
             };
             let Some(epoch) = replica.promise_record().map(|record| record.status.epoch) else {
                 continue;
             };
+
             let missing: BTreeSet<Dc> = promisers.iter().filter_map(dc_index).collect();
             let number = self.fresh_id();
             let ttl_ms = PROMISE_MS;
@@ -401,6 +431,7 @@ impl World {
                     },
                 );
             }
+
             self.replica_mut(at).round = Some(Round {
                 number,
                 epoch,
@@ -420,6 +451,7 @@ impl World {
         let Some(unit) = unit_index(&request.unit) else {
             return;
         };
+
         let now_ms = self.clock_ms(dc);
         let replica = self.replica_mut(ReplicaId { dc, unit });
         let known = replica.promise_record().cloned();
@@ -457,10 +489,12 @@ impl World {
         let Some(open) = replica.round.as_mut().filter(|open| open.number == round) else {
             return;
         };
+
         if !reply.granted {
             replica.round = None;
             return;
         }
+
         open.missing.remove(&from);
         if open.missing.is_empty() {
             let held = HeldLease {

@@ -25,6 +25,7 @@ impl World {
                 self.check_copies(unit);
                 self.check_final_positions(unit);
             }
+
             if std::mem::take(&mut self.checker.units[unit].changed) {
                 self.check_elections(unit);
             }
@@ -40,6 +41,7 @@ impl World {
         if (0..DC_COUNT).filter(open).count() < 2 {
             return;
         }
+
         let both: Vec<String> = (0..DC_COUNT)
             .filter(|dc| self.accepts_clients(ReplicaId { dc: *dc, unit }))
             .map(|dc| dc_id(dc).to_string())
@@ -60,6 +62,7 @@ impl World {
             .get(&at)
             .is_some_and(|until| self.now < *until);
         let runs = self.processes.runs(Proc::Postgres(at)) && self.processes.runs(Proc::Guard(at));
+
         db.is_primary() && db.open && runs && !excused
     }
 
@@ -82,9 +85,11 @@ impl World {
         if self.control.unit(unit).spec.durability != Durability::Synchronous {
             return;
         }
+
         let Some((index, id)) = self.checker.units[unit].frontier else {
             return;
         };
+
         let holders = (0..DC_COUNT)
             .filter(|dc| self.db(ReplicaId { dc: *dc, unit }).holds(index, id))
             .count();
@@ -104,6 +109,7 @@ impl World {
         if status.phase != Phase::Electing {
             return;
         }
+
         let epoch = status.epoch;
         for (dc, (under, position)) in self.checker.units[unit].final_positions.clone() {
             let db = self.db(ReplicaId { dc, unit });
@@ -129,11 +135,13 @@ impl World {
         let Some((index, id)) = self.checker.units[unit].frontier else {
             return;
         };
+
         let status = &self.control.unit(unit).status;
         // A restored record elects no replica until all have reported.
         if status.epoch == dujiang_unit::controller::UNKNOWN_EPOCH {
             return;
         }
+
         let claims = status.claims.clone();
         let mut all = Vec::new();
         for dc in 0..DC_COUNT {
@@ -142,6 +150,7 @@ impl World {
                 all.push((dc, detached, self.db(at).holds(index, id)));
             }
         }
+
         for subset in 1_u32..1 << all.len() {
             let chosen = all
                 .iter()
@@ -154,6 +163,7 @@ impl World {
             let Ok(complete) = complete(&claims, &seen) else {
                 continue;
             };
+
             let lacking = all
                 .iter()
                 .find(|(dc, _, holds)| complete.contains(&dc_id(*dc)) && !holds);
@@ -200,11 +210,13 @@ impl World {
         let fence = db.fence;
         let lost = self.checker.units[at.unit]
             .frontier
-            .is_some_and(|(i, id)| db.log.get(i).is_none_or(|r| r.id != id));
+            .is_some_and(|(i, id)| db.log.get(i).is_none_or(|record| record.id != id));
+
         // A response in flight during an epoch change is harmless if the successor has the commit.
         if self.successor_holds(at.unit, fence, index, record.id) {
             return;
         }
+
         if lost {
             self.violate("no split brain", || {
                 format!(
@@ -212,10 +224,12 @@ impl World {
                 )
             });
         }
+
         // A restored record has no valid claims yet.
         if self.control.unit(at.unit).status.epoch != dujiang_unit::controller::UNKNOWN_EPOCH {
             self.check_claimed(at, fence, setting);
         }
+
         let unit = &mut self.checker.units[at.unit];
         let first = *unit.acknowledger.entry(fence).or_insert(at.dc);
         if let RecordKind::Write { key } | RecordKind::Retry { key } = record.kind {
@@ -224,6 +238,7 @@ impl World {
         if unit.frontier.is_none_or(|(i, _)| index > i) {
             unit.frontier = Some((index, record.id));
         }
+
         unit.touched = true;
         unit.changed = true;
         self.checker.liveness.restart(at.unit);
@@ -259,6 +274,7 @@ impl World {
         let own = claims
             .iter()
             .filter(|claim| claim.epoch.0 == fence && claim.primary == dc_id(at.dc));
+
         if !own.map(|claim| setting_of(&claim.set)).any(implied) {
             let waited: Vec<String> = waited.list().map(|dc| dc_id(dc).to_string()).collect();
             let claims: Vec<String> = claims.iter().map(crate::control::show_claim).collect();
@@ -270,6 +286,7 @@ impl World {
                 )
             });
         }
+
         let is_regional = self.control.unit(at.unit).spec.failure_domain == FailureDomain::Region;
         let shares_domain =
             |dc: &Dc| *dc == at.dc || is_regional && region_id(*dc) == region_id(at.dc);
@@ -293,12 +310,14 @@ impl World {
                 format!("{at} is promoted again under epoch {epoch}")
             });
         }
+
         // A paused machine may finish an obsolete promotion; the database stays closed and its guard stops
         // it.
         let past = epoch < self.control.unit(at.unit).status.epoch;
         let Some((index, id)) = self.checker.units[at.unit].frontier.filter(|_| !past) else {
             return;
         };
+
         if !self.db(at).holds(index, id) {
             self.violate("no acknowledged commit is lost", || {
                 format!("{at} is promoted under epoch {epoch} without acknowledged record {index}")
@@ -323,14 +342,17 @@ impl World {
     pub fn check_record(&mut self, unit: usize, before: &UnitStatus) {
         self.checker.units[unit].changed = true;
         self.checker.units[unit].touched = true;
+
         let status = &self.control.unit(unit).status;
-        let (epoch, home) = (status.epoch, status.home.clone());
+        let epoch = status.epoch;
+        let home = status.home.clone();
         let future = status.claims.iter().any(|claim| claim.epoch > epoch);
         let won =
             before.phase == Phase::Electing && matches!(status.phase, Phase::Promoting { .. });
         if won {
             self.check_election_end(unit);
         }
+
         if epoch < before.epoch
             || (home != before.home && epoch == before.epoch && before.phase != Phase::Electing)
         {
@@ -343,11 +365,13 @@ impl World {
                 )
             });
         }
+
         if self.options.scenario == crate::Scenario::Busy && epoch > before.epoch {
             self.violate(crate::liveness::STALL_RULE, || {
                 format!("{} has epoch {epoch}", unit_id(unit))
             });
         }
+
         if future {
             self.violate("epochs only rise", || {
                 format!("{}: a claim has a future epoch", unit_id(unit))
@@ -380,21 +404,25 @@ impl World {
         if self.awaits_operator(unit) {
             return Ok(());
         }
+
         if self.clients.served_since_heal[unit] < SERVED_MIN {
             return Err(format!(
                 "no client is served; {}: {}",
                 status.phase, status.reason
             ));
         }
+
         if status.phase != Phase::Serving {
             return Err(format!("it is {}: {}", status.phase, status.reason));
         }
+
         let set = status.desired_set().map(setting_of).unwrap_or_default();
         for dc in (0..DC_COUNT).filter(|dc| dc_id(*dc) != status.home) {
             let at = ReplicaId { dc, unit };
             if self.db(at).receiver.is_none() {
                 return Err(format!("the replica in {} does not follow", dc_id(dc)));
             }
+
             let shares_region = record.spec.failure_domain == FailureDomain::Region
                 && status.placement[&status.home].region == region_id(dc);
             if record.spec.durability == Durability::Synchronous && !shares_region && !set.names(dc)
@@ -405,6 +433,7 @@ impl World {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -447,11 +476,12 @@ impl World {
         let db = self.db(ReplicaId { dc: home, unit });
         let writes = db.log[..db.flushed]
             .iter()
-            .filter(|r| matches!(r.kind, RecordKind::Write { .. }))
+            .filter(|record| matches!(record.kind, RecordKind::Write { .. }))
             .count();
         let keys = db.keys_on_disk();
         let missing = self.checker.units[unit].keys.difference(&keys).count();
         let doubled = writes - keys.len();
+
         if missing + doubled > 0 {
             self.violate("acknowledged writes exist exactly once", || {
                 format!(

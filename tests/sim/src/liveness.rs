@@ -45,6 +45,7 @@ impl World {
         if self.options.liveness_at_end_only {
             return;
         }
+
         let situation = if self.serves(unit) {
             None
         } else {
@@ -54,6 +55,7 @@ impl World {
             self.checker.liveness.restart(unit);
             return;
         };
+
         let now = self.now;
         let wait = &mut self.checker.liveness.waits[unit];
         let since = match wait {
@@ -63,6 +65,7 @@ impl World {
                 return;
             }
         };
+
         let liveness = &mut self.checker.liveness;
         liveness.longest = liveness.longest.max(now - since);
         if now - since > self.plan.bound {
@@ -72,16 +75,15 @@ impl World {
 
     fn violate_progress(&mut self, unit: usize, since: Micros) {
         let status = &self.control.unit(unit).status;
-        let (phase, home, reason) = (
-            status.phase.clone(),
-            status.home.clone(),
-            status.reason.clone(),
-        );
+        let phase = status.phase.clone();
+        let home = status.home.clone();
+        let reason = status.reason.clone();
         let claims: Vec<String> = status
             .claims
             .iter()
             .map(crate::control::show_claim)
             .collect();
+
         let availability = self.availability(unit);
         let notes: Vec<String> = (0..DC_COUNT)
             .map(|dc| {
@@ -92,6 +94,7 @@ impl World {
                 )
             })
             .collect();
+
         let seconds = (self.now - since) / SECOND;
         self.violate(RULE, || {
             format!(
@@ -109,12 +112,14 @@ impl World {
         let Some(dc) = dc_index(&status.home).filter(|_| status.phase == Phase::Serving) else {
             return false;
         };
+
         let at = ReplicaId { dc, unit };
         let db = self.db(at);
         let leads = db.is_primary() && db.open && db.fence == status.epoch.0;
         if !leads || !self.processes.runs(Proc::Postgres(at)) || self.stalled_for(dc) > 0 {
             return false;
         }
+
         let confirms = |standby: &Dc| {
             let peer = ReplicaId { dc: *standby, unit };
             let sender = &db.senders[standby];
@@ -122,13 +127,15 @@ impl World {
                 .db(peer)
                 .receiver
                 .as_ref()
-                .is_some_and(|r| r.conn == sender.conn);
+                .is_some_and(|receiver| receiver.conn == sender.conn);
+
             connected
                 && sender.setting.names(*standby)
                 && self.processes.runs(Proc::Postgres(peer))
                 && self.stalled_for(*standby) == 0
                 && self.linked(Channel::Replication, dc, *standby)
         };
+
         let need = usize::from(db.file_setting.required_acks);
         if need == 0 {
             !db.waits
@@ -142,6 +149,7 @@ impl World {
         if !self.processes.runs(Proc::Control) {
             return None;
         }
+
         let availability = self.availability(unit);
         let healthy: Vec<Dc> = (0..DC_COUNT)
             .filter(|dc| matches!(availability[*dc], Availability::Healthy(_)))
@@ -151,12 +159,14 @@ impl World {
                 .iter()
                 .all(|other| self.linked(Channel::Replication, *dc, *other))
         };
+
         if healthy.len() < 2
             || availability.contains(&Availability::Degraded)
             || !healthy.iter().all(linked)
         {
             return None;
         }
+
         let is_regional = self.control.unit(unit).spec.failure_domain == FailureDomain::Region;
         if is_regional
             && healthy
@@ -165,11 +175,13 @@ impl World {
         {
             return None;
         }
+
         let status = &self.control.unit(unit).status;
         let homeless = !healthy.iter().any(|dc| dc_id(*dc) == status.home);
         if status.phase == Phase::Initializing && homeless || !self.proves(unit, &healthy) {
             return None;
         }
+
         Some(Situation {
             control_incarnation: self.processes.incarnation(Proc::Control),
             availability,
@@ -231,6 +243,7 @@ impl World {
         if !self.processes.runs(Proc::Agent(dc)) {
             return true;
         }
+
         let reachable = self.net.passes(Channel::AgentControl, dc, CONTROL_SITE);
         // Extending the lease needs a promise from every other agent.
         let promised = || (0..DC_COUNT).all(|other| self.linked(Channel::Promises, dc, other));

@@ -65,13 +65,16 @@ fn main() -> ExitCode {
         .scenario
         .map_or(Scenario::ALL.to_vec(), |one| vec![one]);
     let mut out = std::io::stdout().lock();
+
     for scenario in scenarios {
         let options = Options {
             trace: args.trace,
             injected_bug: args.inject_bug,
             ..Options::new(scenario)
         };
-        let (writes, epochs, waited_us) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+        let writes = AtomicU64::new(0);
+        let epochs = AtomicU64::new(0);
+        let waited_us = AtomicU64::new(0);
         let failed = run_many(first, count, &options, |outcome| {
             writes.fetch_add(outcome.acknowledged as u64, Ordering::Relaxed);
             epochs.fetch_add(outcome.epoch, Ordering::Relaxed);
@@ -80,10 +83,12 @@ fn main() -> ExitCode {
                 print(&mut std::io::stderr(), &outcome.trace);
             }
         });
+
         if let Some(outcome) = failed {
             print_failure(&mut out, scenario, &options, &outcome);
             return ExitCode::FAILURE;
         }
+
         let _ = writeln!(
             out,
             "{scenario:?}: {seeds}, {} writes acknowledged, {} changes of epoch, no unit waited longer than {} s \
@@ -93,6 +98,7 @@ fn main() -> ExitCode {
             waited_us.into_inner().div_ceil(1_000_000)
         );
     }
+
     ExitCode::SUCCESS
 }
 

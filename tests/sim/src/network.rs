@@ -71,6 +71,7 @@ impl Network {
             delay_us[from][to] = base;
             delay_us[to][from] = base;
         }
+
         Self {
             cuts: [[[0; SITE_COUNT]; SITE_COUNT]; 5],
             delay_us,
@@ -94,6 +95,7 @@ impl Network {
         } else {
             0
         };
+
         base + jitter + straggle
     }
 
@@ -108,6 +110,7 @@ impl Network {
         if !self.passes(channel, from, to) {
             return [None, None];
         }
+
         let lost = from != to && self.loss > 0.0 && rng.random_bool(self.loss);
         let twice = from != to && self.duplication > 0.0 && rng.random_bool(self.duplication);
         let first = (!lost).then(|| self.delay(rng, from, to));
@@ -161,11 +164,13 @@ mod tests {
         assert!(!net.passes(Channel::Replication, 0, 1));
         assert!(net.passes(Channel::Replication, 1, 0));
         assert!(net.passes(Channel::Promises, 0, 1));
+
         net.reconnect(&cut);
         assert!(
             !net.passes(Channel::Replication, 0, 1),
             "another cut is still in force"
         );
+
         net.reconnect(&cut);
         assert!(net.passes(Channel::Replication, 0, 1));
     }
@@ -176,6 +181,7 @@ mod tests {
         let mut net = Network::new(&mut rng);
         net.loss = 0.5;
         net.duplication = 0.5;
+
         let arrivals: Vec<usize> = (0..200)
             .map(|_| {
                 net.copies(&mut rng, Channel::Promises, 0, 1)
@@ -184,6 +190,7 @@ mod tests {
                     .count()
             })
             .collect();
+
         for copies in 0..=2 {
             assert!(arrivals.contains(&copies), "{copies} copies never arrived");
         }

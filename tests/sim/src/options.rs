@@ -168,6 +168,7 @@ impl Options {
         } else {
             timing.probe_ms_max
         };
+
         Timing {
             margin_ms,
             probe_ms_max,

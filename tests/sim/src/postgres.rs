@@ -259,6 +259,7 @@ impl Postgres {
             kind,
         });
         self.apply(self.log.len() - 1);
+
         self.log.len() - 1
     }
 
@@ -329,8 +330,10 @@ impl Postgres {
         let Some(sender) = self.senders.get_mut(&dc) else {
             return Vec::new();
         };
+
         sender.last_contact = now;
         sender.flushed = sender.flushed.max(count);
+
         let setting = sender.setting;
         if !self.is_primary() && self.process != Process::Stopping
             || !setting.names(dc)
@@ -338,12 +341,15 @@ impl Postgres {
         {
             return Vec::new();
         }
+
         let members = self.senders.iter().filter(|(dc, _)| setting.names(**dc));
         let mut flushed: Vec<usize> = members.map(|(_, sender)| sender.flushed).collect();
         flushed.sort_unstable_by(|a, b| b.cmp(a));
+
         let Some(synced) = flushed.get(usize::from(setting.required_acks) - 1) else {
             return Vec::new();
         };
+
         self.released = self.released.max((*synced).min(self.flushed));
         self.release(self.released)
     }
@@ -368,17 +374,19 @@ impl Postgres {
         self.log[..self.flushed]
             .iter()
             .rev()
-            .find(|r| r.timeline == timeline)
-            .map(|r| r.end)
+            .find(|record| record.timeline == timeline)
+            .map(|record| record.end)
     }
 
     /// Whether `standby` can stream from this server, as PostgreSQL judges it: by timelines and positions, never
     /// by content.
     pub fn accepts(&self, standby: &Self) -> Result<(), Mismatch> {
-        let (timeline, end) = (standby.timeline(), standby.end_of(standby.flushed));
+        let timeline = standby.timeline();
+        let end = standby.end_of(standby.flushed);
         if timeline > self.timeline() {
             return Err(Mismatch::Ahead);
         }
+
         match self.leaves(timeline) {
             None => Err(Mismatch::Diverged),
             Some(_) if timeline == self.timeline() && end > self.end_of(self.flushed) => {
@@ -432,6 +440,7 @@ mod tests {
         for id in 0..records {
             pg.append(id, 1, 10, RecordKind::Write { key: id });
         }
+
         pg.flushed = pg.log.len();
         pg
     }
@@ -516,6 +525,7 @@ mod tests {
         let mut new = copy(&old);
         new.log.truncate(3);
         new.flushed = 3;
+
         let behind = copy(&new);
         new.append(100, 2, 10, RecordKind::Promoted);
         new.flushed = 4;
@@ -527,6 +537,7 @@ mod tests {
         );
         assert_eq!(old.accepts(&new), Err(Mismatch::Ahead));
         assert_eq!(new.common(&old), 3);
+
         new.removed = 4;
         assert_eq!(new.accepts(&behind), Err(Mismatch::Removed));
     }
@@ -534,7 +545,8 @@ mod tests {
     #[test]
     fn duplicate_timelines_are_indistinguishable() {
         let base = primary(3);
-        let (mut a, mut b) = (copy(&base), copy(&base));
+        let mut a = copy(&base);
+        let mut b = copy(&base);
         a.append(100, 2, 10, RecordKind::Promoted);
         b.append(200, 2, 10, RecordKind::Promoted);
         b.append(201, 2, 10, RecordKind::Probe);

@@ -103,6 +103,7 @@ impl Processes {
         if event.owner == Proc::World {
             return Dispatch::Run(event);
         }
+
         let state = self.states.entry(event.owner).or_default();
         if !state.alive
             || event
@@ -111,12 +112,14 @@ impl Processes {
         {
             return Dispatch::Dropped;
         }
+
         if state.freezes == 0 {
             return Dispatch::Run(event);
         }
         if state.backlog.len() < BACKLOG_MAX {
             state.backlog.push(event);
         }
+
         Dispatch::Deferred
     }
 }

@@ -32,8 +32,10 @@ impl World {
         if db.flushing.is_some() || db.flushed == db.log.len() {
             return;
         }
+
         let upto = db.log.len();
         db.flushing = Some(upto);
+
         let duration = self.between(200, 3_000);
         self.after(duration, Proc::Postgres(at), Event::Flushed { at, upto });
     }
@@ -53,10 +55,13 @@ impl World {
             );
             return;
         }
+
         let db = self.db_mut(at);
         db.flushing = None;
         db.flushed = upto.min(db.log.len()).max(db.flushed);
-        let (flushed, waits) = (db.flushed, db.waits);
+
+        let flushed = db.flushed;
+        let waits = db.waits;
         let receiving = db.receiver.clone();
         if db.is_primary() {
             if !waits {
@@ -72,6 +77,7 @@ impl World {
             }
             self.begin_replay(at);
         }
+
         self.stream_to_all(at);
         self.flush(at);
         self.checker.touch(at.unit);
@@ -102,6 +108,7 @@ impl World {
         if db.is_primary() {
             return;
         }
+
         let step = usize::try_from(step).unwrap_or(usize::MAX);
         db.replayed = db.replayed.saturating_add(step).min(db.flushed);
         if db.replayed < db.flushed {
@@ -128,8 +135,11 @@ impl World {
         if sender.sent >= flushed {
             return;
         }
-        let (conn, first) = (sender.conn, sender.sent);
+
+        let conn = sender.conn;
+        let first = sender.sent;
         sender.sent = flushed;
+
         let records: Vec<Record> = db.log[first..flushed].to_vec();
         let congestion = if self.plan.slow_link[standby] {
             self.between(0, 300 * MS)
@@ -164,6 +174,7 @@ impl World {
             self.after(RETRANSMIT, Proc::Postgres(at), again);
             return;
         }
+
         let now = self.now;
         let db = self.db_mut(at);
         let Some(sender) = db
@@ -173,6 +184,7 @@ impl World {
         else {
             return;
         };
+
         let setting = sender.setting;
         let done = db.acknowledged_by(standby, flushed, now);
         self.acknowledge(at, done, Some(setting));
@@ -205,6 +217,7 @@ impl World {
     pub fn set_names(&mut self, at: ReplicaId, setting: crate::postgres::Setting) {
         let db = self.db_mut(at);
         db.file_setting = setting;
+
         let senders: Vec<(Dc, u64)> = db
             .senders
             .iter()
@@ -218,6 +231,7 @@ impl World {
                 Event::SenderReload { at, standby, conn },
             );
         }
+
         let lag = self.reload_lag();
         self.after(lag, Proc::Postgres(at), Event::CheckpointerReload { at });
     }
@@ -246,16 +260,18 @@ impl World {
             .db(at)
             .receiver
             .as_ref()
-            .filter(|r| r.conn == conn)
-            .map(|r| r.from)
+            .filter(|receiver| receiver.conn == conn)
+            .map(|receiver| receiver.from)
         else {
             return;
         };
+
         if !self.power[from] && self.chance(500) {
             // The data was still in the failed machine's send buffer.
             self.stop_receiver(at);
             return;
         }
+
         let gap = self.db(at).log.len() < first;
         if gap || !self.net.passes(Channel::Replication, from, at.dc) {
             let again = Event::Log {
@@ -271,11 +287,13 @@ impl World {
             );
             return;
         }
+
         let now = self.now;
         let db = self.db_mut(at);
         if let Some(receiver) = db.receiver.as_mut() {
             receiver.last_contact = now;
         }
+
         let known = db.log.len() - first;
         for record in records.into_iter().skip(known) {
             db.append(
@@ -285,6 +303,7 @@ impl World {
                 record.kind,
             );
         }
+
         self.flush(at);
         self.checker.touch(at.unit);
     }
@@ -317,6 +336,7 @@ impl World {
     pub(crate) fn startup_reload(&mut self, at: ReplicaId) {
         let db = self.db_mut(at);
         db.upstream = db.file_upstream;
+
         let stale = db
             .receiver
             .as_ref()
@@ -324,6 +344,7 @@ impl World {
         if stale {
             self.stop_receiver(at);
         }
+
         if self.db(at).upstream.is_some() && self.db(at).process == Process::Standby {
             self.connect(at);
         }
@@ -340,10 +361,12 @@ impl World {
             );
             return;
         }
+
         let db = self.db_mut(at);
         let Some(receiver) = db.receiver.take() else {
             return;
         };
+
         db.flushed = db.log.len();
         let upstream = ReplicaId {
             dc: receiver.from,
@@ -367,6 +390,7 @@ impl World {
         let Some(from) = self.db(at).upstream else {
             return;
         };
+
         let source = ReplicaId {
             dc: from,
             unit: at.unit,
@@ -381,6 +405,7 @@ impl World {
         if !matches!(self.db(source).process, Process::Standby | Process::Primary) {
             return;
         }
+
         let verdict = self.db(source).accepts(self.db(at));
         self.agents[at.dc].set_mismatch(at.unit, verdict.err());
         if let Err(mismatch) = verdict {
@@ -389,7 +414,9 @@ impl World {
             });
             return;
         }
-        let (common, flushed) = (self.db(source).common(self.db(at)), self.db(at).flushed);
+
+        let common = self.db(source).common(self.db(at));
+        let flushed = self.db(at).flushed;
         if common < flushed {
             self.violate("no silent divergence", || {
                 format!(
@@ -398,9 +425,11 @@ impl World {
             });
             return;
         }
+
         let conn = self.fresh_id();
         let now = self.now;
         let db = self.db_mut(at);
+
         // What was written and never flushed is received again.
         db.log.truncate(flushed);
         db.flushing = None;
@@ -409,6 +438,7 @@ impl World {
             from,
             last_contact: now,
         });
+
         let setting = self.db(source).file_setting;
         let sender = Sender {
             conn,
@@ -449,6 +479,7 @@ impl World {
                 .as_ref()
                 .map(|receiver| (receiver.from, receiver.conn)),
         );
+
         for (dc, conn) in peers {
             if self.net.passes(Channel::Replication, at.dc, dc) && self.power[at.dc] {
                 let delay = self.net.delay(&mut self.rng, at.dc, dc);
@@ -468,19 +499,21 @@ impl World {
         let db = self.db_mut(at);
         db.senders
             .retain(|_, sender| now.saturating_sub(sender.last_contact) <= REPLICATION_TIMEOUT);
-        let silent = db
-            .receiver
-            .as_ref()
-            .is_some_and(|r| now.saturating_sub(r.last_contact) > REPLICATION_TIMEOUT);
+
+        let silent = db.receiver.as_ref().is_some_and(|receiver| {
+            now.saturating_sub(receiver.last_contact) > REPLICATION_TIMEOUT
+        });
         if silent {
             self.log(Proc::Postgres(at), || {
                 "the connection to its upstream timed out".to_owned()
             });
             self.stop_receiver(at);
         }
+
         if self.db(at).process == Process::Standby {
             self.connect(at);
         }
+
         let next = self.between(HOUSEKEEPING / 2, HOUSEKEEPING);
         self.after(next, Proc::Postgres(at), Event::Housekeeping { at });
     }
@@ -494,6 +527,7 @@ impl World {
             .iter()
             .map(|(dc, s)| (*dc, s.conn))
             .collect();
+
         for (dc, conn) in standbys {
             let peer = ReplicaId { dc, unit: at.unit };
             let holds = self
@@ -501,6 +535,7 @@ impl World {
                 .receiver
                 .as_ref()
                 .is_some_and(|receiver| receiver.conn == conn);
+
             if holds
                 && self.is_reachable(at.dc, peer)
                 && let Some(sender) = self.db_mut(at).senders.get_mut(&dc)
@@ -508,9 +543,11 @@ impl World {
                 sender.last_contact = now;
             }
         }
+
         let Some(receiver) = self.db(at).receiver.clone() else {
             return;
         };
+
         let peer = ReplicaId {
             dc: receiver.from,
             unit: at.unit,
@@ -520,6 +557,7 @@ impl World {
             .senders
             .get(&at.dc)
             .is_some_and(|sender| sender.conn == receiver.conn);
+
         if holds
             && self.is_reachable(at.dc, peer)
             && let Some(receiver) = self.db_mut(at).receiver.as_mut()

@@ -68,6 +68,7 @@ pub fn run_many(
                     if seed >= end {
                         break;
                     }
+
                     let outcome = run(seed, options);
                     each(&outcome);
                     if outcome.violation.is_some() {
@@ -81,5 +82,6 @@ pub fn run_many(
             });
         }
     });
+
     failed.into_inner().unwrap_or_else(PoisonError::into_inner)
 }

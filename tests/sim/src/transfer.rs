@@ -86,8 +86,10 @@ pub fn run(seed: u64, bug: Option<TransferBug>) -> Result<u32, String> {
             90..150 => world.begin(number),
             _ => world.commit(side),
         }
+
         world.check()?;
     }
+
     world.abort();
     for side in 0..2 {
         world.apply(side, &world.records()[side]);
@@ -100,6 +102,7 @@ pub fn run(seed: u64, bug: Option<TransferBug>) -> Result<u32, String> {
             return Err("the fence does not reopen".to_owned());
         }
     }
+
     Ok(world.switches)
 }
 
@@ -109,7 +112,8 @@ fn range(first: u16, last: u16) -> Vec<SlotRange> {
 
 impl World {
     fn new(seed: u64, bug: Option<TransferBug>) -> Self {
-        let (mut rng, now) = (ChaCha8Rng::seed_from_u64(seed), Timestamp::UNIX_EPOCH);
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let now = Timestamp::UNIX_EPOCH;
         let unit = |name: &str, slots| {
             let spec = UnitSpec {
                 application: "app".parse().expect("a valid name"),
@@ -125,10 +129,12 @@ impl World {
                 parameters: [].into(),
                 backup_repository: None,
             };
+
             let mut unit = Unit::new(name, spec.clone(), spec.initial_status(now));
             unit.status.phase = Phase::Serving;
             unit
         };
+
         Self {
             history: vec![[unit("old", range(0, SLOTS - 1)), unit("new", Vec::new())]],
             moving: range(if rng.random() { 0 } else { SLOTS / 2 }, SLOTS - 1),
@@ -174,13 +180,16 @@ impl World {
     /// A gateway and an instance with the same lagging view start a write.
     fn begin(&mut self, number: u32) {
         let slot = Slot::new(self.rng.random_range(0..SLOTS)).expect("a valid slot");
-        let (current, routes) = (self.records(), self.old_records().clone());
+        let current = self.records();
+        let routes = self.old_records().clone();
         let side = usize::from(routes[1].spec.owns(slot));
-        let (route, database) = (&routes[side], &mut self.databases[side]);
+        let route = &routes[side];
+        let database = &mut self.databases[side];
         let is_admitted = database.fence.as_ref().is_none_or(|(_, admitted)| {
             !admitted.is_empty()
                 && (*admitted == route.spec.slots || self.bug == Some(TransferBug::IgnoreSlots))
         });
+
         if !route.status.holds() && route.status.epoch == current[side].status.epoch && is_admitted
         {
             database.open.push((slot, number));
@@ -197,7 +206,8 @@ impl World {
     }
 
     fn fail_over(&mut self, side: usize) {
-        let (mut records, database) = (self.records(), &mut self.databases[side]);
+        let mut records = self.records();
+        let database = &mut self.databases[side];
         records[side].status.epoch = Epoch(records[side].status.epoch.0 + 1);
         database.open.clear();
         database.fence.clone_from(&database.replicated_fence);
@@ -221,13 +231,16 @@ impl World {
 
     /// Runs the workflow's next step.
     fn advance(&mut self) {
-        let (from, to, mut records) = (self.source, 1 - self.source, self.records());
+        let from = self.source;
+        let to = 1 - self.source;
+        let mut records = self.records();
         let Ok([source, target]) = records.get_disjoint_mut([from, to]) else {
             return;
         };
         if !target.spec.slots.is_empty() {
             return;
         }
+
         let name = |unit: &Unit| UnitId::new(unit.name()).expect("a valid name");
         let is_reckless =
             self.step == Step::Switch && self.bug == Some(TransferBug::IgnoreInterruption);
@@ -235,13 +248,16 @@ impl World {
             handover::link(&mut source.status, &name(target));
             handover::link(&mut target.status, &name(source));
         }
+
         if is_reckless {
             handover::hold(&mut source.status, self.now);
             handover::fence(&mut source.status);
         }
+
         if handover::check_link(source, target).is_err() {
             return self.abort();
         }
+
         self.step = match self.step {
             Step::Link => Step::Hold,
             Step::Hold => {
@@ -268,6 +284,7 @@ impl World {
                 if self.bug == Some(TransferBug::SkipCatchUp) {
                     self.databases[to].rows.pop_last();
                 }
+
                 let fence = self.databases[to].fence.clone();
                 self.databases[to].replicated_fence = fence;
                 Step::Switch
@@ -290,6 +307,7 @@ impl World {
         {
             return Err("a slot has no owner".to_owned());
         }
+
         for (record, database) in records.iter().zip(&self.databases) {
             if database
                 .open
@@ -301,6 +319,7 @@ impl World {
                     record.name()
                 ));
             }
+
             let owned = |rows: &BTreeSet<(Slot, u32)>| {
                 rows.iter()
                     .filter(|(slot, _)| record.spec.owns(*slot))
@@ -310,6 +329,7 @@ impl World {
                 return Err(format!("{} lacks an acknowledged commit", record.name()));
             }
         }
+
         Ok(())
     }
 }

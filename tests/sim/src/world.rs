@@ -96,6 +96,7 @@ impl World {
                 SECOND
             },
         };
+
         let clocks = std::array::from_fn(|_| clock(&mut rng));
         let plan = Plan::new(&mut rng, options, unit_count);
         let control = Control::new(&mut rng, unit_count, options);
@@ -124,6 +125,7 @@ impl World {
             last_id: 0,
             rng,
         };
+
         world.begin();
         world
     }
@@ -146,6 +148,7 @@ impl World {
             if self.violation.is_some() || self.now > self.plan.end || self.recovered() {
                 break;
             }
+
             events += 1;
             if events > EVENTS_MAX {
                 self.violate("the simulator itself", || {
@@ -153,12 +156,14 @@ impl World {
                 });
                 break;
             }
+
             let owner = event.owner;
             if let Dispatch::Run(event) = self.processes.dispatch(event) {
                 self.handle(owner, event.event);
                 self.check();
             }
         }
+
         self.check_end();
     }
 
@@ -291,11 +296,10 @@ impl World {
 
     /// Two databases of a unit: the first to change, the second to read.
     pub fn db_pair(&mut self, change: ReplicaId, read: ReplicaId) -> (&mut Postgres, &Postgres) {
-        let (c, r) = (
-            change.dc * self.unit_count + change.unit,
-            read.dc * self.unit_count + read.unit,
-        );
+        let c = change.dc * self.unit_count + change.unit;
+        let r = read.dc * self.unit_count + read.unit;
         assert_ne!(c, r, "a database does not follow itself");
+
         if c < r {
             let (left, right) = self.databases.split_at_mut(r);
             (&mut left[c], &right[0])

@@ -27,7 +27,9 @@ pub(crate) fn days(count: DayCount, from: Date, to: Date) -> i64 {
             - i64::from(from.month());
         months * 30 + last - first
     };
-    let (first, last) = (i64::from(from.day()), i64::from(to.day()));
+    let first = i64::from(from.day());
+    let last = i64::from(to.day());
+
     match count {
         DayCount::Act360 | DayCount::Act365F | DayCount::Months => days_between(from, to),
         DayCount::Thirty360 if first >= 30 => thirty(30, last.min(30)),
@@ -57,6 +59,7 @@ pub(crate) fn adjust(
     let Some((convention, calendar)) = convention.zip(calendar) else {
         return date;
     };
+
     let is_business_day = |day: &Date| {
         calendar.worked.contains(day)
             || day.weekday().to_monday_one_offset() <= 5 && !calendar.closed.contains(day)
@@ -65,6 +68,7 @@ pub(crate) fn adjust(
         let mut days = (0..=366).filter_map(|count| date.checked_add((count * step).days()).ok());
         days.find(is_business_day).unwrap_or(date)
     };
+
     match convention {
         RollConvention::Following => nearest(1),
         RollConvention::ModifiedFollowing if nearest(1).month() == date.month() => nearest(1),
@@ -94,6 +98,7 @@ mod tests {
             (date(2025, 5, 31), ModifiedFollowing, date(2025, 5, 30)),
             (date(2025, 5, 24), ModifiedFollowing, date(2025, 5, 26)),
         ];
+
         let calendars = [labour];
         for (from, convention, to) in cases {
             assert_eq!(

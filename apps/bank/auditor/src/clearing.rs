@@ -18,16 +18,15 @@ pub(crate) fn positions(input: &AuditInput, clearing: &Clearing) -> BTreeMap<Lin
             .entry((&entry.posting, &entry.entity, entry.currency))
             .or_default() += i128::from(entry.credit_minor);
     }
+
     let mut open: BTreeMap<Line, i128> = BTreeMap::new();
     for ((_, entity, currency), minor) in net_credits.into_iter().filter(|(_, minor)| *minor != 0) {
         let at = |member: &str, branch: &str| BookingEntity {
             member: member.to_owned(),
             branch: branch.to_owned(),
         };
-        let (desk, centre) = (
-            at(&entity.member, &clearing.desk),
-            at(&clearing.centre, &clearing.desk),
-        );
+        let desk = at(&entity.member, &clearing.desk);
+        let centre = at(&clearing.centre, &clearing.desk);
         let mut claim = |from: &BookingEntity, on: &BookingEntity, code: &str| {
             if from != on {
                 *open
@@ -38,8 +37,10 @@ pub(crate) fn positions(input: &AuditInput, clearing: &Clearing) -> BTreeMap<Lin
                     .or_default() += minor;
             }
         };
+
         claim(entity, &desk, &clearing.branches);
         claim(&desk, &centre, &clearing.members);
     }
+
     open
 }

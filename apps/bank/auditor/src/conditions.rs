@@ -18,6 +18,7 @@ pub(crate) fn by_account(input: &AuditInput) -> BTreeMap<&str, Vec<&Conditions>>
     for conditions in conditions.values_mut() {
         conditions.sort_by_key(|one| one.from);
     }
+
     conditions
 }
 
@@ -33,6 +34,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         .map(|account| (account.account.as_str(), account))
         .collect();
     let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
+
     // Refund credits by original posting. They go to suspense if the account cannot be credited.
     let mut refund: HashMap<&str, &Entry> = HashMap::new();
     for entry in &input.entries {
@@ -47,6 +49,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             refund.insert(taken, entry);
         }
     }
+
     let income_complete = input
         .receivables
         .as_ref()
@@ -60,18 +63,22 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
             continue;
         };
+
         let mut own = entries.remove(number).unwrap_or_default();
         own.retain(|entry| entry.code == account.principal);
+
         let refunds: Vec<&Entry> = own
             .iter()
             .filter_map(|entry| refund.get(entry.posting.as_str()).copied())
             .collect();
         own.extend(refunds.into_iter().filter(|entry| entry.account.is_none()));
         own.sort_unstable_by_key(|entry| entry.number);
+
         let Some(fees) = audit_account(account, &conditions, &own, report) else {
             report.add("conditions.fee", number, "invalid fee rate");
             continue;
         };
+
         if income_complete {
             let through_close = fees
                 .range(..=input.closed_through)
@@ -113,6 +120,7 @@ impl<'b> FeeTracker<'b> {
     fn add(&mut self, order: &'b Entry, fees: &[Fee]) -> Option<()> {
         let minor = i128::from(order.credit_minor);
         *self.daily_debits.entry(order.booked_on).or_default() -= minor.min(0);
+
         let mut costs = None;
         if let Some(fee) = fees.iter().find(|fee| fee.kind == order.kind) {
             let count = self.count(order);
@@ -123,6 +131,7 @@ impl<'b> FeeTracker<'b> {
                 0
             });
         }
+
         *self.due.entry(order.booked_on).or_default() += costs.unwrap_or(0);
         self.by_posting.insert(&order.posting, (order, costs));
         Some(())
@@ -151,22 +160,28 @@ fn audit_account(
     report: &mut Report,
 ) -> Option<BTreeMap<Date, i128>> {
     let at = &account.account;
-    let (mut orders, mut balance) = (FeeTracker::default(), 0_i128);
+    let mut orders = FeeTracker::default();
+    let mut balance = 0_i128;
     let mut taken = BTreeMap::<Date, i128>::new();
+
     // The final payout of a closed account is exempt from fees and limits.
     let last = own
         .iter()
         .rfind(|entry| entry.account.is_some())
         .map(|entry| entry.number);
     let last = last.filter(|_| account.closed.is_some());
+
     for entry in own {
         let minor = i128::from(entry.credit_minor);
         let day = entry.booked_on;
+
         // Refunds in suspense do not affect the account balance.
         balance += if entry.account.is_some() { minor } else { 0 };
+
         let Some(conditions) = effective_on(conditions, day) else {
             continue;
         };
+
         let above = |limit: Option<i64>, amount: i128| {
             limit.is_some_and(|limit| amount > i128::from(limit))
         };
@@ -177,6 +192,7 @@ fn audit_account(
                 format!("entry {} {what}", entry.number),
             );
         };
+
         match entry.kind {
             Kind::Fee => *taken.entry(day).or_default() -= minor,
             Kind::Transfer if Some(entry.number) == last => {}
@@ -188,6 +204,7 @@ fn audit_account(
                 {
                     violation("exceeds a debit limit");
                 }
+
                 if conditions
                     .balance_min_minor
                     .is_some_and(|least| balance < i128::from(least))
@@ -206,8 +223,10 @@ fn audit_account(
             _ => orders.refund(entry),
         }
     }
+
     let due = orders.due;
     report.coverage.fees += due.values().filter(|minor| **minor > 0).count() as u64;
+
     let days: BTreeSet<Date> = due.keys().chain(taken.keys()).copied().collect();
     for day in days {
         let of = |minors: &BTreeMap<Date, i128>| minors.get(&day).copied().unwrap_or(0);
@@ -218,6 +237,7 @@ fn audit_account(
             of(&due),
         );
     }
+
     Some(due)
 }
 
@@ -354,6 +374,7 @@ mod tests {
             report.is_clean() && report.coverage.fees == 1,
             "{report:#?}"
         );
+
         for (removed, rule) in [
             ("fee of b is back", "conditions.fee"),
             ("fee of c is back", "conditions.fee"),
@@ -379,11 +400,13 @@ mod tests {
             ..input.conditions[0].clone()
         };
         input.conditions.insert(0, later);
+
         let report = audited(&input);
         assert_eq!(
             report.findings[0].at, "payer on 2003-06-03",
             "discontinued fee was charged: {report:#?}"
         );
+
         input.conditions[0].balance_min_minor = Some(8_901);
         assert!(
             audited(&input).counts.contains_key("conditions.limit"),

@@ -27,6 +27,7 @@ impl<'b> Rates<'b> {
                 .or_default()
                 .insert(rate.from, &rate.rate);
         }
+
         Self(named)
     }
 
@@ -68,6 +69,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             entries.entry(account).or_default().push(entry);
         }
     }
+
     for account in &input.accounts {
         let Product::Deposit(deposit) = &account.product else {
             continue;
@@ -75,6 +77,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         if account.opened > input.closed_through {
             continue;
         }
+
         report.coverage.deposits += 1;
         let account_entries = entries
             .get(account.account.as_str())
@@ -85,6 +88,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             entries: account_entries,
             through: input.closed_through,
         };
+
         if audited.run(&rates, expected, report).is_none() {
             report.add("deposit.rate", &account.account, "missing or invalid rate");
         }
@@ -108,6 +112,7 @@ impl<'b> DepositAudit<'_, 'b> {
     ) -> Option<()> {
         let (settled, (accrued, overdraft)) = self.recompute(rates)?;
         report.coverage.settlements += settled.len() as u64;
+
         let (paid, charged) = self.check_payments(report, &settled);
         // Interest payable or receivable = settled + accrued - paid, as of the last closed day.
         let closed = || {
@@ -115,8 +120,17 @@ impl<'b> DepositAudit<'_, 'b> {
                 .iter()
                 .filter(|settlement| settlement.settled_on <= self.through)
         };
-        let payable = closed().map(|it| it.interest_minor).sum::<i128>() + accrued - paid;
-        let receivable = closed().map(|it| it.overdraft_minor).sum::<i128>() + overdraft - charged;
+        let payable = closed()
+            .map(|settlement| settlement.interest_minor)
+            .sum::<i128>()
+            + accrued
+            - paid;
+
+        let receivable = closed()
+            .map(|settlement| settlement.overdraft_minor)
+            .sum::<i128>()
+            + overdraft
+            - charged;
         let Account {
             entity, currency, ..
         } = self.account;
@@ -127,6 +141,7 @@ impl<'b> DepositAudit<'_, 'b> {
             &self.deposit.overdraft_accrued,
             -receivable,
         );
+
         Some(())
     }
 
@@ -146,6 +161,7 @@ impl<'b> DepositAudit<'_, 'b> {
                 *movements.entry(day).or_default() += i128::from(entry.credit_minor);
             }
         }
+
         movements
     }
 
@@ -162,6 +178,7 @@ impl<'b> DepositAudit<'_, 'b> {
         );
         let mut period = Period::begin(self.account.opened);
         let mut day = self.account.opened;
+
         let closing = self
             .account
             .closed
@@ -172,6 +189,7 @@ impl<'b> DepositAudit<'_, 'b> {
         } else {
             1
         };
+
         while day < end {
             balance += movements.remove(&day).unwrap_or(0);
             let interest_base = if balance < 0 {
@@ -180,6 +198,7 @@ impl<'b> DepositAudit<'_, 'b> {
                 balance / unit * unit
             };
             period.add(self.account.opened, day, interest_base, terms, rates)?;
+
             if settles(day, &terms.settles_in, terms.settles_on) {
                 let settlement = self.settle(&period, &mut carry, day, next_day(day), rates)?;
                 if terms.compounds {
@@ -188,11 +207,14 @@ impl<'b> DepositAudit<'_, 'b> {
                         - settlement.overdraft_minor;
                     *movements.entry(next_day(day)).or_default() += net;
                 }
+
                 settled.push(settlement);
                 period = Period::begin(next_day(day));
             }
+
             day = next_day(day);
         }
+
         let mut accrued = (0, 0);
         if closing.is_none_or(|closed| closed > self.through) {
             let interest = period.value(self.account.opened, self.through, terms, rates)?;
@@ -201,9 +223,11 @@ impl<'b> DepositAudit<'_, 'b> {
                 period.overdraft(terms)?.plus(&carry.1).rounded(),
             );
         }
+
         if let Some(closed) = closing {
             settled.push(self.settle(&period, &mut carry, closed, closed, rates)?);
         }
+
         Some((settled, accrued))
     }
 
@@ -220,13 +244,15 @@ impl<'b> DepositAudit<'_, 'b> {
             .value(self.account.opened, rate_of, terms, rates)?
             .plus(&carry.0);
         let owed = period.overdraft(terms)?.plus(&carry.1);
-        let (interest_minor, overdraft_minor) = (exact.rounded(), owed.rounded());
+        let interest_minor = exact.rounded();
+        let overdraft_minor = owed.rounded();
         let tax_minor = match &terms.tax {
             None => 0,
             Some(tax) => parse_rate(rates.on(rate_of, tax)?)?
                 .scaled(interest_minor.max(0), 1)
                 .rounded(),
         };
+
         let left = |exact: &Fraction, settled: i128| match terms.remainder {
             Remainder::Carried => exact.plus(&Fraction::new(-settled, 1)).reduced(),
             Remainder::Dropped => Fraction::zero(),
@@ -248,8 +274,11 @@ impl<'b> DepositAudit<'_, 'b> {
         let last = next_day(self.through);
         let (mut interest, mut tax): (BTreeMap<Date, i128>, BTreeMap<Date, i128>) =
             Default::default();
-        let (mut through_close, mut charged, mut charged_through_close) = (0, 0, 0);
+        let mut through_close = 0;
+        let mut charged = 0;
+        let mut charged_through_close = 0;
         let mut backdated = false;
+
         for entry in self.entries.iter().filter(|entry| entry.booked_on <= last) {
             let minor = i128::from(entry.credit_minor);
             if entry.kind == Kind::Interest && entry.code == self.deposit.accrued {
@@ -268,6 +297,7 @@ impl<'b> DepositAudit<'_, 'b> {
                 backdated = true;
             }
         }
+
         let at = &self.account.account;
         let sum = |paid: &BTreeMap<Date, i128>| paid.values().sum::<i128>();
         let due = |of: fn(&Settlement) -> i128| settled.iter().map(of).sum::<i128>();
@@ -275,21 +305,34 @@ impl<'b> DepositAudit<'_, 'b> {
             "deposit.interest",
             at,
             sum(&interest),
-            due(|s| s.interest_minor),
+            due(|settlement| settlement.interest_minor),
         );
-        report.compare("deposit.tax", at, sum(&tax), due(|s| s.tax_minor));
-        report.compare("deposit.overdraft", at, charged, due(|s| s.overdraft_minor));
+        report.compare(
+            "deposit.tax",
+            at,
+            sum(&tax),
+            due(|settlement| settlement.tax_minor),
+        );
+        report.compare(
+            "deposit.overdraft",
+            at,
+            charged,
+            due(|settlement| settlement.overdraft_minor),
+        );
+
         if !backdated {
             // Closure on the day after a settlement produces two payments with the same date.
             let mut due: BTreeMap<Date, i128> = BTreeMap::new();
             for settlement in settled {
                 *due.entry(settlement.paid_on).or_default() += settlement.interest_minor;
             }
+
             for (day, due) in due {
                 let paid = interest.get(&day).copied().unwrap_or(0);
                 report.compare("deposit.settlement", format!("{at} on {day}"), paid, due);
             }
         }
+
         (through_close, charged_through_close)
     }
 }
@@ -328,6 +371,7 @@ impl<'b> Period<'b> {
         } else {
             day
         };
+
         if interest_base < 0 {
             if let Some(overdraft) = &terms.overdraft {
                 let rate = rates.on(rate_of, overdraft)?;
@@ -336,6 +380,7 @@ impl<'b> Period<'b> {
             }
             return Some(());
         }
+
         for (tier, share) in split_by_tier(terms, interest_base) {
             let minor_days = share * i128::from(interest_days);
             if terms.fixing == Fixing::SettlementDay {
@@ -345,6 +390,7 @@ impl<'b> Period<'b> {
                 *self.by_rate.entry(rate).or_default() += minor_days;
             }
         }
+
         Some(())
     }
 
@@ -370,10 +416,12 @@ impl<'b> Period<'b> {
         for (rate, minor_days) in &self.by_rate {
             sum = sum.plus(&parse_rate(*rate)?.scaled(*minor_days, year));
         }
+
         for (tier, minor_days) in &self.by_tier {
             let rate = rates.on(on.max(opened), &terms.tiers[*tier].rate)?;
             sum = sum.plus(&parse_rate(rate)?.scaled(*minor_days, year));
         }
+
         Some(sum)
     }
 }

@@ -17,6 +17,7 @@ pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
     {
         postings.entry(&entry.posting).or_default().push(entry);
     }
+
     report.coverage.exchanges = postings.len() as u64;
     for exchange in &input.exchanges.deals {
         match postings.remove(exchange.posting.as_str()).as_deref() {
@@ -33,6 +34,7 @@ pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
             ),
         }
     }
+
     for posting in postings.into_keys() {
         report.add("exchange.rate", posting, "no exchange rate was recorded");
     }
@@ -61,6 +63,7 @@ fn check_deal(
                 &rate.selling
             }
         });
+
         let is_known = match price {
             None => currency == Currency::CNY,
             Some(price) => currency != Currency::CNY && prices.any(|known| known == price),
@@ -73,6 +76,7 @@ fn check_deal(
             );
         }
     }
+
     match convert(exchange, source, received.currency) {
         Some(minor) => report.compare("exchange.amount", at, received.credit_minor.into(), minor),
         None => report.add("exchange.rate", at, "rate is not a positive number"),
@@ -90,6 +94,7 @@ fn convert(exchange: &Exchange, source: &Entry, currency: Currency) -> Option<i1
     let received = yuan
         .times(&units(currency))
         .divided(&price(&exchange.sold_at)?)?;
+
     // floor(x) = round_half_up(x - 1/2).
     Some(received.plus(&Fraction::new(-1, 2)).rounded())
 }
@@ -143,6 +148,7 @@ mod tests {
             bought_at: Some("7.1231".into()),
             sold_at: None,
         };
+
         let exchanges = Exchanges {
             rates: vec![rate(10, "7.1231"), rate(60, "7.1")],
             deals: vec![deal],
@@ -156,7 +162,8 @@ mod tests {
     #[test]
     fn checks_amounts_and_rates() {
         let violations = |change: fn(&mut AuditInput)| {
-            let (mut input, mut report) = (fixture(), Report::default());
+            let mut input = fixture();
+            let mut report = Report::default();
             change(&mut input);
             audit(&input, &mut report);
             assert_eq!(report.coverage.exchanges, 1);
@@ -180,13 +187,16 @@ mod tests {
             violations(|input| drop(input.exchanges.rates.remove(0))),
             ["exchange.rate"]
         );
+
         // A future rate, and the selling instead of the buying rate.
         for price in ["7.1", "7.2"] {
-            let (mut input, mut report) = (fixture(), Report::default());
+            let mut input = fixture();
+            let mut report = Report::default();
             input.exchanges.deals[0].bought_at = Some(price.into());
             audit(&input, &mut report);
             assert!(report.counts.contains_key("exchange.rate"), "{price}");
         }
+
         assert_eq!(
             violations(|input| drop(input.entries.remove(3))),
             ["exchange.entries"]

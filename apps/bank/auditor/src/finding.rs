@@ -79,7 +79,8 @@ impl Report {
         let count = self.counts.entry(rule.to_owned()).or_default();
         *count += 1;
         if *count <= FINDINGS_PER_RULE_MAX as u64 {
-            let (at, detail) = (at.to_string(), detail.to_string());
+            let at = at.to_string();
+            let detail = detail.to_string();
             self.findings.push(Finding {
                 rule: rule.to_owned(),
                 at,

@@ -42,9 +42,10 @@ impl Fraction {
             .map_or((1, text), |digits| (-1, digits));
         let (whole, decimals) = digits.split_once('.').unwrap_or((digits, ""));
         let all = format!("{whole}{decimals}");
-        if all.is_empty() || all.len() > 30 || !all.bytes().all(|b| b.is_ascii_digit()) {
+        if all.is_empty() || all.len() > 30 || !all.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
+
         let ten = BigInt::from(10);
         let denom = ten.pow(u32::try_from(decimals.len()).ok()?);
         Some(Self {
@@ -92,10 +93,12 @@ impl Fraction {
 
     /// Reduces to lowest terms, which bounds the size of long-running sums.
     pub(crate) fn reduced(&self) -> Self {
-        let (mut a, mut b) = (self.numer.clone(), self.denom.clone());
+        let mut a = self.numer.clone();
+        let mut b = self.denom.clone();
         while b != BigInt::from(0) {
             (a, b) = (b.clone(), a % b);
         }
+
         let common = if a < BigInt::from(0) { -a } else { a };
         Self {
             numer: &self.numer / &common,
@@ -119,11 +122,14 @@ impl Fraction {
 
     /// Rounds half up to an integer.
     pub(crate) fn rounded(&self) -> i128 {
-        let (numer, denom): (BigInt, BigInt) = (&self.numer * 2 + &self.denom, &self.denom * 2);
+        let numer: BigInt = &self.numer * 2 + &self.denom;
+        let denom: BigInt = &self.denom * 2;
         let whole = &numer / &denom;
+
         // `BigInt` division truncates toward zero; correct it to floor.
         let cut = &whole * &denom > numer;
         let floor = if cut { whole - 1 } else { whole };
+
         // Saturate on overflow: the result then differs from any posted amount.
         i128::try_from(floor).unwrap_or(i128::MAX)
     }
@@ -157,6 +163,7 @@ mod tests {
                 .rounded(),
             60
         );
+
         for bad in ["", "%", "1,5%", "1", "1e3%", "--1%", "٣%"] {
             assert!(Fraction::percent(bad).is_none(), "{bad}");
         }

@@ -424,6 +424,7 @@ pub(crate) mod tests {
                 refund_of: None,
             }
         };
+
         AuditInput {
             closed_through,
             accounts: Vec::new(),

@@ -65,6 +65,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &ExpectedBalances, report: &mu
         .iter()
         .map(|account| account.principal.as_str())
         .collect();
+
     for entry in input
         .entries
         .iter()
@@ -78,10 +79,12 @@ pub(crate) fn audit(input: &AuditInput, expected: &ExpectedBalances, report: &mu
             report.add("ledger.no_account", entry.number, detail);
         }
     }
+
     if let Some(clearing) = &input.clearing {
         for (line, credit) in clearing::positions(input, clearing) {
             lines.entry(line).or_default().add(credit);
         }
+
         // Intermember positions must be zero after daily settlement.
         for (line, turnover) in lines
             .iter()
@@ -95,8 +98,10 @@ pub(crate) fn audit(input: &AuditInput, expected: &ExpectedBalances, report: &mu
             );
         }
     }
+
     report.coverage.lines = lines.len() as u64;
     check_trial_balance(input, &lines, report);
+
     let named = |line: &&Line| expected.codes.contains(&line.2);
     let entities: BTreeSet<&Line> = lines
         .keys()
@@ -104,6 +109,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &ExpectedBalances, report: &mu
         .chain(expected.credits.keys())
         .collect();
     let unverifiable = unverifiable_lines(input);
+
     for line in entities
         .into_iter()
         .filter(|line| !unverifiable.contains(*line))
@@ -130,6 +136,7 @@ fn unverifiable_lines(input: &AuditInput) -> BTreeSet<Line> {
         unverifiable
             .extend(codes.map(|code| (account.entity.clone(), account.currency, code.clone())));
     }
+
     unverifiable
 }
 
@@ -146,16 +153,20 @@ fn check_trial_balance(input: &AuditInput, lines: &BTreeMap<Line, Turnover>, rep
         if reported.insert(line.clone(), turnover).is_some() {
             report.add("trial.twice", line_label(&line), "duplicate line");
         }
+
         *sums.entry((&row.entity, row.currency)).or_default() +=
             row.debits_minor - row.credits_minor;
     }
+
     for ((entity, currency), difference) in sums {
         let at = format!("{}/{} {currency}", entity.member, entity.branch);
         report.compare("trial.unbalanced", at, difference, 0);
     }
+
     for line in lines.keys().chain(reported.keys()).collect::<BTreeSet<_>>() {
         let of = |from: &BTreeMap<Line, Turnover>| from.get(line).copied().unwrap_or_default();
-        let (actual, expected) = (of(&reported), of(lines));
+        let actual = of(&reported);
+        let expected = of(lines);
         let is_clearing =
             |clearing: &Clearing| line.2 == clearing.branches || line.2 == clearing.members;
         if input.clearing.as_ref().is_some_and(is_clearing) {
@@ -169,6 +180,7 @@ fn check_trial_balance(input: &AuditInput, lines: &BTreeMap<Line, Turnover>, rep
             );
             continue;
         }
+
         report.compare(
             "trial.debits",
             line_label(line),

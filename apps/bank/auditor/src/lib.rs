@@ -31,6 +31,7 @@ pub use input::AuditInput;
 pub fn audit(input: &AuditInput) -> Report {
     let mut report = Report::default();
     postings::audit(input, &mut report);
+
     let mut expected = ledger::ExpectedBalances::default();
     deposits::audit(input, &mut expected, &mut report);
     time_deposits::audit(input, &mut expected, &mut report);
@@ -40,6 +41,7 @@ pub fn audit(input: &AuditInput) -> Report {
     receivables::audit(input, &mut expected, &mut report);
     payments::audit(input, &mut expected, &mut report);
     exchange::audit(input, &mut report);
+
     // Must follow the subledger checks because it adjusts their expected balances.
     year_end::audit(input, &mut expected, &mut report);
     ledger::audit(input, &expected, &mut report);

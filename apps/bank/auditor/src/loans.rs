@@ -29,6 +29,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             entries.entry(account).or_default().push(entry);
         }
     }
+
     for account in &input.accounts {
         let Product::Loan(loan) = &account.product else {
             continue;
@@ -36,12 +37,14 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         if account.opened > input.closed_through {
             continue;
         }
+
         report.coverage.loans += 1;
         let scheduled = if loan.revolving.is_some() {
             Some(Vec::new())
         } else {
             schedule(loan, account.opened)
         };
+
         let Some(rows) = scheduled else {
             report.add(
                 "loan.agreement",
@@ -50,6 +53,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
             continue;
         };
+
         let account_entries = entries
             .get(account.account.as_str())
             .map_or(&[][..], Vec::as_slice);
@@ -71,6 +75,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             penalty: Fraction::zero(),
             paid: RepaymentTotals::default(),
         };
+
         if replay
             .run(account_entries, input.closed_through, report)
             .is_none()
@@ -82,6 +87,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
             continue;
         }
+
         replay.expect(input.closed_through, expected, report);
     }
 }
@@ -120,6 +126,7 @@ impl<'b> LoanReplay<'b> {
         if let Some(terms) = &self.loan.revolving {
             return parse_rate(self.rates.on(day, &terms.rate)?);
         }
+
         let floating = self.loan.floating.as_ref();
         match floating.and_then(|floating| {
             Some((
@@ -146,7 +153,9 @@ impl<'b> LoanReplay<'b> {
             DayCount::Months => days_between(from, day).min(interest_days),
             count => days(count, from, day),
         };
-        let (mut day, mut sum) = (from, Fraction::zero());
+
+        let mut day = from;
+        let mut sum = Fraction::zero();
         while day < to {
             let minor_days = minor * i128::from(elapsed(next_day(day)) - elapsed(day));
             let earned = self
@@ -155,6 +164,7 @@ impl<'b> LoanReplay<'b> {
             sum = sum.plus(&earned).reduced();
             day = next_day(day);
         }
+
         Some(sum.rounded())
     }
 
@@ -180,16 +190,19 @@ impl<'b> LoanReplay<'b> {
         if self.loan.floating.is_none() || day == self.account.opened {
             return Some(());
         }
+
         let rate = self.rate(day)?;
         if rate.equals(&self.rate(day.yesterday().ok()?)?) {
             return Some(());
         }
+
         let later = self
             .rows
             .split_off(self.rows.iter().take_while(|row| row.is_past(day)).count());
         let Some(remaining) = later.first().map(|row| row.opening) else {
             return Some(());
         };
+
         let periods: Vec<Period> = later.iter().map(|row| row.period).collect();
         self.reschedule(
             remaining,
@@ -209,6 +222,7 @@ impl<'b> LoanReplay<'b> {
         let Some(terms) = &loan.revolving else {
             return Some(());
         };
+
         let overdue: i128 = self
             .rows
             .iter()
@@ -220,10 +234,12 @@ impl<'b> LoanReplay<'b> {
         let minor_days = (self.outstanding() - overdue) * i128::from(interest_days);
         let earned = self.rate(day)?.scaled(minor_days, year(terms.days));
         self.unbilled.sum = self.unbilled.sum.plus(&earned);
+
         let months: Vec<i8> = (1..=12).collect();
         if !settles(day, &months, terms.billed_on) {
             return Some(());
         }
+
         let interest = self.unbilled.sum.rounded();
         let remaining = self
             .unbilled
@@ -234,10 +250,12 @@ impl<'b> LoanReplay<'b> {
             from: next_day(day),
             sum: remaining,
         };
+
         let mut due = next_day(day);
         while !settles(due, &months, terms.billed_on) {
             due = next_day(due);
         }
+
         let billed: i128 = self.rows.iter().map(|row| row.principal_open).sum();
         let free = self.outstanding() - billed;
         let share = Fraction::percent(&terms.minimum)?.scaled(free, 1).rounded();
@@ -248,6 +266,7 @@ impl<'b> LoanReplay<'b> {
             interest_days: 0,
         };
         self.rows.push(Row::new(period, free, principal, interest));
+
         Some(())
     }
 
@@ -268,6 +287,7 @@ impl<'b> LoanReplay<'b> {
                 *draws.entry(entry.booked_on).or_default() -= i128::from(entry.credit_minor);
             }
         }
+
         if let Some((day, _)) = by_day
             .iter()
             .find(|(day, _)| !(self.account.opened..=through).contains(day))
@@ -278,11 +298,13 @@ impl<'b> LoanReplay<'b> {
                 format!("a repayment has the value date {day}"),
             );
         }
+
         let mut day = self.account.opened;
         loop {
             if self.loan.written_off == Some(day) {
                 return Some(());
             }
+
             self.adjust_due_dates(day);
             self.expire_grace(day);
             for prepayment in self
@@ -293,24 +315,29 @@ impl<'b> LoanReplay<'b> {
             {
                 self.prepay(prepayment)?;
             }
+
             for (code, minor) in by_day.remove(&day).unwrap_or_default() {
                 self.pay(code, minor, day, report);
             }
+
             self.disbursed += draws.remove(&day).unwrap_or(0);
             self.bill(day)?;
             self.reprice(day)?;
+
             let penalty_rate = self.rate(day)?.times(&factor);
             self.accrue_penalty(day, &penalty_rate);
             if day >= through {
                 return Some(());
             }
+
             day = next_day(day);
         }
     }
 
     /// Adjusts future due dates using the calendar effective on `day`.
     fn adjust_due_dates(&mut self, day: Date) {
-        let (convention, calendars) = (self.loan.convention, &self.input.holidays);
+        let convention = self.loan.convention;
+        let calendars = &self.input.holidays;
         for row in self
             .rows
             .iter_mut()
@@ -342,6 +369,7 @@ impl<'b> LoanReplay<'b> {
         let later = self.rows.split_off(at);
         let current = later.first()?;
         let minor = i128::from(prepayment.minor);
+
         // The day's own rate is only final at end of day.
         let as_of = prepayment.on.yesterday().ok()?;
         let rate = self.rate(as_of)?;
@@ -362,6 +390,7 @@ impl<'b> LoanReplay<'b> {
             }
             _ => payment_rule(self.loan, &rate, remaining, &periods)?,
         };
+
         let repaid = Period {
             due: prepayment.on,
             ..current.period
@@ -379,6 +408,7 @@ impl<'b> LoanReplay<'b> {
             .rows
             .iter_mut()
             .filter(|row| revolving || row.payable <= day);
+
         if code == self.account.principal {
             self.paid.principal += minor;
             due.for_each(|row| allocate(&mut row.principal_open, &mut remaining));
@@ -392,6 +422,7 @@ impl<'b> LoanReplay<'b> {
             self.paid.penalty += minor;
             remaining = (self.paid.penalty - self.penalty.rounded()).max(0);
         }
+
         if remaining != 0 || minor < 0 {
             let detail = format!("the entries on {code} pay {remaining} that was not due on {day}");
             report.add("loan.not_due", &self.account.account, detail);
@@ -400,12 +431,14 @@ impl<'b> LoanReplay<'b> {
 
     /// Accrues one day of penalty interest on unpaid instalments.
     fn accrue_penalty(&mut self, day: Date, rate: &Fraction) {
-        let (count, grace) = (self.loan.penalty_days, i64::from(self.loan.grace_days));
+        let count = self.loan.penalty_days;
+        let grace = i64::from(self.loan.grace_days);
         for row in self.rows.iter_mut().filter(|row| row.payable <= day) {
             if !row.is_open() {
                 row.in_grace = Fraction::zero();
                 continue;
             }
+
             let interest_days =
                 days(count, row.payable, next_day(day)) - days(count, row.payable, day);
             let on = row.principal_open
@@ -416,6 +449,7 @@ impl<'b> LoanReplay<'b> {
                 };
             let cost = rate.scaled(on * i128::from(interest_days), year(count));
             let counts = days_between(row.payable, day) > grace;
+
             let sum = if counts {
                 &mut self.penalty
             } else {
@@ -441,8 +475,10 @@ impl<'b> LoanReplay<'b> {
             for code in codes.into_iter().chain([&self.account.principal]) {
                 expected.add(&self.account.entity, self.account.currency, code, 0);
             }
+
             return;
         }
+
         let Some(risk) = self.input.risk.iter().rfind(|risk| risk.from <= day) else {
             return report.add(
                 "loan.agreement",
@@ -450,6 +486,7 @@ impl<'b> LoanReplay<'b> {
                 "no effective risk table",
             );
         };
+
         let overdue = self
             .rows
             .iter()
@@ -459,7 +496,9 @@ impl<'b> LoanReplay<'b> {
             .max()
             .unwrap_or(0);
         let overdue = u32::try_from(overdue).unwrap_or(u32::MAX);
-        let (mut interest, mut penalty) = (self.paid.interest, self.paid.penalty);
+        let mut interest = self.paid.interest;
+        let mut penalty = self.paid.penalty;
+
         if overdue <= risk.suspended_after_days {
             let accrued: i128 = match self.loan.revolving {
                 Some(_) => {
@@ -471,6 +510,7 @@ impl<'b> LoanReplay<'b> {
             interest = interest.max(accrued);
             penalty = penalty.max(self.penalty.rounded());
         }
+
         let outstanding = self.outstanding();
         let Some(allowance) = provision(risk, overdue, outstanding) else {
             return report.add(
@@ -479,6 +519,7 @@ impl<'b> LoanReplay<'b> {
                 "invalid provision rate",
             );
         };
+
         let mut add = |code: &str, credit| {
             expected.add(&self.account.entity, self.account.currency, code, credit);
         };
@@ -516,6 +557,7 @@ fn last_repricing(floating: &FloatingTerms, drawn: Date, day: Date) -> Option<Da
     while let Some(next) = years.next().filter(|next| *next <= day) {
         last = Some(next);
     }
+
     last
 }
 
@@ -528,7 +570,8 @@ fn allocate(open: &mut i128, remaining: &mut i128) {
 /// Returns an instalment's straight-line accrued interest at the end of `day`.
 fn earned(row: &Row, day: Date) -> i128 {
     let Period { from, due, .. } = row.period;
-    let (elapsed, all) = (days_between(from, next_day(day)), days_between(from, due));
+    let elapsed = days_between(from, next_day(day));
+    let all = days_between(from, due);
     if elapsed >= all {
         row.interest
     } else {

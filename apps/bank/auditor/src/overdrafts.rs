@@ -17,6 +17,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
     let Some(code) = &input.overdraft_allowance else {
         return;
     };
+
     expected.track(code);
     // Loans are provisioned separately.
     let is_loan = |account: &Account| match &account.product {
@@ -30,6 +31,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         .filter(|account| !is_loan(account))
         .map(|account| (account.account.as_str(), account))
         .collect();
+
     let mut movements: BTreeMap<&str, BTreeMap<Date, i128>> = BTreeMap::new();
     for entry in &input.entries {
         let day = entry.booked_on.max(entry.value_on);
@@ -48,10 +50,12 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             *of_day += i128::from(entry.credit_minor);
         }
     }
+
     for (number, movements) in movements {
         let Some((since, owed)) = current_overdraft(&movements) else {
             continue;
         };
+
         report.coverage.overdrafts += 1;
         let days = u32::try_from(days_between(since, input.closed_through)).unwrap_or(u32::MAX);
         let late = if days > GRACE_DAYS { days } else { 0 };
@@ -63,6 +67,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             report.add("overdraft.class", number, "no effective provision rate");
             continue;
         };
+
         let Account {
             entity, currency, ..
         } = deposits[number];
@@ -72,7 +77,8 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
 
 /// Returns the start date and amount of the current overdraft, if any.
 fn current_overdraft(movements: &BTreeMap<Date, i128>) -> Option<(Date, i128)> {
-    let (mut balance, mut since) = (0, None);
+    let mut balance = 0;
+    let mut since = None;
     for (day, minor) in movements {
         balance += minor;
         since = (balance < 0).then(|| since.unwrap_or(*day));

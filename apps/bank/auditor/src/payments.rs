@@ -31,6 +31,7 @@ impl<'b> PaymentTotals<'b> {
         } else if entry.code == interbank.nostro {
             self.nostro += minor;
         }
+
         self.accounts.extend(entry.account.as_deref());
     }
 }
@@ -39,14 +40,17 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
     let Some(interbank) = &input.interbank else {
         return;
     };
+
     // Only payments may post to these codes.
     expected.track(&interbank.in_transit);
     expected.track(&interbank.nostro);
+
     let mut totals: BTreeMap<&str, PaymentTotals<'_>> = BTreeMap::new();
     for entry in &input.entries {
         let Some(payment) = entry.payment.as_deref() else {
             continue;
         };
+
         totals.entry(payment).or_default().add(entry, interbank);
         let is_interbank = entry.code == interbank.in_transit || entry.code == interbank.nostro;
         if is_interbank && entry.booked_on <= input.closed_through {
@@ -58,6 +62,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
         }
     }
+
     report.coverage.payments = totals.len() as u64;
     for (payment, totals) in &totals {
         if totals.accounts.len() > 1 {
@@ -68,6 +73,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
         }
     }
+
     for record in &interbank.records {
         let totals = totals.remove(record.payment.as_str());
         if totals.is_none()
@@ -81,8 +87,10 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
             continue;
         }
+
         check_completed(record, &totals.unwrap_or_default(), report);
     }
+
     // Payments without a clearing record must be outbound and in transit.
     for (payment, totals) in totals {
         if totals.sent == 0 {
@@ -93,6 +101,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
             continue;
         }
+
         report.compare("payment.under_way", payment, totals.in_transit, totals.sent);
         report.compare("payment.held", payment, totals.nostro, 0);
     }
@@ -108,6 +117,7 @@ fn check_completed(record: &ClearingRecord, totals: &PaymentTotals<'_>, report: 
     };
     report.compare("payment.under_way", &record.payment, totals.in_transit, 0);
     report.compare("payment.held", &record.payment, totals.nostro, nostro);
+
     let sent = if record.direction == PaymentDirection::Out {
         minor
     } else {

@@ -10,6 +10,7 @@ pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
     report.coverage.entries = input.entries.len() as u64;
     check_postings(input, report);
     check_closed_days(input, report);
+
     let accounts: HashMap<&str, &Account> = input
         .accounts
         .iter()
@@ -18,6 +19,7 @@ pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
     if accounts.len() != input.accounts.len() {
         report.add("account.twice", "the list of accounts", "duplicate account");
     }
+
     let mut account_entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
     for entry in &input.entries {
         let Some(number) = entry.account.as_deref() else {
@@ -37,6 +39,7 @@ pub(crate) fn audit(input: &AuditInput, report: &mut Report) {
             }
         }
     }
+
     check_balances(input, &accounts, account_entries, report);
 }
 
@@ -54,6 +57,7 @@ fn check_postings(input: &AuditInput, report: &mut Report) {
         }
         postings.entry(&entry.posting).or_default().push(entry);
     }
+
     report.coverage.postings = postings.len() as u64;
     for (posting, entries) in postings {
         let mut sums: BTreeMap<(Option<&BookingEntity>, Currency), i128> = BTreeMap::new();
@@ -61,6 +65,7 @@ fn check_postings(input: &AuditInput, report: &mut Report) {
             let entity = input.clearing.is_none().then_some(&entry.entity);
             *sums.entry((entity, entry.currency)).or_default() += i128::from(entry.credit_minor);
         }
+
         for ((entity, currency), sum) in sums {
             let entity = entity
                 .map(|entity| format!("{}/{} ", entity.member, entity.branch))
@@ -72,6 +77,7 @@ fn check_postings(input: &AuditInput, report: &mut Report) {
                 0,
             );
         }
+
         let first = entries[0];
         if entries
             .iter()
@@ -113,6 +119,7 @@ fn check_entry(account: &Account, entry: &Entry, report: &mut Report) {
         let detail = format!("{} on an account in {}", entry.currency, account.currency);
         report.add("entry.currency", entry.number, detail);
     }
+
     if entry.code == account.principal && entry.entity != account.entity {
         report.add(
             "entry.place",
@@ -120,6 +127,7 @@ fn check_entry(account: &Account, entry: &Entry, report: &mut Report) {
             format!("{} belongs to another entity", account.account),
         );
     }
+
     if entry.booked_on < account.opened
         || account
             .closed
@@ -150,12 +158,14 @@ fn check_balances<'b>(
             );
         }
     }
+
     for account in &input.accounts {
         report.coverage.balances += 1;
         let mut entries = account_entries
             .remove(account.account.as_str())
             .unwrap_or_default();
         entries.sort_unstable_by_key(|entry| entry.number);
+
         let limited = !matches!(account.product, Product::Loan(_));
         let mut balance = 0_i128;
         for entry in entries {
@@ -168,12 +178,14 @@ fn check_balances<'b>(
                 report.add("balance.below_limit", &account.account, detail);
             }
         }
+
         match reported.get(account.account.as_str()) {
             None => report.add("balance.missing", &account.account, "no reported balance"),
             Some(actual) => {
                 report.compare("balance", &account.account, i128::from(*actual), balance)
             }
         }
+
         if account.closed.is_some() {
             report.compare("balance.closed", &account.account, balance, 0);
         }

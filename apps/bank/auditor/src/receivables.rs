@@ -14,6 +14,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
     let Some(receivables) = &input.receivables else {
         return;
     };
+
     expected.track(&receivables.code);
     let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
     for entry in &input.entries {
@@ -29,14 +30,17 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             None => {}
         }
     }
+
     let mut dormant: HashMap<&str, Vec<&DormancyPeriod>> = HashMap::new();
     for period in &receivables.dormant {
         dormant.entry(&period.account).or_default().push(period);
     }
+
     let conditions = by_account(input);
     for account in &input.accounts {
         let mut own = entries.remove(account.account.as_str()).unwrap_or_default();
         own.sort_unstable_by_key(|entry| entry.number);
+
         let (movements, debts): (Vec<&Entry>, Vec<&Entry>) = own
             .into_iter()
             .filter(|entry| entry.code == account.principal || entry.code == receivables.code)
@@ -49,11 +53,13 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             dormant,
             through: input.closed_through,
         };
+
         report.coverage.receivables += debtor
             .debts
             .iter()
             .filter(|debt| debt.credit_minor < 0)
             .count() as u64;
+
         let charged = debtor.check_causes(report);
         let conditions = conditions
             .get(account.account.as_str())
@@ -67,6 +73,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
                 due.values().sum(),
             );
         }
+
         for day in charged.keys().chain(due.keys()).collect::<BTreeSet<_>>() {
             let of = |minors: &BTreeMap<Date, i128>| minors.get(day).copied().unwrap_or(0);
             report.compare(
@@ -76,6 +83,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
                 of(&due),
             );
         }
+
         debtor.check_collections(receivables.restricted.contains(&account.account), report);
         let owed = debtor.owed(debtor.through);
         expected.add(&account.entity, account.currency, &receivables.code, -owed);
@@ -116,6 +124,7 @@ impl Debtor<'_> {
                 }
                 continue;
             };
+
             let taken = self
                 .movements
                 .get(advance + 1)
@@ -128,6 +137,7 @@ impl Debtor<'_> {
                 report.add("receivable.reason", &self.account.account, detail);
             }
         }
+
         charged
     }
 
@@ -144,6 +154,7 @@ impl Debtor<'_> {
         if opening_minor != 0 && day <= self.through {
             due.insert(day, i128::from(opening_minor));
         }
+
         while day <= self.through
             && conditions
                 .iter()
@@ -159,8 +170,10 @@ impl Debtor<'_> {
             if next_day(day) == day {
                 break;
             }
+
             day = next_day(day);
         }
+
         due
     }
 
@@ -188,6 +201,7 @@ impl Debtor<'_> {
                     format!("entry {} exceeds the debt", debt.number),
                 );
             }
+
             if minor > 0 {
                 *taken.entry(debt.booked_on).or_default() += minor;
                 let by_then = self
@@ -207,9 +221,11 @@ impl Debtor<'_> {
                 }
             }
         }
+
         let Some(first) = self.debts.first() else {
             return;
         };
+
         let mut day = first.booked_on;
         while day < self.through && !restricted {
             let next = next_day(day);
@@ -219,6 +235,7 @@ impl Debtor<'_> {
                 let detail = format!("collected {taken} on {next}, expected {collectible}");
                 report.add("receivable.left", at, detail);
             }
+
             day = next;
         }
     }
@@ -236,6 +253,7 @@ impl Debtor<'_> {
             .movements
             .iter()
             .rposition(|entry| entry.booked_on <= day);
+
         let mut balance = 0;
         for (at, entry) in self
             .movements
@@ -250,10 +268,12 @@ impl Debtor<'_> {
             if entry.booked_on <= day || !collects {
                 balance += minor(&entry);
             }
+
             if from.is_none_or(|from| at >= from) {
                 minimum = minimum.min(balance);
             }
         }
+
         minimum
     }
 }

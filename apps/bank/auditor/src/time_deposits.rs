@@ -20,6 +20,7 @@ const YEAR: i32 = 360;
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
     let rates = Rates::new(input);
     let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
+
     // Include the next, still open day: it carries the payments of the last settlement.
     let last = next_day(input.closed_through);
     for entry in input.entries.iter().filter(|entry| entry.booked_on <= last) {
@@ -27,6 +28,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             entries.entry(account).or_default().push(entry);
         }
     }
+
     for account in &input.accounts {
         let Product::Time(deposit) = &account.product else {
             continue;
@@ -34,6 +36,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
         if account.opened > input.closed_through {
             continue;
         }
+
         report.coverage.time_deposits += 1;
         let own = entries
             .get(account.account.as_str())
@@ -49,6 +52,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             exercised: Vec::new(),
             paid: BTreeMap::new(),
         };
+
         let Some(accrued) = replay.run(own, input.closed_through) else {
             report.add(
                 "time_deposit.rate",
@@ -57,6 +61,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             );
             continue;
         };
+
         replay.compare(own, accrued, input.closed_through, expected, report);
     }
 }
@@ -97,6 +102,7 @@ impl<'b> DepositReplay<'b> {
         };
         let sums = self.paid.entry(day).or_default();
         *sums = (sums.0 + interest, sums.1 + tax);
+
         Some(interest - tax)
     }
 
@@ -110,31 +116,40 @@ impl<'b> DepositReplay<'b> {
         for entry in own.iter().filter(principal) {
             movements.entry(entry.booked_on).or_default().push(entry);
         }
-        let (mut day, mut accrued) = (self.account.opened, 0);
+
+        let mut day = self.account.opened;
+        let mut accrued = 0;
         while day <= next_day(through) {
             if let Some(term) = self.deposit.term.as_ref().filter(|_| self.principal > 0) {
                 self.process_maturity(term, day)?;
             }
+
             let expired: Vec<_> = self.expired_notices(day).collect();
             self.lapsed.extend(expired);
+
             let mut seen = 0;
             for entry in movements.remove(&day).unwrap_or_default() {
                 self.cancel_notices(day, seen..entry.number);
                 seen = entry.number;
+
                 let minor = i128::from(entry.credit_minor);
                 // A maturity payout is not a withdrawal.
                 if minor < 0 && self.principal > 0 {
                     let interest = self.withdraw(-minor, day)?;
                     self.pay(day, &interest)?;
                 }
+
                 self.principal = (self.principal + minor).max(0);
             }
+
             self.cancel_notices(day, seen..u64::MAX);
             if day == through && self.principal > 0 {
                 accrued = self.accrued(through)?.rounded();
             }
+
             day = next_day(day);
         }
+
         Some(accrued)
     }
 
@@ -142,10 +157,12 @@ impl<'b> DepositReplay<'b> {
         if term.days != DayCount::Months {
             return days(term.days, self.start, to);
         }
+
         let mut months = 0;
         while months_later(self.start, months + 1).is_some_and(|month| month <= to) {
             months += 1;
         }
+
         let odd = months_later(self.start, months).map_or(0, |month| days_between(month, to));
         i64::from(months) * 30 + odd
     }
@@ -156,6 +173,7 @@ impl<'b> DepositReplay<'b> {
         if adjust(ends, term.convention, &self.input.holidays, day) > day {
             return Some(());
         }
+
         let rate = self.rate(self.start, &self.deposit.rate)?;
         let earned = rate.scaled(
             self.principal * i128::from(self.interest_days(term, day)),
@@ -167,6 +185,7 @@ impl<'b> DepositReplay<'b> {
         } else {
             (0, day)
         };
+
         Some(())
     }
 
@@ -206,9 +225,11 @@ impl<'b> DepositReplay<'b> {
             let rate = self.rate(self.start, &self.deposit.rate)?;
             return Some(rate.scaled(minor * i128::from(self.interest_days(term, day)), YEAR));
         }
+
         let Some((notice_days, minimum)) = self.deposit.notice_terms else {
             return Some(current.scaled(minor * i128::from(days_between(self.start, day)), YEAR));
         };
+
         let own = self.rate(day, &self.deposit.rate)?;
         let is_active =
             |notice: &&NoticeRecord| notice.withdraws == day && notice.cancelled.is_none();
@@ -218,6 +239,7 @@ impl<'b> DepositReplay<'b> {
             .iter()
             .find(is_active)
             .filter(|_| !self.exercised.contains(&day));
+
         let notified = notice.map_or(0, |notice| i128::from(notice.minor));
         let eligible =
             days_between(self.start, day) >= i64::from(notice_days) && minor >= i128::from(minimum);
@@ -228,12 +250,14 @@ impl<'b> DepositReplay<'b> {
             *amount -= part;
             forfeitures.push((*given, *to, part));
         }
+
         if let Some(notice) = notice {
             self.exercised.push(day);
             let rest = (notified - minor).min(self.principal - minor);
             self.lapsed
                 .push((notice.given, notice.withdraws, rest.max(0)));
         }
+
         let mut sum = Fraction::zero();
         for (rate, part) in [(own, agreed), (current, minor - agreed)] {
             let mut minor_days = part * i128::from(days_between(self.start, day));
@@ -244,6 +268,7 @@ impl<'b> DepositReplay<'b> {
             }
             sum = sum.plus(&rate.scaled(minor_days, YEAR));
         }
+
         Some(sum)
     }
 
@@ -264,6 +289,7 @@ impl<'b> DepositReplay<'b> {
                 YEAR,
             ));
         }
+
         let (notice_days, minimum) = self.deposit.notice_terms?;
         let eligible = days_between(self.start, next) >= i64::from(notice_days)
             && self.principal >= minimum.into();
@@ -275,6 +301,7 @@ impl<'b> DepositReplay<'b> {
                 &self.deposit.current
             },
         )?;
+
         let mut minor_days = self.principal * i128::from(days_between(self.start, next));
         for (given, to, amount) in self
             .lapsed
@@ -284,6 +311,7 @@ impl<'b> DepositReplay<'b> {
         {
             minor_days -= self.principal.min(amount) * self.forfeited_days(given, to, next);
         }
+
         Some(rate.scaled(minor_days, YEAR))
     }
 
@@ -307,6 +335,7 @@ impl<'b> DepositReplay<'b> {
                 actual.entry(entry.booked_on).or_default().1 += minor;
             }
         }
+
         let at = &self.account.account;
         let days: std::collections::BTreeSet<Date> =
             actual.keys().chain(self.paid.keys()).copied().collect();
@@ -327,6 +356,7 @@ impl<'b> DepositReplay<'b> {
             );
             owed += if day <= through { of(&self.paid).0 } else { 0 };
         }
+
         expected.add(
             &self.account.entity,
             self.account.currency,

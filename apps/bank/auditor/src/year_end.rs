@@ -25,11 +25,13 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
     let Some(retained) = &input.retained_profit else {
         return;
     };
+
     // Expected and actual closing amounts by year, positive for credit.
     let mut required: BTreeMap<(i16, Line), i128> = BTreeMap::new();
     let mut closed: BTreeMap<(i16, Line), i128> = BTreeMap::new();
     for entry in &input.entries {
-        let (line, credit) = (line(entry), i128::from(entry.credit_minor));
+        let line = line(entry);
+        let credit = i128::from(entry.credit_minor);
         if entry.kind == Kind::YearEnd {
             let year = entry.value_on.year();
             if next_day(entry.value_on).year() == year
@@ -41,9 +43,11 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
                     "closing entries must be booked on 1 January with value date 31 December",
                 );
             }
+
             if entry.booked_on <= input.closed_through && expected.tracks(&entry.code) {
                 expected.add(&entry.entity, entry.currency, &entry.code, credit);
             }
+
             *closed.entry((year, line)).or_default() += credit;
         } else if entry.code.starts_with(PROFIT_AND_LOSS_PREFIX)
             && has_ended(entry.booked_on.year(), input.closed_through)
@@ -54,6 +58,7 @@ pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report:
             *required.entry((year, line)).or_default() -= credit;
         }
     }
+
     for key in required
         .keys()
         .chain(closed.keys())
@@ -154,6 +159,7 @@ mod tests {
             audited(date(2025, 12, 30), &ENTRIES[..6]).is_clean(),
             "it has not ended"
         );
+
         let changed = |change: fn(&mut Vec<TestLine<'_>>)| {
             let mut entries = ENTRIES.to_vec();
             change(&mut entries);
@@ -194,8 +200,10 @@ mod tests {
             retained_profit: Some("410401".into()),
             ..input_from(NEXT, &ENTRIES)
         };
-        let (entity, mut expected) = (input.entries[0].entity.clone(), ExpectedBalances::default());
+        let entity = input.entries[0].entity.clone();
+        let mut expected = ExpectedBalances::default();
         expected.add(&entity, crate::currency::Currency::CNY, "602101", 100);
+
         let mut report = Report::default();
         audit(&input, &mut expected, &mut report);
         crate::ledger::audit(&input, &expected, &mut report);

@@ -62,13 +62,15 @@ fn check_digit(body: u64, len: usize) -> u64 {
 impl FromStr for AccountNumber {
     type Err = AccountNumberError;
     fn from_str(s: &str) -> Result<Self, AccountNumberError> {
-        if s.len() != LEN || !s.bytes().all(|b| b.is_ascii_digit()) {
+        if s.len() != LEN || !s.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(AccountNumberError::Malformed);
         }
+
         let value: u64 = s.parse().map_err(|_| AccountNumberError::Malformed)?;
         if check_digit(value / 10, LEN - 1) != value % 10 {
             return Err(AccountNumberError::CheckDigit);
         }
+
         let slot = u16::try_from(value / (SERIAL_LIMIT * 10))
             .ok()
             .and_then(Slot::new);

@@ -57,7 +57,7 @@ impl FromStr for Currency {
     type Err = MoneyError;
     fn from_str(code: &str) -> Result<Self, MoneyError> {
         let index = CURRENCIES.iter().position(|(known, _)| *known == code);
-        let index = index.and_then(|i| u8::try_from(i).ok());
+        let index = index.and_then(|index| u8::try_from(index).ok());
         index
             .map(Self)
             .ok_or_else(|| MoneyError::UnknownCurrency(code.chars().take(8).collect()))
@@ -164,8 +164,9 @@ impl Money {
             .map_or((false, text), |rest| (true, rest));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         let decimals = usize::from(currency.decimals());
-        let all_digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
+        let all_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
         let dangling = digits.ends_with('.');
+
         if whole.is_empty()
             || !all_digits(whole)
             || !all_digits(fraction)
@@ -174,6 +175,7 @@ impl Money {
         {
             return Err(malformed());
         }
+
         let text_minor = format!(
             "{}{whole}{fraction:0<decimals$}",
             if negative { "-" } else { "" }
@@ -181,6 +183,7 @@ impl Money {
         let minor = text_minor
             .parse::<i64>()
             .map_err(|_| MoneyError::OutOfRange)?;
+
         Ok(Self::new(minor, currency))
     }
 
@@ -204,6 +207,7 @@ impl fmt::Display for Money {
         let (whole, fraction) = digits.split_at(digits.len() - decimals);
         let sign = if self.minor < 0 { "-" } else { "" };
         let dot = if decimals == 0 { "" } else { "." };
+
         write!(f, "{sign}{whole}{dot}{fraction} {}", self.currency)
     }
 }
@@ -237,8 +241,10 @@ mod tests {
         for (minor, code, text) in cases {
             assert_eq!(Money::new(minor, code.parse().unwrap()).to_string(), text);
         }
+
         assert_eq!(Money::parse("10.5", Currency::CNY).unwrap().minor, 1050);
         assert_eq!(Money::parse("-0.01", Currency::CNY).unwrap().minor, -1);
+
         for bad in [
             "",
             ".",
@@ -267,6 +273,7 @@ mod tests {
             Money::new(i64::MIN, Currency::CNY).checked_neg(),
             Err(MoneyError::OutOfRange)
         );
+
         let yen = Money::new(1, "JPY".parse().unwrap());
         assert!(matches!(
             most.checked_sub(yen),

@@ -131,6 +131,7 @@ impl Application for Bank {
                 "the account belongs to another unit",
             ));
         }
+
         match message.kind.as_str() {
             CATALOG_MESSAGE => changes::receive(tx, message).await?,
             EXCHANGE_RATE_MESSAGE => rates::receive(tx, message).await?,
@@ -140,6 +141,7 @@ impl Application for Bank {
             RECALL_MESSAGE => return recalls::receive(tx, message).await,
             _ => return cross_unit::receive(tx, message).await,
         }
+
         split::forward_broadcast(tx, message).await
     }
 

@@ -110,6 +110,7 @@ const WORKER_THREADS: usize = 2;
 fn main() -> ExitCode {
     let cli = Cli::parse();
     log_to_stderr();
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
         .enable_all()
@@ -117,6 +118,7 @@ fn main() -> ExitCode {
     let result = runtime
         .map_err(Into::into)
         .and_then(|runtime| runtime.block_on(run(cli)));
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -154,6 +156,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
         bic,
         ..
     } = args;
+
     let identity = BankIdentity {
         code: bank_code,
         bic,
@@ -166,6 +169,7 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
         require_kyc,
         legacy_number_lengths,
     });
+
     let server = Server::bind(bank, &options).await?;
     tracing::info!(address = %server.address(), "listening");
     server
@@ -174,5 +178,6 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
             tracing::info!("shutting down");
         })
         .await;
+
     Ok(())
 }

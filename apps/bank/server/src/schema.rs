@@ -61,8 +61,10 @@ pub(crate) fn migrations(schema: &[Migration], day: Date) -> &'static [Migration
         UPDATE business_day SET day = '{day}' WHERE NOT EXISTS (SELECT FROM accounts)
             AND NOT EXISTS (SELECT FROM dujiang_migrations WHERE component = 'bank-first-day')"
     );
+
     // The text depends on the day, so each day needs its own version to pass the checksum. Only the first has effect.
     let version = i32::from(day.year()) * 1_000 + i32::from(day.day_of_year());
+
     // Migrations are static; this leaks once per process.
     let step = Migration {
         component: "bank-first-day",

@@ -38,7 +38,8 @@ struct Coverage {
 
 /// Audits the primaries in `homes`. A unit that cannot be audited is a violation.
 pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings {
-    let (mut audits, mut error) = (BTreeMap::new(), String::new());
+    let mut audits = BTreeMap::new();
+    let mut error = String::new();
     let missing = |audits: &BTreeMap<String, UnitAudit>| {
         let is_audited = |unit: &&UnitId| {
             audits
@@ -51,18 +52,23 @@ pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings
             .filter(|unit| !is_audited(unit))
             .collect::<Vec<_>>()
     };
+
     for _ in 0..ATTEMPTS {
         match audit(environment, homes).await {
             Ok((families, messages)) => {
-                (audits, error) = (audits.into_iter().chain(families).collect(), messages);
+                audits = audits.into_iter().chain(families).collect();
+                error = messages;
             }
             Err(cause) => error = cause.to_string(),
         }
+
         if missing(&audits).is_empty() {
             break;
         }
+
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+
     let mut violations: Vec<_> = missing(&audits)
         .iter()
         .map(|unit| format!("{unit} was not audited: {error}"))
@@ -75,6 +81,7 @@ pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings
                 .map(|Finding { rule, at, detail }| format!("{units}: {rule} at {at}: {detail}")),
         );
     }
+
     let measurements = vec![
         count(
             "entries audited",
@@ -87,6 +94,7 @@ pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings
             "accounts",
         ),
     ];
+
     Findings {
         violations,
         measurements,
@@ -99,7 +107,8 @@ async fn audit(
     environment: &Environment,
     homes: &BTreeSet<&DcId>,
 ) -> io::Result<(BTreeMap<String, UnitAudit>, String)> {
-    let (dir, mut command) = (tempfile::tempdir()?, Command::new(&environment.command));
+    let dir = tempfile::tempdir()?;
+    let mut command = Command::new(&environment.command);
     command.args(["audit", "-o", "json"]);
     for dc in homes {
         let dir = dir.path().join(dc.as_str());
@@ -108,6 +117,7 @@ async fn audit(
             command.arg(option).arg(path);
         }
     }
+
     let output = command.output().await?;
     Ok((
         serde_json::from_slice(&output.stdout).unwrap_or_default(),
@@ -121,7 +131,9 @@ fn connection_files(
     dc: &DcId,
     dir: &Path,
 ) -> io::Result<[(&'static str, PathBuf); 3]> {
-    let (mut units, mut passwords, mut identity) = (Vec::new(), BTreeMap::new(), PathBuf::new());
+    let mut units = Vec::new();
+    let mut passwords = BTreeMap::new();
+    let mut identity = PathBuf::new();
     for (name, unit) in &environment.units {
         let Some(ReplicaEndpoint {
             host,
@@ -134,6 +146,7 @@ fn connection_files(
         else {
             continue;
         };
+
         units.push(
             json!({"unit": name, "application": database, "host": host, "port": port, "database": database,
             "role": user, "slots": unit.slots}),
@@ -141,8 +154,11 @@ fn connection_files(
         passwords.insert(name, BTreeMap::from([(user, password)]));
         identity.clone_from(certificate);
     }
-    let (units_file, keyring) = (dir.join("units.json"), dir.join("keyring.json"));
+
+    let units_file = dir.join("units.json");
+    let keyring = dir.join("keyring.json");
     files::write_json(&units_file, &json!({"dc": dc, "mesh": "", "units": units}))?;
+
     let keys = json!({"passwords": passwords, "message_key": ""}).to_string();
     files::write_durably(&keyring, keys.as_bytes(), files::MODE_SECRET)?;
     Ok([

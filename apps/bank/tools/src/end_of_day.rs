@@ -110,6 +110,7 @@ impl CutOff {
             };
             days.insert(primary.unit.clone(), state);
         }
+
         Ok(Self {
             sources,
             days,
@@ -143,6 +144,7 @@ impl CutOff {
                 sleep(POLL_INTERVAL).await;
             }
         }
+
         Ok(())
     }
 
@@ -172,6 +174,7 @@ impl CutOff {
             }
             sleep(POLL_INTERVAL).await;
         }
+
         self.days
     }
 
@@ -191,11 +194,14 @@ impl CutOff {
 
 /// A day that stays open is a violation; a rejected cut-off is only noted.
 pub(crate) fn findings(days: &BTreeMap<UnitId, Day>) -> Findings {
-    let (mut findings, mut closed, mut interest) = (Findings::default(), 0, 0);
+    let mut findings = Findings::default();
+    let mut closed = 0;
+    let mut interest = 0;
     for (unit, day) in days {
         match day {
             Day::Closed { interest_minor } => {
-                (closed, interest) = (closed + 1, interest + interest_minor.unsigned_abs());
+                closed = closed + 1;
+                interest = interest + interest_minor.unsigned_abs();
             }
             Day::Open(day) => {
                 findings
@@ -209,6 +215,7 @@ pub(crate) fn findings(days: &BTreeMap<UnitId, Day>) -> Findings {
             }
         }
     }
+
     findings.measurements = vec![
         count("business days closed", closed, "days"),
         count("interest paid", interest, "minor units"),
@@ -235,6 +242,7 @@ mod tests {
                 .zip(days)
                 .collect(),
         );
+
         assert!(
             findings
                 .measurements

@@ -49,6 +49,7 @@ async fn run_workload() -> Result<Findings, Failure> {
     let WorkloadRequest::Start(spec) = receive().await? else {
         return Err(out_of_order());
     };
+
     let WorkloadSpec {
         environment,
         journal,
@@ -58,10 +59,12 @@ async fn run_workload() -> Result<Findings, Failure> {
         seed,
         lossy,
     } = *spec;
+
     let options = Options {
         run,
         ..Options::new(environment, journal, rate, seed)
     };
+
     // Losing one leg of a cross-unit transfer would be a violation until its correction is posted.
     let load = workload::start(
         &options,
@@ -70,6 +73,7 @@ async fn run_workload() -> Result<Findings, Failure> {
     )
     .await?;
     let mut cut_off = CutOff::default();
+
     loop {
         respond(&json!({}))?;
         match receive().await? {
@@ -84,6 +88,7 @@ async fn run_workload() -> Result<Findings, Failure> {
             WorkloadRequest::Stop => break,
         }
     }
+
     let findings = end_of_day::findings(&cut_off.wait_closed().await);
     Ok(Findings {
         not_started: load.stop().await?.not_started,
@@ -110,6 +115,7 @@ async fn check(
         |_| {},
     )
     .await?;
+
     let mut audit = audit::run(
         &environment,
         &report.units.values().map(|unit| &unit.dc).collect(),
@@ -127,6 +133,7 @@ async fn check(
             report.backlog
         ));
     }
+
     let counts = report.journal.unwrap_or_default();
     let unknown = counts.unknown_done + counts.unknown_not_done;
     Ok(Findings {
@@ -160,10 +167,11 @@ async fn receive<T: DeserializeOwned + Send + 'static>() -> Result<T, Failure> {
         .await
         .map_err(io::Error::from)
         .flatten();
-    request.map_err(|e| Failure::because("cannot read the request", &e))
+
+    request.map_err(|error| Failure::because("cannot read the request", &error))
 }
 
 fn respond(response: &impl Serialize) -> Result<(), Failure> {
     writeln!(io::stdout(), "{}", json!(response))
-        .map_err(|e| Failure::because("cannot write the response", &e))
+        .map_err(|error| Failure::because("cannot write the response", &error))
 }

@@ -33,6 +33,7 @@ pub fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
             .or_default()
             .push(entry);
     }
+
     let record = |row: &Row| LostRecord {
         id: value(row, "posting"),
         key: row.get("idempotency_key").cloned(),
@@ -43,6 +44,7 @@ pub fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
             .unwrap_or_default()
             .join("; "),
     };
+
     let mut records: Vec<_> = rows("postings").map(record).collect();
     records.sort_by(|a, b| (&a.values[0], &a.id).cmp(&(&b.values[0], &b.id)));
     records
@@ -63,6 +65,7 @@ pub(crate) async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Fai
                 .value::<Vec<String>>("postings", PRESENT, &[&keys])
                 .await?,
         );
+
         for record in &mut records {
             record.present = record
                 .key
@@ -71,6 +74,7 @@ pub(crate) async fn decode(request: &DecodeRequest) -> Result<DecodedLosses, Fai
                 .any(|key| present.contains(key));
         }
     }
+
     Ok(DecodedLosses {
         columns: COLUMNS.map(str::to_owned).into(),
         records,
@@ -98,6 +102,7 @@ mod tests {
         let [record] = &postings(&serde_json::from_value(manifest).unwrap())[..] else {
             panic!("expected one record")
         };
+
         assert_eq!(
             (record.id.as_str(), record.key.as_deref()),
             ("p", Some("k"))

@@ -13,10 +13,10 @@ use dujiang_bank_tools::verify::{self, JournalReport, Report, UnitSource};
 use dujiang_bank_tools::workload::{self, Mix};
 use dujiang_bank_tools::{load, losses, saturate};
 use dujiang_client::Client;
-use dujiang_install::{Failure, parse_duration};
 use dujiang_drill::environment::Environment;
 use dujiang_drill::journal;
 use dujiang_drill::summary::Summary;
+use dujiang_install::{Failure, parse_duration};
 use dujiang_pki::Identity;
 use serde::Serialize;
 
@@ -128,6 +128,7 @@ async fn main() -> ExitCode {
         }
         Command::Hook { hook } => hook.serve().await,
     };
+
     result.map_or_else(
         |failure| {
             eprintln!("error: {failure}");
@@ -145,6 +146,7 @@ impl Cli {
                 &self.application,
             );
         };
+
         let client = Client::new(
             &self.control,
             &Identity::from_file(file).map_err(Failure::file("read", file))?,
@@ -162,6 +164,7 @@ impl Cli {
             .clone()
             .unwrap_or_else(|| journal::default_path(&environment.data, &self.application));
         eprintln!("opening accounts; the journal is {}", path.display());
+
         let options = load::Options {
             concurrency: args.concurrency,
             ..load::Options::new(environment, path, args.rate, args.seed)
@@ -182,10 +185,12 @@ impl Cli {
                 );
             }
         };
+
         tokio::select! {
             _ = tokio::time::timeout(args.duration.unwrap_or(Duration::MAX), report_progress) => {}
             _ = tokio::signal::ctrl_c() => eprintln!("waiting for requests in flight"),
         }
+
         let summary = load.stop().await?;
         self.print(&summary, &table(&Summary::HEADINGS, summary.rows()))
     }
@@ -203,11 +208,12 @@ impl Cli {
             settle: args.settle,
             ..Default::default()
         };
+
         // Never implicit: a manifest also lists what an automatic failover must not have lost.
         for unit in environment.units.keys().filter(|_| args.accept_losses) {
             let manifests = dujiang_drill::losses::manifests(&environment.data, unit);
-            for (_, manifest) in
-                manifests.map_err(|e| Failure::because("cannot read the loss manifests", &e))?
+            for (_, manifest) in manifests
+                .map_err(|error| Failure::because("cannot read the loss manifests", &error))?
             {
                 options.lost.extend(
                     losses::postings(&manifest)
@@ -216,6 +222,7 @@ impl Cli {
                 );
             }
         }
+
         let progress = |message: &str| eprintln!("{message}");
         let report = verify::verify(
             &UnitSource::all(&environment),
@@ -225,6 +232,7 @@ impl Cli {
         )
         .await?;
         self.print(&report, &describe(&report))?;
+
         if report.is_clean() {
             Ok(())
         } else {
@@ -237,7 +245,7 @@ impl Cli {
 
     fn print(&self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
         let json = serde_json::to_string_pretty(value)
-            .map_err(|e| Failure::because("cannot encode JSON", &e))?;
+            .map_err(|error| Failure::because("cannot encode JSON", &error))?;
         print(if self.output == "json" { &json } else { text })
     }
 }
@@ -254,6 +262,7 @@ fn describe(report: &Report) -> String {
         } else {
             "not initialized".to_owned()
         };
+
         let [accounts, postings, entries] =
             [unit.accounts, unit.postings, unit.entries].map(|count| count.to_string());
         vec![
@@ -266,6 +275,7 @@ fn describe(report: &Report) -> String {
             balances,
         ]
     });
+
     let mut lines = vec![table(
         &[
             "UNIT",
@@ -278,6 +288,7 @@ fn describe(report: &Report) -> String {
         ],
         rows,
     )];
+
     if let Some(JournalReport {
         acknowledged,
         lost,
@@ -293,6 +304,7 @@ fn describe(report: &Report) -> String {
              {unknown_done} unknown and posted, {unknown_not_done} unknown and absent, {lost} lost according to loss manifests"
         ));
     }
+
     lines.extend((report.backlog > 0).then(|| {
         format!(
             "backlog: {} recent payments are still in transit",
@@ -306,6 +318,7 @@ fn describe(report: &Report) -> String {
             report.settled_s
         )
     }));
+
     lines.join("\n")
 }
 
@@ -318,5 +331,6 @@ fn table(headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
 }
 
 fn print(text: &str) -> Result<(), Failure> {
-    writeln!(io::stdout(), "{text}").map_err(|e| Failure::because("cannot write the output", &e))
+    writeln!(io::stdout(), "{text}")
+        .map_err(|error| Failure::because("cannot write the output", &error))
 }

@@ -100,14 +100,15 @@ impl<R: HttpRequest> Default for Journal<R> {
 impl<R: HttpRequest> Journal<R> {
     /// Reads a journal. Fails if it is corrupt or belongs to another application.
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        let (mut journal, mut error) = (Self::default(), None);
+        let mut journal = Self::default();
+        let mut error = None;
         scan(path, |line| {
             error = error.take().or(journal.add(line).err())
         })?;
-        error.map_or(Ok(journal), |e| {
+        error.map_or(Ok(journal), |error| {
             Err(Failure::because(
                 format!("{} has an unknown request or receipt", path.display()),
-                &e,
+                &error,
             ))
         })
     }
@@ -165,20 +166,21 @@ mod tests {
                     journal.add(serde_json::from_value(line).unwrap()).unwrap();
                 }
             }
+
             journal.operations["k"].outcome()
         };
+
         let rejected = |problem: Problem| {
             request.outcome(problem.status, &serde_json::to_vec(&problem).unwrap())
         };
         let moved = &rejected(Problem::new(Code::UnitMoved, ""));
         let incomplete = &rejected(Problem::new(Code::RequestIncomplete, ""));
         let no_funds = &rejected(Problem::new(BankCode::InsufficientFunds, ""));
-        let (unknown, acknowledged) = (
-            &Outcome::Unknown {
-                reason: "reset".into(),
-            },
-            &Outcome::Acknowledged(Receipt::default()),
-        );
+        let unknown = &Outcome::Unknown {
+            reason: "reset".into(),
+        };
+        let acknowledged = &Outcome::Acknowledged(Receipt::default());
+
         for (first, second, expected) in [
             (moved, moved, moved),
             (unknown, moved, unknown),
@@ -190,6 +192,7 @@ mod tests {
         ] {
             assert_eq!(combine(&[Some(first), Some(second)]), *expected);
         }
+
         assert!(matches!(
             combine(&[Some(moved), None]),
             Outcome::Unknown { .. }

@@ -222,6 +222,7 @@ impl HttpRequest for Request {
             _ if self.moves_money() => receipt.posting = Some(field("posting")?),
             _ => {}
         }
+
         Some(receipt)
     }
 
@@ -273,6 +274,7 @@ mod tests {
             outcome(202, r#"{"posting":"p-1"}"#),
             Outcome::Acknowledged(receipt)
         );
+
         let code = BankCode::InsufficientFunds;
         assert_eq!(
             outcome(422, &json!(Problem::new(code, "")).to_string()),
@@ -281,6 +283,7 @@ mod tests {
                 transient: false
             }
         );
+
         let problem = |code| json!(Problem::new(code, "")).to_string();
         for (status, body) in [
             (200, String::new()),

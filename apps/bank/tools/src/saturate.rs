@@ -96,7 +96,7 @@ struct Schedule {
 pub async fn run(args: &Args, environment: &Environment) -> Result<Value, Failure> {
     saturate(args, environment.credentials.clone())
         .await
-        .map_err(|e| Failure::because("the benchmark failed", &*e))
+        .map_err(|error| Failure::because("the benchmark failed", &*error))
 }
 
 async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dyn Error>> {
@@ -113,6 +113,7 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
         interval,
         seconds: Duration::try_from_secs_f64(args.seconds)?,
     };
+
     let counts = Rc::new(RefCell::new(Stats::default()));
     if matches!(kind, Kind::Hot | Kind::HotBulk) {
         let deposit = format!(r#"{{"amount":{{"minor":{FUNDS_MINOR},"currency":"CNY"}}}}"#);
@@ -126,6 +127,7 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
             return Err("the deposit to the hot account failed".into());
         }
     }
+
     let local = LocalSet::new();
     let started_at = Instant::now();
     let clients: Vec<_> = (0..schedule.connections)
@@ -142,9 +144,11 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
             ))
         })
         .collect();
+
     for client in clients {
         local.run_until(client).await??;
     }
+
     let Stats {
         done,
         rejected,
@@ -153,8 +157,9 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
         shed,
         served,
     } = counts.take();
-    let (Latency { p50_ms, p99_ms, .. }, seconds) =
-        (latency.percentiles(), started_at.elapsed().as_secs_f64());
+    let Latency { p50_ms, p99_ms, .. } = latency.percentiles();
+    let seconds = started_at.elapsed().as_secs_f64();
+
     Ok(
         json!({"done": done, "rejected": rejected, "failed": failed, "seconds": seconds, "p50_ms": p50_ms, "p99_ms": p99_ms,
             "shed": shed.percentiles(), "served": served.percentiles()}),
@@ -162,7 +167,8 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
 }
 
 fn targets(args: &Args, credentials: &Credentials) -> Result<Vec<Target>, Box<dyn Error>> {
-    let (mut accounts, mut ranges) = (Vec::new(), Vec::new());
+    let mut accounts = Vec::new();
+    let mut ranges = Vec::new();
     for file in args.accounts.split(',') {
         let start = accounts.len();
         accounts.extend(std::fs::read_to_string(file)?.lines().map(str::to_owned));
@@ -172,13 +178,16 @@ fn targets(args: &Args, credentials: &Credentials) -> Result<Vec<Target>, Box<dy
         // The first account is the hot one.
         ranges.push(start.max(1)..accounts.len());
     }
+
     if args.urls.split(',').count() != ranges.len() {
         return Err("give one URL for each file of accounts".into());
     }
+
     let accounts: Rc<[String]> = accounts.into();
     let target = |(url, payers): (&str, _)| {
         let (scheme, address) = url.split_once("://").ok_or("the URL has no scheme")?;
-        let (credentials, accounts) = (credentials.clone(), Rc::clone(&accounts));
+        let credentials = credentials.clone();
+        let accounts = Rc::clone(&accounts);
         Ok(Target {
             address: address.parse()?,
             tls: scheme == "https",
@@ -187,6 +196,7 @@ fn targets(args: &Args, credentials: &Credentials) -> Result<Vec<Target>, Box<dy
             payers,
         })
     };
+
     args.urls.split(',').zip(ranges).map(target).collect()
 }
 
@@ -207,8 +217,10 @@ async fn client(
             Some(_) => tokio::time::sleep_until(due.into()).await,
             None => due = Instant::now(),
         }
+
         let (from, to) = pair(kind, &target, &mut random);
         body.clear();
+
         let (method, path) = match kind {
             Kind::Reads => ("GET", format!("/v1/accounts/{from}")),
             Kind::Transfers | Kind::Hot => {
@@ -223,6 +235,7 @@ async fn client(
                         (Timestamp::now() - due.elapsed()).as_microsecond()
                     );
                 }
+
                 body.push('}');
                 ("POST", format!("/v1/accounts/{from}/transfers"))
             }
@@ -231,6 +244,7 @@ async fn client(
                 ("POST", format!("/v1/accounts/{from}/bulk-transfers"))
             }
         };
+
         let sent = Instant::now();
         let status = http.send(method, &path, &body).await?;
         let counts = &mut *totals.borrow_mut();
@@ -242,6 +256,7 @@ async fn client(
         .record(sent.elapsed());
         counts.latency.record(due.elapsed());
         due += schedule.interval.unwrap_or_default();
+
         match (status, kind) {
             (200, Kind::Bulk | Kind::HotBulk) => {
                 let done =
@@ -254,15 +269,18 @@ async fn client(
             _ => counts.failed += 1,
         }
     }
+
     Ok(())
 }
 
 fn pair<'a>(kind: Kind, target: &'a Target, random: &mut StdRng) -> (&'a str, &'a str) {
-    let (accounts, first) = (&target.accounts, random.random_range(target.payers.clone()));
+    let accounts = &target.accounts;
+    let first = random.random_range(target.payers.clone());
     let second = match kind {
         Kind::Hot | Kind::HotBulk => 0,
         _ => (first + random.random_range(1..accounts.len())) % accounts.len(),
     };
+
     // The hot account is both payer and payee.
     let swapped = kind == Kind::HotBulk || (kind == Kind::Hot && random.random());
     if swapped {
@@ -283,6 +301,7 @@ fn bulk_body(kind: Kind, target: &Target, random: &mut StdRng, body: &mut String
             r#"{comma}{{"key":"{key}","from":"{from}","to":"{to}","amount":{{"minor":1,"currency":"CNY"}}}}"#
         );
     }
+
     body.push_str("]}");
 }
 
@@ -303,6 +322,7 @@ impl Connection {
     async fn connect(target: &Target) -> std::io::Result<Self> {
         let stream = TcpStream::connect(target.address).await?;
         stream.set_nodelay(true)?;
+
         let stream = if target.tls {
             let connector = target
                 .credentials
@@ -312,6 +332,7 @@ impl Connection {
         } else {
             Either::Left(stream)
         };
+
         Ok(Self {
             stream,
             token: target.credentials.token(),
@@ -326,7 +347,8 @@ impl Connection {
         let request = if method == "GET" {
             format!("GET {path} HTTP/1.1\r\nhost: bank\r\nauthorization: Bearer {token}\r\n\r\n")
         } else {
-            let (key, length) = (Uuid::new_v4(), body.len());
+            let key = Uuid::new_v4();
+            let length = body.len();
             format!(
                 "{method} {path} HTTP/1.1\r\nhost: bank\r\nauthorization: Bearer {token}\r\ncontent-type: application/json\r\n\
                  idempotency-key: {key}\r\ncontent-length: {length}\r\n\r\n{body}"
@@ -334,6 +356,7 @@ impl Connection {
         };
         self.stream.write_all(request.as_bytes()).await?;
         self.stream.flush().await?;
+
         let malformed = || std::io::Error::other("malformed HTTP response");
         let head = loop {
             if let Some(end) = self
@@ -345,6 +368,7 @@ impl Connection {
             }
             self.fill_buffer().await?;
         };
+
         let text = String::from_utf8_lossy(&self.buffer[..head]).to_ascii_lowercase();
         let status = text
             .split(' ')
@@ -357,9 +381,11 @@ impl Connection {
         let length: usize = length
             .and_then(|word| word.trim().parse().ok())
             .ok_or_else(malformed)?;
+
         while self.buffer.len() < head + length {
             self.fill_buffer().await?;
         }
+
         self.body.clear();
         self.body
             .extend_from_slice(&self.buffer[head..head + length]);

@@ -20,10 +20,8 @@ pub(crate) async fn run(environment: &Environment) -> Result<SmokeResult, Failur
     let client = Client::new(environment, None, RetryPolicy::default())?;
     let customers = client.routing_keys(SMOKE_TEST_CUSTOMER, 2).concat();
     let payer = &customers[0];
-    let (from, to) = (
-        open_account(&client, 0, payer, 0).await?,
-        open_account(&client, 0, &customers[1], 0).await?,
-    );
+    let from = open_account(&client, 0, payer, 0).await?;
+    let to = open_account(&client, 0, &customers[1], 0).await?;
     let deposit = Request::Deposit {
         account: from.clone(),
         amount: Money::new(10_000, Currency::CNY),
@@ -55,11 +53,11 @@ pub(crate) async fn run(environment: &Environment) -> Result<SmokeResult, Failur
         ..
     } = environment;
     let quote = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
-    let (cli, data, ca) = (quote(cli), quote(data), quote(&credentials.ca_file));
-    let (url, body) = (
-        format!("{}{}", gateways[0].url, transfer.path()),
-        transfer.body().unwrap_or_default(),
-    );
+    let cli = quote(cli);
+    let data = quote(data);
+    let ca = quote(&credentials.ca_file);
+    let url = format!("{}{}", gateways[0].url, transfer.path());
+    let body = transfer.body().unwrap_or_default();
     // The command requests its own token, so it contains no secret and does not expire.
     let example = format!(
         r#"TOKEN=$({cli} app-token {application} --data {data} \

@@ -18,11 +18,9 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 
 /// A file's SHA-256 in hexadecimal.
 pub fn sha256_of_file(path: &Path) -> Result<String, String> {
-    let (mut file, mut context, mut buffer) = (
-        File::open(path).map_err(file_error("read", path))?,
-        Context::new(&SHA256),
-        vec![0; 1 << 16],
-    );
+    let mut file = File::open(path).map_err(file_error("read", path))?;
+    let mut context = Context::new(&SHA256);
+    let mut buffer = vec![0; 1 << 16];
     loop {
         match file.read(&mut buffer).map_err(file_error("read", path))? {
             0 => return Ok(HEXLOWER.encode(context.finish().as_ref())),

@@ -26,7 +26,8 @@ pub(crate) fn check_inside(dir: &Path, name: &str) -> Result<(), String> {
 
 /// The paths of the project's `files`, with directories expanded and links followed.
 pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<String>, String> {
-    let (mut files, mut pending) = (BTreeSet::new(), project.files.clone());
+    let mut files = BTreeSet::new();
+    let mut pending = project.files.clone();
     while let Some(name) = pending.pop() {
         check_inside(dir, &name)?;
         let path = dir.join(&name);
@@ -50,5 +51,6 @@ pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<Strin
             files.insert(name);
         }
     }
+
     Ok(files)
 }

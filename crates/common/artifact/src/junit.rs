@@ -6,7 +6,9 @@ use quick_xml::events::Event;
 
 /// Adds a report's test cases to `summary`. Fails if it is malformed, truncated or has none.
 pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), String> {
-    let (mut reader, mut depth, mut cases) = (Reader::from_str(xml), 0_usize, Vec::new());
+    let mut reader = Reader::from_str(xml);
+    let mut depth = 0_usize;
+    let mut cases = Vec::new();
     reader.config_mut().expand_empty_elements = true;
     loop {
         match reader
@@ -31,6 +33,7 @@ pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), Strin
             _ => {}
         }
     }
+
     for (outcome, count) in [
         ("passed", &mut summary.passed),
         ("failed", &mut summary.failed),
@@ -38,9 +41,10 @@ pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), Strin
     ] {
         *count += cases
             .iter()
-            .map(|it| u32::from(*it == outcome))
+            .map(|case| u32::from(*case == outcome))
             .sum::<u32>();
     }
+
     Ok(())
 }
 
@@ -61,6 +65,7 @@ mod tests {
                 skipped: 1
             }
         );
+
         for invalid in [
             "",
             "ok",

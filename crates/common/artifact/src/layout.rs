@@ -45,7 +45,8 @@ impl Layout {
 
     /// Stores a JSON blob, and returns its descriptor.
     fn add(&self, media_type: &str, content: &Value) -> Result<Value, String> {
-        let (text, hash) = (content.to_string(), sha256(content.to_string().as_bytes()));
+        let text = content.to_string();
+        let hash = sha256(content.to_string().as_bytes());
         Self::write(&self.blob(&hash), &text)?;
         Ok(json!({"mediaType": media_type, "digest": format!("sha256:{hash}"), "size": text.len()}))
     }
@@ -59,6 +60,7 @@ impl Layout {
         let config = json!({"architecture": architecture, "os": "linux", "config": {"Labels": annotations},
             "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
         let config = self.add("application/vnd.oci.image.config.v1+json", &config)?;
+
         self.add(MANIFEST_TYPE, &json!({"schemaVersion": 2, "mediaType": MANIFEST_TYPE, "config": config, "layers": [layer], "annotations": annotations}))
     }
 
@@ -79,6 +81,7 @@ impl Layout {
             .and_then(|file| file.sync_all().and(file.metadata()))
             .map_err(file_error("write", &blob))?
             .len();
+
         let layer = json!({"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": format!("sha256:{package_sha256}"), "size": size});
         let annotations = json!({"org.opencontainers.image.title": pipeline, "org.opencontainers.image.revision": provenance.commit,
             "org.opencontainers.image.authors": creator});
@@ -88,6 +91,7 @@ impl Layout {
             "type": "cosign container image signature"}, "optional": null});
         let mut payload = self.add("application/vnd.dev.cosign.simplesigning.v1+json", &claim)?;
         payload["annotations"] = json!({SIGNATURE: BASE64.encode(&key.sign(claim.to_string().as_bytes()).map_err(|error| error.to_string())?)});
+
         let mut signature = self.add_image(&payload, &json!({}))?;
         // `cosign verify --local-image` finds both by their kind.
         image["annotations"] = json!({REF_NAME: REFS[0], "kind": "dev.cosignproject.cosign/image"});
@@ -101,6 +105,7 @@ impl Layout {
             &self.0.join("index.json"),
             &json!({"schemaVersion": 2, "manifests": [image, signature]}).to_string(),
         )?;
+
         Ok(SignedImage {
             digest,
             package_sha256,
@@ -125,14 +130,13 @@ impl Layout {
         let descriptor = index["manifests"]
             .as_array()?
             .iter()
-            .find(|it| it["annotations"][REF_NAME] == REFS[1])?;
+            .find(|manifest| manifest["annotations"][REF_NAME] == REFS[1])?;
         let layer = &self.read(&descriptor["digest"])?.1["layers"][0];
-        let ((bytes, claim), signature) = (
-            self.read(&layer["digest"])?,
-            BASE64
-                .decode(layer["annotations"][SIGNATURE].as_str()?.as_bytes())
-                .ok()?,
-        );
+        let (bytes, claim) = self.read(&layer["digest"])?;
+        let signature = BASE64
+            .decode(layer["annotations"][SIGNATURE].as_str()?.as_bytes())
+            .ok()?;
+
         key.verify(&bytes, &signature)
             .then(|| claim["critical"]["image"]["docker-manifest-digest"].clone())
     }
@@ -146,15 +150,15 @@ impl Layout {
         if self.signed_digest(key) != Some(digest) {
             return Err("it has no valid signature of this platform".to_owned());
         }
-        let (package, expected) = (
-            self.blob(&image.package_sha256),
-            format!("sha256:{}", image.package_sha256),
-        );
+
+        let package = self.blob(&image.package_sha256);
+        let expected = format!("sha256:{}", image.package_sha256);
         if manifest["layers"][0]["digest"] != expected
             || sha256_of_file(&package)? != image.package_sha256
         {
             return Err("its package was altered".to_owned());
         }
+
         Ok(package)
     }
 }

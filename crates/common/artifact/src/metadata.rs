@@ -58,6 +58,7 @@ impl Metadata {
                 .filter(|name| dir.join(name).exists())
                 .map(ToString::to_string),
         );
+
         let migrations = fs::read_dir(dir.join(MIGRATIONS))
             .into_iter()
             .flatten()
@@ -67,10 +68,11 @@ impl Metadata {
             migrations
                 .filter(|name| {
                     name.extension()
-                        .is_some_and(|it| it.eq_ignore_ascii_case("sql"))
+                        .is_some_and(|extension| extension.eq_ignore_ascii_case("sql"))
                 })
                 .map(|name| format!("{MIGRATIONS}{}", name.display())),
         );
+
         let mut files = BTreeMap::from([(
             PROVENANCE_FILE.to_owned(),
             json!(outputs.provenance).to_string(),
@@ -79,9 +81,11 @@ impl Metadata {
             check_inside(dir, &name)?;
             files.insert(name.clone(), read(&dir.join(name))?);
         }
+
         for (index, path) in outputs.junit.iter().enumerate() {
             files.insert(format!("{TESTS}{index}.xml"), read(path)?);
         }
+
         let packaged = list_files(dir, project)?;
         if project.image.is_some() {
             let inline: Result<BTreeMap<_, _>, _> = packaged
@@ -90,6 +94,7 @@ impl Metadata {
                 .collect();
             files.insert(INLINE_FILES.to_owned(), json!(inline?).to_string());
         }
+
         let component = |name: &String| {
             sha256_of_file(&dir.join(name)).map(
                 |hash| json!({"type": "file", "name": name, "hashes": [{"alg": "SHA-256", "content": hash}]}),
@@ -103,6 +108,7 @@ impl Metadata {
             SBOM_FILE.to_owned(),
             outputs.sbom.as_deref().map_or_else(generate, read)?,
         );
+
         Ok(Self(files))
     }
 
@@ -125,6 +131,7 @@ impl Metadata {
             });
             project.image = Some(image.ok_or("a release needs the digest of its image; set pipeline.image_digest, or pass --image NAME@sha256:…")?);
         }
+
         Ok(project)
     }
 
@@ -159,6 +166,7 @@ impl Metadata {
         let mut migrations: Vec<Migration> =
             self.0.iter().filter_map(parse).collect::<Result<_, _>>()?;
         migrations.sort_by_key(|migration| migration.version);
+
         Ok(migrations)
     }
 

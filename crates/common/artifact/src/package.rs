@@ -38,6 +38,7 @@ pub fn pack(
             .append_data(&mut header, name, content.take(size))
             .map_err(file_error("pack", name.as_ref()))
     };
+
     for (name, text) in &metadata.0 {
         append(
             &format!("{METADATA_DIR}{name}"),
@@ -46,6 +47,7 @@ pub fn pack(
             &mut text.as_bytes(),
         )?;
     }
+
     let mut total = 0;
     for name in list_files(dir, project)? {
         let path = dir.join(&name);
@@ -56,6 +58,7 @@ pub fn pack(
         if total > PACKAGE_BYTES_MAX {
             return Err("the files exceed 1 GiB".to_owned());
         }
+
         append(
             &name,
             info.len(),
@@ -63,6 +66,7 @@ pub fn pack(
             &mut file,
         )?;
     }
+
     builder
         .into_inner()
         .and_then(|mut output| output.flush())
@@ -75,7 +79,8 @@ fn visit(
     mut visitor: impl FnMut(String, &mut Entry<'_, File>) -> io::Result<()>,
 ) -> Result<(), String> {
     let mut visit_all = || {
-        let (mut archive, mut seen) = (Archive::new(File::open(package)?), BTreeSet::new());
+        let mut archive = Archive::new(File::open(package)?);
+        let mut seen = BTreeSet::new();
         for entry in archive.entries_with_seek()? {
             let mut entry = entry?;
             let name =
@@ -89,8 +94,10 @@ fn visit(
                     "{name:?} is not a regular file with a relative path of its own"
                 )));
             }
+
             visitor(name, &mut entry)?;
         }
+
         Ok(())
     };
     visit_all().map_err(|error: io::Error| format!("invalid package: {error}"))
@@ -98,20 +105,24 @@ fn visit(
 
 /// Validates a package's entries, and reads its metadata.
 pub fn read_metadata(package: &Path) -> Result<Metadata, String> {
-    let (mut metadata, mut total) = (Metadata::default(), 0_u64);
+    let mut metadata = Metadata::default();
+    let mut total = 0_u64;
     visit(package, |name, entry| {
         let Some(name) = name.strip_prefix(METADATA_DIR) else {
             return Ok(());
         };
+
         total = total.saturating_add(entry.size());
         if total > METADATA_BYTES_MAX {
             return Err(io::Error::other("the metadata exceeds 32 MiB"));
         }
+
         metadata
             .0
             .insert(name.to_owned(), io::read_to_string(entry)?);
         Ok(())
     })?;
+
     Ok(metadata)
 }
 
@@ -120,16 +131,19 @@ pub fn unpack(package: &Path, dir: &Path) -> Result<(), String> {
     let create_dir = |path: &Path| {
         fs::create_dir_all(path)?;
         path.ancestors()
-            .take_while(|it| it.starts_with(dir))
-            .try_for_each(|it| fs::set_permissions(it, Permissions::from_mode(0o755)))
+            .take_while(|ancestor| ancestor.starts_with(dir))
+            .try_for_each(|ancestor| fs::set_permissions(ancestor, Permissions::from_mode(0o755)))
     };
     create_dir(dir).map_err(file_error("create", dir))?;
+
     visit(package, |name, entry| {
         if name.starts_with(METADATA_DIR) {
             return Ok(());
         }
+
         let path = dir.join(name);
         create_dir(path.parent().unwrap_or(dir))?;
+
         let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
         io::copy(entry, &mut file)?;
         file.set_permissions(Permissions::from_mode(mode(entry.header().mode()?)))?;

@@ -18,15 +18,14 @@ fn names(
     pipeline: &str,
     digest: &str,
 ) -> [[String; 2]; 2] {
-    let (tag, [image, signature]) = (
-        format!(
-            "docker://{}/{pipeline}:{}",
-            registry.prefix,
-            digest.replace(':', "-")
-        ),
-        REFS,
+    let tag = format!(
+        "docker://{}/{pipeline}:{}",
+        registry.prefix,
+        digest.replace(':', "-")
     );
+    let [image, signature] = REFS;
     let local = |name| format!("oci:{}:{name}", layout.0.display());
+
     [
         [local(signature), format!("{tag}.sig")],
         [local(image), format!("{tag}.release")],
@@ -73,6 +72,7 @@ fn copy(registry: &RegistrySpec, from: &str, to: &str) -> Result<(), String> {
             .iter()
             .map(|file| format!("--authfile={file}")),
     );
+
     let output = command
         .args([from, to])
         .stdin(Stdio::null())

@@ -10,7 +10,8 @@ use dujiang_release::release::Provenance;
 #[test]
 fn package_round_trips_and_every_alteration_is_detected() {
     let temporary = tempfile::tempdir().unwrap();
-    let (dir, text) = (temporary.path(), "name: a\ncommand: [a]\nfiles: [lib]");
+    let dir = temporary.path();
+    let text = "name: a\ncommand: [a]\nfiles: [lib]";
     fs::create_dir(dir.join("lib")).unwrap();
     fs::write(dir.join("lib/a.py"), "pass").unwrap();
     fs::write(dir.join("dujiang.yaml"), text).unwrap();
@@ -19,14 +20,12 @@ fn package_round_trips_and_every_alteration_is_detected() {
         committed_at: jiff::Timestamp::UNIX_EPOCH,
         image: None,
     };
-    let (project, outputs) = (
-        Project::parse(text).unwrap(),
-        BuildOutputs {
-            provenance,
-            junit: Vec::new(),
-            sbom: None,
-        },
-    );
+    let project = Project::parse(text).unwrap();
+    let outputs = BuildOutputs {
+        provenance,
+        junit: Vec::new(),
+        sbom: None,
+    };
     let metadata = Metadata::collect(dir, &project, &outputs).unwrap();
     pack(
         dir,
@@ -35,7 +34,8 @@ fn package_round_trips_and_every_alteration_is_detected() {
         fs::File::create(dir.join("package")).unwrap(),
     )
     .unwrap();
-    let (layout, key) = (Layout(dir.join("layout")), ReleaseKey::generate().unwrap());
+    let layout = Layout(dir.join("layout"));
+    let key = ReleaseKey::generate().unwrap();
     let image = layout
         .create(
             &dir.join("package"),
@@ -90,6 +90,7 @@ fn rejects_links_and_escaping_paths() {
         header.set_entry_type(kind);
         header.set_size(0);
         header.set_cksum();
+
         let package = dir.path().join("package");
         fs::write(&package, header.as_bytes()).unwrap();
         assert!(

@@ -139,6 +139,7 @@ fn https_url(endpoint: &str) -> Result<String, Error> {
     if Url::parse(&url).is_ok_and(|url| url.scheme() == "https") {
         return Ok(url);
     }
+
     Err(Error::Config(format!(
         "invalid control plane URL {endpoint:?}; use https://HOST:PORT"
     )))

@@ -56,14 +56,17 @@ impl EventStream {
                 let Some(chunk) = chunk.map_err(io::Error::other)? else {
                     return Ok(None);
                 };
+
                 if pending.fetch_add(chunk.len(), Ordering::Relaxed) > EVENT_BYTES_MAX {
                     return Err(io::Error::other(format!(
                         "an event exceeds {EVENT_BYTES_MAX} bytes"
                     )));
                 }
+
                 Ok(Some((chunk, (response, pending))))
             },
         );
+
         Self {
             blocks: SseByteStream::new(chunks).boxed(),
             pending_bytes,

@@ -57,7 +57,9 @@ impl Client {
         } else {
             TIMEOUT
         };
-        let (client, path) = (self.clone(), path.to_owned());
+        let client = self.clone();
+        let path = path.to_owned();
+
         Request {
             client,
             method,
@@ -148,6 +150,7 @@ impl Request {
             .bytes()
             .await
             .map_err(|source| client.unreachable(source))?;
+
         Ok(serde_json::from_slice(if body.is_empty() {
             b"null"
         } else {
@@ -174,6 +177,7 @@ impl Request {
             if !retry || endpoints.len() == 1 || Instant::now() > deadline {
                 return result;
             }
+
             index = (index + 1) % endpoints.len();
             self.client.current.store(index, Ordering::Relaxed);
             if index == first {
@@ -198,6 +202,7 @@ impl Request {
         for (name, value) in &self.query {
             url.query_pairs_mut().append_pair(name, value);
         }
+
         let request = self.client.http.request(self.method.clone(), url);
         let request = self.headers.iter().fold(request, |request, (name, value)| {
             request.header(*name, value)
@@ -234,18 +239,21 @@ impl Request {
                 let text = value
                     .as_bytes()
                     .strip_prefix(b"299 - ")
-                    .and_then(|it| serde_json::from_slice::<String>(it).ok());
+                    .and_then(|text| serde_json::from_slice::<String>(text).ok());
                 text.inspect(|text| (self.client.on_warning)(text));
             }
+
             if response.status().is_success() {
                 Ok(response)
             } else {
                 Err(Error::from_response(response).await)
             }
         };
+
         if !streaming {
             return exchange.await;
         }
+
         let timed_out = |_| Error::Stream(format!("no response within {:?}", self.timeout));
         tokio::time::timeout(self.timeout, exchange)
             .await

@@ -64,7 +64,8 @@ impl<T: DeserializeOwned> Resources<T> {
 
     /// Lists all pages of resources that match a label selector such as `zone=dmz,!canary`.
     pub async fn list(&self, selector: Option<&str>) -> Result<Vec<T>, Error> {
-        let (mut items, mut after) = (Vec::new(), None::<String>);
+        let mut items = Vec::new();
+        let mut after = None::<String>;
         loop {
             let mut request = self
                 .client
@@ -74,6 +75,7 @@ impl<T: DeserializeOwned> Resources<T> {
                     request = request.query(name, value);
                 }
             }
+
             let page: ResourceList<T> = request.json().await?;
             items.extend(page.items);
             after = page.next;

@@ -43,9 +43,11 @@ impl Client {
                     "watch interrupted; reconnecting"
                 );
             }
+
             backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
             tokio::time::sleep(backoff).await;
         }
+
         // There are no endpoints.
         std::future::pending::<()>().await;
     }
@@ -62,6 +64,7 @@ impl Client {
             events = self.request(Method::GET, path).timeout(OPEN_TIMEOUT).events() => events?,
             () = &mut failure => return Err(unresponsive()),
         };
+
         loop {
             let event = tokio::select! {
                 event = events.next() => event?,
@@ -70,6 +73,7 @@ impl Client {
             if event.name == "problem" {
                 return Err(Error::Problem(event.json()?));
             }
+
             handle(event).await?;
             *backoff = Duration::ZERO;
         }

@@ -39,11 +39,13 @@ impl Server {
                     .lock()
                     .unwrap()
                     .push(String::from_utf8(request).unwrap());
+
                 if !response.is_empty() && stream.write_all(response.as_bytes()).await.is_ok() {
                     open.push(stream);
                 }
             }
         });
+
         server
     }
 
@@ -84,6 +86,7 @@ async fn write_finds_and_remembers_leader() {
     for _ in 0..2 {
         assert_eq!(client.post::<u8>("/", &()).await.unwrap(), 7);
     }
+
     assert_eq!((follower.requests().len(), leader.requests().len()), (1, 2));
 }
 
@@ -112,6 +115,7 @@ async fn decodes_errors() {
     ];
     let client = client(&[&Server::start(responses).await.url]);
     assert_eq!(client.get_opt::<Value>("/").await.unwrap(), None);
+
     let denied = client.get_opt::<Value>("/").await;
     assert!(matches!(denied, Err(Error::Problem(problem)) if problem.code == Code::Forbidden));
     assert_eq!(
@@ -155,6 +159,7 @@ async fn sends_token_precondition_and_dry_run() {
             .unwrap(),
         None
     );
+
     for part in [
         "DELETE /v1/units/a?dry_run=true ",
         "if-match: \"3\"",
@@ -181,6 +186,7 @@ async fn parses_and_bounds_events() {
         let event = stream.next().await.unwrap();
         assert_eq!((event.name.as_str(), event.data.as_str()), expected);
     }
+
     assert!(
         stream
             .next()
@@ -203,6 +209,7 @@ async fn watch_leaves_failing_endpoints() {
         json!(Problem::new(Code::Internal, ""))
     ))
     .await;
+
     let client = client(&[
         &failing,
         &stream("data: invalid").await,
@@ -218,6 +225,7 @@ async fn watch_leaves_failing_endpoints() {
             })
             .await;
     });
+
     // Shorter than the idle timeout, which would also reconnect.
     let mut next = async || {
         tokio::time::timeout(Duration::from_secs(9), values.recv())
@@ -225,6 +233,7 @@ async fn watch_leaves_failing_endpoints() {
             .unwrap()
     };
     assert_eq!(next().await, Some(1));
+
     hung.report_failure();
     assert_eq!(next().await, Some(2));
 }

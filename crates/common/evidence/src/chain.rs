@@ -63,8 +63,10 @@ pub fn check(
                 id: opened.id,
             });
         }
+
         reports.insert(name.clone(), (opened, envelope.bytes().map_err(report)?));
     }
+
     let mut next: BTreeMap<Option<String>, String> = BTreeMap::new();
     for (id, (report, _)) in &reports {
         let mut previous = None;
@@ -79,6 +81,7 @@ pub fn check(
             }
             previous = Some(link.id.clone());
         }
+
         if let Some(other) = next.insert(previous.clone(), id.clone()) {
             let previous = previous.unwrap_or_else(|| "a missing report".to_owned());
             return Err(ChainError::Forked {
@@ -88,6 +91,7 @@ pub fn check(
             });
         }
     }
+
     Ok(in_order(next, reports))
 }
 
@@ -102,6 +106,7 @@ fn in_order(
         ordered.extend(reports.remove(&id).map(|(report, _)| report));
         at = Some(id);
     }
+
     ordered
 }
 
@@ -130,19 +135,23 @@ mod tests {
             });
             envelopes.insert(id.to_owned(), envelope);
         }
+
         envelopes
     }
 
     #[test]
     fn orders_chain_and_detects_tampering() {
-        let (first, second) = (
-            Signer::generate(SignatureAlgorithm::Ed25519),
-            Signer::generate(SignatureAlgorithm::Sm2),
-        );
+        let first = Signer::generate(SignatureAlgorithm::Ed25519);
+        let second = Signer::generate(SignatureAlgorithm::Sm2);
         let keys = [first.public(), second.public()];
         let all = sample_chain(&first, &second);
         let ids = |all: &BTreeMap<_, _>| {
-            check(all, &keys).map(|reports| reports.into_iter().map(|r| r.id).collect::<Vec<_>>())
+            check(all, &keys).map(|reports| {
+                reports
+                    .into_iter()
+                    .map(|report| report.id)
+                    .collect::<Vec<_>>()
+            })
         };
         assert_eq!(ids(&all).unwrap(), ["d", "b", "c", "a"]);
         assert!(matches!(

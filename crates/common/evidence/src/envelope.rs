@@ -76,10 +76,16 @@ impl Envelope {
                 let bytes = STANDARD.decode(&signature.sig).unwrap_or_default();
                 keys.iter().any(|key| key.verifies(&message, &bytes))
             });
+
         if !verified {
-            let names: Vec<&str> = self.signatures.iter().map(|s| s.keyid.as_str()).collect();
+            let names: Vec<&str> = self
+                .signatures
+                .iter()
+                .map(|signature| signature.keyid.as_str())
+                .collect();
             return Err(EnvelopeError::Signature(names.join(", ")));
         }
+
         self.read_unverified()
     }
 
@@ -91,7 +97,8 @@ impl Envelope {
                 self.payload_type
             )));
         }
-        let invalid = |e: serde_json::Error| EnvelopeError::Format(e.to_string());
+
+        let invalid = |error: serde_json::Error| EnvelopeError::Format(error.to_string());
         let report: Report = serde_json::from_slice(&self.bytes()?).map_err(invalid)?;
         if report.format != FORMAT {
             return Err(EnvelopeError::Format(format!(
@@ -99,6 +106,7 @@ impl Envelope {
                 report.format
             )));
         }
+
         Ok(report)
     }
 
@@ -111,7 +119,7 @@ impl Envelope {
     pub fn bytes(&self) -> Result<Vec<u8>, EnvelopeError> {
         STANDARD
             .decode(&self.payload)
-            .map_err(|e| EnvelopeError::Format(format!("the payload: {e}")))
+            .map_err(|error| EnvelopeError::Format(format!("the payload: {error}")))
     }
 }
 
@@ -124,6 +132,7 @@ fn pre_auth_encoding(payload_type: &str, payload: &[u8]) -> Vec<u8> {
     )
     .into_bytes();
     message.extend_from_slice(payload);
+
     message
 }
 
@@ -172,7 +181,8 @@ pub(crate) mod tests {
     #[test]
     fn rejects_forged_envelopes() {
         for algorithm in [SignatureAlgorithm::Ed25519, SignatureAlgorithm::Sm2] {
-            let (signer, other) = (Signer::generate(algorithm), Signer::generate(algorithm));
+            let signer = Signer::generate(algorithm);
+            let other = Signer::generate(algorithm);
             let envelope = Envelope::sign(&report("move-1"), &signer).unwrap();
             let keys = [other.public(), signer.public()];
             assert_eq!(envelope.verify(&keys).unwrap(), report("move-1"));
@@ -214,6 +224,7 @@ pub(crate) mod tests {
         assert!(
             garbage.read_unverified().is_err() && garbage.digest(SignatureAlgorithm::Sm2).is_err()
         );
+
         let empty = Envelope {
             payload: STANDARD.encode("{}"),
             ..garbage

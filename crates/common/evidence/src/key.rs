@@ -200,10 +200,12 @@ mod tests {
     #[test]
     fn rejects_wrong_message_or_key() {
         for algorithm in ALGORITHMS {
-            let (first, second) = (Signer::generate(algorithm), Signer::generate(algorithm));
+            let first = Signer::generate(algorithm);
+            let second = Signer::generate(algorithm);
             let signature = first.sign(b"message");
             assert!(!first.public().verifies(b"massage", &signature));
             assert!(!second.public().verifies(b"message", &signature));
+
             let mut broken = signature.clone();
             broken[7] ^= 1;
             assert!(!first.public().verifies(b"message", &broken));
@@ -230,7 +232,7 @@ mod tests {
     fn matches_ed25519_test_vector() {
         let secret = "9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60";
         let bytes: Vec<u8> = (0..32)
-            .map(|i| u8::from_str_radix(&secret[2 * i..2 * i + 2], 16).unwrap())
+            .map(|index| u8::from_str_radix(&secret[2 * index..2 * index + 2], 16).unwrap())
             .collect();
         let key = ed25519_dalek::SigningKey::from_bytes(&bytes.try_into().unwrap());
         let signature = Signer(Private::Ed25519(key)).sign(b"");

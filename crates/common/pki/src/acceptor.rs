@@ -46,6 +46,7 @@ impl Peer {
             not_after,
             ..
         } = CertificateInfo::parse(certificate).map_err(io::Error::other)?;
+
         Ok(Self {
             name,
             not_after,

@@ -67,6 +67,7 @@ impl AllowedPeers {
         if !self.roles.contains(&peer.role()) {
             return Some(format!("the role of {peer} is not allowed"));
         }
+
         let elsewhere = |dc: &DcId| peer.dc().is_some_and(|of_peer| of_peer != dc);
         self.dc
             .as_ref()
@@ -96,15 +97,14 @@ mod tests {
     #[test]
     fn join_token_must_be_allowed_explicitly() {
         let name = |text: &str| text.parse::<SpiffeId>().unwrap();
-        let (own, joiner) = (
-            name("spiffe://p/control"),
-            name("spiffe://p/dc/a/joiner/t-1"),
-        );
+        let own = name("spiffe://p/control");
+        let joiner = name("spiffe://p/dc/a/joiner/t-1");
         assert!(AllowedPeers::any().rejection(&own, &joiner).is_some());
         assert_eq!(
             AllowedPeers::any().rejection(&own, &name("spiffe://p/dc/a/postgres")),
             None
         );
+
         let control = AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner]));
         assert_eq!(control.rejection(&own, &joiner), None);
     }

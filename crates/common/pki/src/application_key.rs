@@ -52,13 +52,12 @@ impl ApplicationKey {
         let nonce: [u8; NONCE_LEN] = ring::rand::generate(&SystemRandom::new())
             .map_err(failed)?
             .expose();
-        let (once, mut data) = (
-            Nonce::assume_unique_for_key(nonce),
-            value.as_bytes().to_vec(),
-        );
+        let once = Nonce::assume_unique_for_key(nonce);
+        let mut data = value.as_bytes().to_vec();
         self.cipher()
             .seal_in_place_append_tag(once, Aad::from(name), &mut data)
             .map_err(failed)?;
+
         Ok(format!(
             "{ENCRYPTED_PREFIX}{}",
             BASE64.encode(&[&nonce[..], &data].concat())
@@ -75,6 +74,7 @@ impl ApplicationKey {
             .cipher()
             .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(name), data)
             .ok()?;
+
         String::from_utf8(plain.to_vec()).ok()
     }
 

@@ -55,16 +55,19 @@ impl CertificateInfo {
         let mut uris = alternatives
             .iter()
             .flat_map(|names| &names.value.general_names);
+
         let mut uris = uris.by_ref().filter_map(|name| match name {
             GeneralName::URI(uri) => Some(*uri),
             _ => None,
         });
+
         // An X.509-SVID has exactly one URI SAN; several would be ambiguous.
         let (Some(uri), None) = (uris.next(), uris.next()) else {
             return Err(Error::Invalid(
                 "the certificate must have exactly one URI SAN".to_owned(),
             ));
         };
+
         let at = |time: x509_parser::time::ASN1Time| {
             SystemTime::UNIX_EPOCH
                 + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or_default())
@@ -76,6 +79,7 @@ impl CertificateInfo {
             GeneralName::DNSName(name) => Some((*name).to_owned()),
             _ => None,
         });
+
         let validity = parsed.validity();
         Ok(Self {
             name: uri.parse()?,
@@ -162,14 +166,17 @@ impl Bundle {
                 }
                 pem.push(character);
             }
+
             format!("{pem}\n-----END {what}-----\n")
         };
+
         let parts: Vec<&str> = line.split('.').collect();
         let [certificate, ca_certificate, key] = parts[..] else {
             return Err(Error::Invalid(
                 "expected three dot-separated parts".to_owned(),
             ));
         };
+
         let bundle = Self::new(
             pem("CERTIFICATE", certificate),
             pem("CERTIFICATE", ca_certificate),
@@ -183,20 +190,20 @@ impl Bundle {
     pub fn from_pem(text: &str) -> Result<Self, Error> {
         let mut rest = text;
         let mut block = |what: &str| {
-            let (begin, end) = (
-                format!("-----BEGIN {what}-----"),
-                format!("-----END {what}-----"),
-            );
+            let begin = format!("-----BEGIN {what}-----");
+            let end = format!("-----END {what}-----");
             let start = rest.find(&begin);
             let stop =
                 start.and_then(|start| rest[start..].find(&end).map(|at| start + at + end.len()));
             let (Some(start), Some(stop)) = (start, stop) else {
                 return Err(Error::Invalid(format!("missing PEM block {what}")));
             };
+
             let block = format!("{}\n", &rest[start..stop]);
             rest = &rest[stop..];
             Ok(block)
         };
+
         Ok(Self {
             certificate: block("CERTIFICATE")?,
             ca_certificate: block("CERTIFICATE")?,
@@ -219,6 +226,7 @@ impl Bundle {
         if fs::metadata(path).map_err(file)?.len() > BYTES_MAX {
             return Err(unusable("the file is larger than 1 MiB".to_owned()));
         }
+
         let text = fs::read_to_string(path).map_err(file)?;
         Self::from_pem(&text).map_err(|error| unusable(error.to_string()))
     }

@@ -78,15 +78,18 @@ impl CaDirectory {
                 )?;
             }
         }
+
         for path in [self.token_key_file(), self.release_key_file()]
             .iter()
             .filter(|path| !path.exists())
         {
             write_secret(path, &KeyPair::generate()?.serialize_pem())?;
         }
+
         if !self.engine_file().exists() {
             write_secret(&self.engine_file(), &EngineIdentity::generate()?.pem)?;
         }
+
         let text =
             serde_json::to_string(&policy).map_err(|error| Error::Invalid(error.to_string()))?;
         write_secret(&self.policy_file(), &text)
@@ -155,6 +158,7 @@ impl CaDirectory {
                 reason: error.to_string(),
             })?;
         let text = read(&path)?;
+
         CertificateAuthority::from_pem(&text, policy).map_err(|error| Error::Unusable {
             path,
             reason: error.to_string(),
@@ -196,6 +200,7 @@ impl CertificateAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         (params.not_before, params.not_after) = validity(CA_LIFETIME);
+
         let certificate = params.self_signed(&key)?.pem();
         let text = format!("{certificate}{}", key.serialize_pem());
         Self::from_pem(&text, policy)
@@ -210,6 +215,7 @@ impl CertificateAuthority {
             .map_err(|error| Error::Invalid(format!("the certificate cannot be read: {error}")))?;
         let issuer = Issuer::from_ca_cert_der(&der, KeyPair::from_pem(key)?)?;
         let platform = platform_of(&der)?;
+
         Ok(Self {
             platform,
             certificate: certificate.to_owned(),
@@ -248,6 +254,7 @@ impl CertificateAuthority {
             self.certificate.clone(),
             key.serialize_pem(),
         );
+
         Ok(bundle.with_revocation_list(self.revocation_list(name, &[])?))
     }
 
@@ -319,11 +326,13 @@ impl CertificateAuthority {
         params
             .distinguished_name
             .push(DnType::CommonName, DnValue::Utf8String(name.common_name()));
+
         let uri = name.to_string().as_str().try_into()?;
         params.subject_alt_names = vec![SanType::URI(uri)];
         params
             .subject_alt_names
             .extend(addresses.iter().copied().map(SanType::IpAddress));
+
         let own_name = name
             .subject()
             .filter(|_| name.role() == Role::Application)
@@ -333,6 +342,7 @@ impl CertificateAuthority {
                 .subject_alt_names
                 .push(SanType::DnsName(dns_name.as_str().try_into()?));
         }
+
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Most processes are both servers and clients.
         params.extended_key_usages = vec![
@@ -345,6 +355,7 @@ impl CertificateAuthority {
             .map(revocation::serial_number);
         params.use_authority_key_identifier_extension = true;
         (params.not_before, params.not_after) = validity(lifetime);
+
         Ok(params.signed_by(key, &self.issuer)?)
     }
 }
@@ -366,6 +377,7 @@ fn platform_of(certificate: &CertificateDer<'_>) -> Result<PlatformId, Error> {
         .iter_organization()
         .next()
         .and_then(|name| name.as_str().ok());
+
     organization
         .and_then(|name| PlatformId::new(name).ok())
         .ok_or_else(unreadable)

@@ -31,7 +31,8 @@ impl std::fmt::Debug for EngineIdentity {
 impl EngineIdentity {
     /// Generates a key and a self-signed certificate.
     pub fn generate() -> Result<Self, Error> {
-        let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+        let key = KeyPair::generate()?;
+        let mut params = CertificateParams::default();
         params
             .distinguished_name
             .push(DnType::CommonName, "dujiang");
@@ -62,6 +63,7 @@ impl EngineIdentity {
             fingerprint: fingerprint.to_owned(),
             algorithms,
         };
+
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(VERSIONS)?
             .dangerous() // the pin replaces chain and name validation

@@ -19,10 +19,12 @@ impl EtcdFiles {
     pub fn of(identity: &Path) -> Result<Self, Error> {
         let ca = identity.with_extension("ca");
         let bundle = Bundle::read(identity)?;
+
         // Skipping an unchanged file lets a member start on a full disk.
         if fs::read_to_string(&ca).ok().as_deref() != Some(bundle.ca_certificate()) {
             write_secret(&ca, bundle.ca_certificate())?;
         }
+
         Ok(Self {
             identity: identity.to_owned(),
             ca,
@@ -33,7 +35,8 @@ impl EtcdFiles {
     /// common name. A peer's source address is not verified, because a host may have addresses that its
     /// certificate does not list.
     pub fn member_options(&self) -> Vec<String> {
-        let (identity, ca) = (self.identity.display(), self.ca.display());
+        let identity = self.identity.display();
+        let ca = self.ca.display();
         vec![
             format!("--cert-file={identity}"),
             format!("--key-file={identity}"),
@@ -50,7 +53,8 @@ impl EtcdFiles {
 
     /// Flags of etcdctl.
     pub fn client_options(&self) -> Vec<String> {
-        let (identity, ca) = (self.identity.display(), self.ca.display());
+        let identity = self.identity.display();
+        let ca = self.ca.display();
         vec![
             format!("--cert={identity}"),
             format!("--key={identity}"),

@@ -83,6 +83,7 @@ impl Identity {
         let info = bundle.info()?;
         let mut roots = RootCertStore::empty();
         roots.add(bundle.ca_der()?)?;
+
         let certified = Arc::new(bundle.certified_key()?);
         let name = info.name.clone();
         let state = Mutex::new(State {
@@ -91,6 +92,7 @@ impl Identity {
             version,
             checked_at: Instant::now(),
         });
+
         Ok(Self(Arc::new(Inner {
             source,
             name,
@@ -133,6 +135,7 @@ impl Inner {
                 tracing::warn!(identity = %self.name, %error, "cannot load the renewed certificate");
             }
         }
+
         Arc::clone(&state.certified)
     }
 
@@ -153,6 +156,7 @@ impl Inner {
             }
             Source::Static => return Ok(()),
         };
+
         let info = bundle.info()?;
         if info.name != self.name {
             return Err(Error::Invalid(format!(
@@ -160,6 +164,7 @@ impl Inner {
                 info.name
             )));
         }
+
         *state = State {
             certified: Arc::new(bundle.certified_key()?),
             info,
@@ -167,6 +172,7 @@ impl Inner {
             checked_at: Instant::now(),
         };
         tracing::debug!(identity = %self.name, "certificate renewed");
+
         Ok(())
     }
 }

@@ -47,9 +47,11 @@ impl TokenIssuer {
         .map_err(|error| {
             Error::Invalid(format!("the token signing key is not a P-256 key: {error}"))
         })?;
+
         // An uncompressed point: the byte 4, then both coordinates.
         let (x, y) = key.public_key().as_ref()[1..].split_at(32);
         let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
+
         // The key ID is the JWK thumbprint (RFC 7638).
         let canonical = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
         let kid = URL_SAFE_NO_PAD.encode(digest(&SHA256, canonical.as_bytes()));
@@ -82,6 +84,7 @@ impl TokenIssuer {
         claims["scope"] = request.scopes.join(" ").into();
         claims["iat"] = now.into();
         claims["exp"] = (now + u64::from(request.ttl_s)).into();
+
         let message = [header, claims]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");
@@ -108,6 +111,7 @@ pub fn read_token_file(path: &Path) -> Result<String, Error> {
             reason,
         });
     }
+
     Ok(text.trim().to_owned())
 }
 

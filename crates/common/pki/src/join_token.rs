@@ -54,6 +54,7 @@ impl JoinToken {
         let unusable = |reason: &str| Error::Invalid(format!("invalid join token: {reason}"));
         let rest = rest.ok_or_else(|| unusable("wrong prefix or too long"))?;
         let bundle = Bundle::from_line(rest).map_err(|error| unusable(&error.to_string()))?;
+
         Self::new(bundle)
     }
 
@@ -89,6 +90,7 @@ mod tests {
         let token = JoinToken::new(ca.bundle("dc/a/joiner/t-1")).unwrap();
         let line = token.to_line();
         assert!(line.starts_with(PREFIX) && !line.contains(char::is_whitespace));
+
         let read = JoinToken::from_line(&format!("{line}\n")).unwrap();
         assert_eq!(read.to_line(), line);
         assert_eq!(read.name(), &ca.name("dc/a/joiner/t-1"));
@@ -111,6 +113,7 @@ mod tests {
         let (front, _) = line.rsplit_once('.').unwrap();
         let (_, key) = other.rsplit_once('.').unwrap();
         let wrong_secret = format!("{front}.{key}");
+
         for invalid in [
             "",
             "dujiang-join-1.",
@@ -121,8 +124,10 @@ mod tests {
         ] {
             assert!(JoinToken::from_line(invalid).is_err(), "{invalid}");
         }
+
         let too_long = format!("{line}{}", "A".repeat(LENGTH_MAX));
         assert!(JoinToken::from_line(&too_long).is_err());
+
         // An agent certificate is not a token.
         assert!(JoinToken::new(ca.bundle("dc/a/agent")).is_err());
     }

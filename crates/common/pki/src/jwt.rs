@@ -25,6 +25,7 @@ pub fn verify<T: DeserializeOwned>(
     if !ALGORITHMS.contains(&header.alg) {
         return Err(ErrorKind::UnsupportedAlgorithm.into());
     }
+
     let key = match (&header.kid, &keys.keys[..]) {
         (Some(id), _) => keys.find(id),
         (None, [only]) => Some(only),
@@ -36,6 +37,7 @@ pub fn verify<T: DeserializeOwned>(
     rules.set_issuer(&[issuer]);
     rules.set_audience(&[audience]);
     rules.validate_nbf = true;
+
     Ok(decode(token, &DecodingKey::from_jwk(key)?, &rules)?.claims)
 }
 

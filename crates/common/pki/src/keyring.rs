@@ -97,6 +97,7 @@ impl Keyring {
         let Passwords::Listed(keys, _) = &self.passwords else {
             return 0;
         };
+
         let mut names = keys
             .passwords
             .get(unit)
@@ -119,7 +120,7 @@ impl Keyring {
             Passwords::Listed(keys, _) => keys
                 .passwords
                 .get(unit)
-                .is_some_and(|it| it.contains_key(AGENT_DATABASE_ROLE)),
+                .is_some_and(|passwords| passwords.contains_key(AGENT_DATABASE_ROLE)),
         }
     }
 
@@ -249,6 +250,7 @@ mod tests {
             signature,
             secret.password(&UnitId::new("unit-1").unwrap(), "app")
         );
+
         for invalid in ["", "0", "zz", "é", &signature[2..]] {
             assert!(!secret.verify(b"unit-1/app", invalid), "{invalid}");
         }
@@ -256,7 +258,8 @@ mod tests {
 
     #[test]
     fn host_keyring_has_only_its_own_units() {
-        let (master, app) = (Keyring::new(b"key"), AppId::new("app").unwrap());
+        let master = Keyring::new(b"key");
+        let app = AppId::new("app").unwrap();
         let [own, other] = ["unit-1", "unit-2"].map(|name| UnitId::new(name).unwrap());
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keyring.json");
@@ -265,10 +268,12 @@ mod tests {
             serde_json::to_vec(&master.export([(&own, &app, 0)])).unwrap(),
         )
         .unwrap();
+
         let host = Keyring::read(&path).unwrap();
         assert_eq!(host.password(&own, "app"), master.password(&own, "app"));
         assert_eq!(host.password(&other, "app"), "");
         assert!(master.verify(b"body", &host.sign(b"body")));
+
         fs::write(
             &path,
             serde_json::to_vec(&master.export([(&other, &app, 2)])).unwrap(),
@@ -294,6 +299,7 @@ mod tests {
             Keyring::read(&path).unwrap().sign(b"x"),
             Keyring::new(b"key").sign(b"x")
         );
+
         fs::write(&path, "\n").unwrap();
         assert!(Keyring::read(&path).is_err());
     }

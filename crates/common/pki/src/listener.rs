@@ -76,7 +76,9 @@ impl Listener for TlsListener {
                 return Ok(Box::pin(async { accept_uds(stream).await.map(Connection::new) }));
             }
         };
-        let (mode, close_on_expiry) = (self.mode.clone(), self.close_on_expiry);
+        let mode = self.mode.clone();
+        let close_on_expiry = self.close_on_expiry;
+
         Ok(Box::pin(async move {
             let mut connection = tcp.await?;
             match mode {
@@ -90,6 +92,7 @@ impl Listener for TlsListener {
                     connection.extensions.insert(peer);
                 }
             }
+
             Ok(connection)
         }))
     }

@@ -44,6 +44,7 @@ impl ServerCertificate {
             }
             other => invalid(format!("the key cannot be read: {other}")),
         })?;
+
         let certified = CertifiedKey::from_der(chain, key, &crate::crypto::provider());
         let certified = certified.map_err(|error| match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
@@ -51,6 +52,7 @@ impl ServerCertificate {
             }
             other => invalid(format!("the certificate is not usable for TLS: {other}")),
         })?;
+
         Ok(Self {
             certified: Arc::new(certified),
             hosts,
@@ -89,12 +91,14 @@ fn hosts_and_expiry(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, Sy
         .iter()
         .flat_map(|names| &names.value.general_names);
     let hosts: Vec<String> = names.filter_map(host).collect();
+
     if hosts.is_empty() {
         // Browsers ignore the common name.
         return Err(Error::Invalid(
             "the first certificate names no host as subject alternative name".to_owned(),
         ));
     }
+
     let end = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default();
     Ok((hosts, SystemTime::UNIX_EPOCH + Duration::from_secs(end)))
 }
@@ -162,6 +166,7 @@ impl PublicAcceptor {
             .with_no_client_auth()
             .with_cert_resolver(Arc::clone(&resolver) as Arc<dyn ResolvesServerCert>);
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
+
         Ok(Self {
             tls: TlsAcceptor::from(Arc::new(config)),
             resolver,
@@ -214,6 +219,7 @@ mod tests {
             roots
                 .add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap())
                 .unwrap();
+
             let config = ClientConfig::builder_with_provider(crate::crypto::provider());
             let config = config
                 .with_protocol_versions(&[version])
@@ -221,6 +227,7 @@ mod tests {
                 .with_root_certificates(roots);
             let mut config = config.with_no_client_auth();
             config.alpn_protocols = [&b"h2"[..], b"http/1.1"].map(<[u8]>::to_vec).to_vec();
+
             let (client_io, server_io) = tokio::io::duplex(1 << 16);
             let host = ServerName::try_from("console.corp.example").unwrap();
             let connector = TlsConnector::from(Arc::new(config));
@@ -233,6 +240,7 @@ mod tests {
                 session.get_ref().1.protocol_version(),
                 session.get_ref().1.alpn_protocol(),
             );
+
             assert_eq!(agreed, (Some(version.version), Some(&b"http/1.1"[..])));
             drop(accepted.unwrap());
         }
@@ -253,12 +261,14 @@ mod tests {
             "10.1.1.1",
             "[fd00::1]",
         ];
+
         for valid in [
             format!("{certificate}{other}{key}"),
             format!("{key}{certificate}"),
         ] {
             assert_eq!(ServerCertificate::from_pem(&valid).unwrap().hosts(), hosts);
         }
+
         let (nameless, its_key) = self_signed(&[]);
         let encrypted = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
         for (invalid, reason) in [

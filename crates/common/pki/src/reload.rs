@@ -44,6 +44,7 @@ impl CertificateReloader {
             acceptor: PublicAcceptor::new()?,
         };
         reloader.reload();
+
         Ok(reloader)
     }
 
@@ -57,6 +58,7 @@ impl CertificateReloader {
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let mut next = self.clone();
+
             // A hanging disk must not block the runtime, which also renews leases.
             let reloaded = tokio::task::spawn_blocking(move || {
                 next.reload();
@@ -83,6 +85,7 @@ impl CertificateFile {
         if self.content.as_ref() == Some(&content) {
             return;
         }
+
         let file = self.path.display();
         match content.clone().and_then(|pem| self.parse(&pem)) {
             Ok(certificate) => {
@@ -94,6 +97,7 @@ impl CertificateFile {
                 tracing::error!(%file, error, previous_kept = self.loaded.is_some(), "cannot load the TLS certificate");
             }
         }
+
         self.content = Some(content);
     }
 
@@ -131,6 +135,7 @@ mod tests {
             .issue_for(&ca.name("dc/x/control"), &[LOCALHOST], Duration::ZERO)
             .unwrap()
             .to_pem();
+
         for (text, presented) in [
             (pem("dc/a/control")[..900].to_owned(), None),
             (pem("dc/a/control"), Some("a")),
@@ -141,6 +146,7 @@ mod tests {
         ] {
             fs::write(&file, text).unwrap();
             reloader.reload();
+
             let (client_io, server_io) = tokio::io::duplex(1 << 16);
             let (_, peer) = tokio::join!(
                 reloader.acceptor.accept(server_io),
@@ -151,6 +157,7 @@ mod tests {
                 .and_then(|peer| peer.name.dc().map(ToString::to_string));
             assert_eq!(dc.as_deref(), presented);
         }
+
         fs::remove_file(&file).unwrap();
         reloader.reload();
         assert!(

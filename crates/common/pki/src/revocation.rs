@@ -45,6 +45,7 @@ pub fn revoked_serial_numbers(list: &str) -> Vec<String> {
     let Ok((_, list)) = x509_parser::parse_x509_crl(&pem.contents) else {
         return Vec::new();
     };
+
     list.iter_revoked_certificates()
         .map(|entry| entry.serial().to_string())
         .collect()

@@ -239,6 +239,7 @@ impl fmt::Display for SpiffeId {
                 write!(f, "/host/{host}")?;
             }
         }
+
         write!(f, "/{}", self.role)?;
         self.subject
             .as_ref()
@@ -259,6 +260,7 @@ impl FromStr for SpiffeId {
             .ok_or_else(invalid)?
             .split('/')
             .peekable();
+
         let platform = segments
             .next()
             .and_then(|segment| PlatformId::new(segment).ok())
@@ -272,6 +274,7 @@ impl FromStr for SpiffeId {
             ),
             None => None,
         };
+
         let host = match segments.next_if(|segment| dc.is_some() && *segment == "host") {
             Some(_) => Some(
                 segments
@@ -281,6 +284,7 @@ impl FromStr for SpiffeId {
             ),
             None => dc.as_ref().map(HostId::from),
         };
+
         let role = segments.next().ok_or_else(invalid)?;
         let role = *Role::ALL
             .iter()
@@ -291,6 +295,7 @@ impl FromStr for SpiffeId {
             .map(AppId::new)
             .transpose()
             .map_err(|_| invalid())?;
+
         let needs_subject = matches!(role, Role::Application | Role::Operator | Role::Joiner);
         let needs_dc = !matches!(
             role,
@@ -298,6 +303,7 @@ impl FromStr for SpiffeId {
         );
         let unexpected_dc =
             matches!(role, Role::Operator | Role::ReadOnly | Role::Dba) && dc.is_some();
+
         if segments.next().is_some()
             || needs_subject != name.is_some()
             || needs_dc && dc.is_none()
@@ -305,6 +311,7 @@ impl FromStr for SpiffeId {
         {
             return Err(invalid());
         }
+
         Ok(Self {
             platform,
             dc,
@@ -376,6 +383,7 @@ mod tests {
         let common = |text: &str| text.parse::<SpiffeId>().unwrap().common_name();
         assert_eq!(common("spiffe://p/dc/a/application/app"), "app");
         assert_eq!(common("spiffe://p/dc/a/agent"), "dujiang");
+
         for other in [
             "spiffe://p/operator/app",
             "spiffe://p/dc/a/gateway",

@@ -115,14 +115,17 @@ impl TestProvider {
             serde_json::json!({"issuer": url, "jwks_uri": format!("{url}/keys")}).to_string();
         let keys = serde_json::json!(issuer.jwks()).to_string();
         let mut server = tokio::task::JoinSet::new();
+
         server.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                let mut stream = BufReader::new(stream);
+                let mut head = String::new();
                 while stream
                     .read_line(&mut head)
                     .await
                     .is_ok_and(|length| length > 2)
                 {}
+
                 let body = match head.split(' ').nth(1) {
                     Some("/.well-known/openid-configuration") => &discovery,
                     Some("/keys") => &keys,
@@ -133,6 +136,7 @@ impl TestProvider {
                     .await;
             }
         });
+
         Self {
             url,
             issuer,

@@ -32,6 +32,7 @@ pub(crate) fn server(identity: &Identity, allowed: AllowedPeers) -> Result<Serve
             allowed,
         },
     });
+
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)?
         .with_client_cert_verifier(verifier)
@@ -74,6 +75,7 @@ fn client_with(
             allowed,
         },
     });
+
     let mut config = ClientConfig::builder_with_provider(crypto)
         .with_protocol_versions(VERSIONS)?
         .dangerous() // the custom verifier wraps the default one and only adds a check
@@ -181,6 +183,7 @@ impl ServerCertVerifier for ServerVerifier {
         let own_name =
             application.and_then(|name| ServerName::try_from(application_dns_name(name)).ok());
         let server_name = own_name.as_ref().unwrap_or(server_name);
+
         let verified = self.inner.verify_server_cert(
             certificate,
             intermediates,
@@ -189,6 +192,7 @@ impl ServerCertVerifier for ServerVerifier {
             now,
         )?;
         self.peer_check.verify(certificate)?;
+
         Ok(verified)
     }
 

@@ -91,7 +91,8 @@ mod tests {
         );
         let server = async { accept_uds(listener.accept().await.unwrap()).await.unwrap() };
         let (server, client) = tokio::join!(server, connect_uds(address));
-        let (mut server, mut client) = (server, client.unwrap());
+        let mut server = server;
+        let mut client = client.unwrap();
         client.write_all(b"?").await.unwrap();
         assert_eq!(server.read_u8().await.unwrap(), b'?');
 

@@ -38,6 +38,7 @@ async fn handshake(
         // In TLS 1.3 the client learns of its rejection only when it reads.
         stream.read_u8().await.map(drop)
     };
+
     tokio::join!(serving, calling)
 }
 
@@ -52,24 +53,25 @@ fn connector(identity: &Identity, roles: &[Role]) -> Connector {
 #[tokio::test]
 async fn authenticates_both_peers() {
     let ca = TestCa::default();
-    let (gateway, instance) = (
-        ca.identity("dc/a/gateway"),
-        ca.identity("dc/a/application/app"),
-    );
+    let gateway = ca.identity("dc/a/gateway");
+    let instance = ca.identity("dc/a/application/app");
     let server = acceptor(&instance, &[Role::Gateway]);
     let (peer, result) =
         handshake(server, connector(&gateway, &[Role::Application]), LOCALHOST).await;
     assert_eq!(peer.unwrap().name.to_string(), "spiffe://test/dc/a/gateway");
+
     result.unwrap();
 }
 
 #[tokio::test]
 async fn rejects_wrong_role_ca_data_center_or_address() {
-    let (ca, other) = (TestCa::default(), TestCa::default());
+    let ca = TestCa::default();
+    let other = TestCa::default();
     let gateway = ca.identity("dc/a/gateway");
     let instance = ca.identity("dc/a/application/app");
     let here = AllowedPeers::roles(&[Role::Gateway]).within(gateway.name().dc().unwrap());
     let to_instance = |identity: &Identity| connector(identity, &[Role::Application]);
+
     for untrusted in [
         ca.identity("dc/a/agent"),
         ca.identity("dc/b/gateway"),
@@ -83,6 +85,7 @@ async fn rejects_wrong_role_ca_data_center_or_address() {
             untrusted.name()
         );
     }
+
     for untrusted in [
         ca.identity("dc/a/agent"),
         other.identity("dc/a/application/app"),
@@ -99,6 +102,7 @@ async fn rejects_wrong_role_ca_data_center_or_address() {
             untrusted.name()
         );
     }
+
     let elsewhere = IpAddr::from([127, 0, 0, 2]);
     let to_gateway = connector(&instance, &[Role::Gateway]);
     let (peer, result) = handshake(
@@ -111,6 +115,7 @@ async fn rejects_wrong_role_ca_data_center_or_address() {
         peer.is_err() && result.is_err(),
         "an address the certificate does not name"
     );
+
     let (peer, result) = handshake(
         acceptor(&instance, &[Role::Gateway]),
         to_instance(&gateway),
@@ -135,6 +140,7 @@ async fn rejects_plaintext() {
             .unwrap();
         client_io.shutdown().await.unwrap();
     };
+
     let (accepted, ()) = tokio::join!(server.accept(server_io), plain);
     assert!(accepted.is_err());
 }
@@ -150,6 +156,7 @@ async fn rejects_expired_certificate_until_renewed() {
         .issue_for(&name, &[LOCALHOST], Duration::from_secs(1))
         .unwrap();
     short.write(&path).unwrap();
+
     let gateway = Identity::from_file(&path).unwrap();
     let instance = ca.identity("dc/a/application/app");
     let attempt = || {
@@ -162,10 +169,13 @@ async fn rejects_expired_certificate_until_renewed() {
     while SystemTime::now() <= short.not_after().unwrap() + Duration::from_secs(1) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     let (peer, _) = attempt().await;
     assert!(peer.is_err());
+
     // Renewed, without a new configuration.
     ca.bundle("dc/a/gateway").write(&path).unwrap();
+
     let started = SystemTime::now();
     loop {
         let (peer, result) = attempt().await;
@@ -173,12 +183,15 @@ async fn rejects_expired_certificate_until_renewed() {
             result.unwrap();
             break;
         }
+
         assert!(
             started.elapsed().unwrap() < Duration::from_secs(60),
             "the renewal is not noticed"
         );
+
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     // A certificate with another SPIFFE ID is not loaded as a renewal.
     ca.bundle("dc/a/agent").write(&path).unwrap();
     tokio::time::sleep(Duration::from_millis(1_100)).await;
@@ -191,12 +204,14 @@ fn persists_two_separate_cas() {
     let dir = CaDirectory::of(data.path());
     let platform = PlatformId::new("demo").unwrap();
     dir.prepare(&platform, IssuancePolicy::default()).unwrap();
+
     let first = dir.platform().unwrap();
     dir.prepare(&platform, IssuancePolicy { lifetime_s: 60 })
         .unwrap();
     assert_eq!(dir.platform().unwrap().certificate(), first.certificate());
     assert_ne!(dir.store().unwrap().certificate(), first.certificate());
     assert_eq!(first.platform(), &platform);
+
     for file in std::fs::read_dir(data.path().join("ca")).unwrap() {
         use std::os::unix::fs::PermissionsExt as _;
         assert_eq!(
@@ -204,6 +219,7 @@ fn persists_two_separate_cas() {
             0
         );
     }
+
     let name = "spiffe://demo/control".parse().unwrap();
     let left = dir
         .platform()
@@ -230,14 +246,17 @@ fn ca_chooses_the_name_of_a_csr() {
     let certificate = ca.sign(request.pem(), &name, &[LOCALHOST]).unwrap();
     let bundle =
         Bundle::from_response(&request, certificate.clone(), ca.certificate().to_owned()).unwrap();
+
     assert_eq!(bundle.name().unwrap(), name);
     let again = Bundle::from_pem(&bundle.to_pem()).unwrap();
     assert_eq!(again.to_pem(), bundle.to_pem());
+
     let another = SigningRequest::new().unwrap();
     assert!(
         Bundle::from_response(&another, certificate, ca.certificate().to_owned()).is_err(),
         "mismatched key"
     );
+
     let broken = request
         .pem()
         .replace("BEGIN CERTIFICATE REQUEST", "BEGIN NONSENSE");

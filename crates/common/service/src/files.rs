@@ -25,13 +25,16 @@ pub fn replace(
 ) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
+
     // A leftover from a crash may have another owner or be a symbolic link.
     remove_file(temporary.as_ref())?;
+
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
         .open(&temporary)?;
+
     // Overrides the umask.
     file.set_permissions(Permissions::from_mode(mode))?;
     file.write_all(content)?;
@@ -90,7 +93,8 @@ pub fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     create_private_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
+        let kind = entry.file_type()?;
+        let target = to.join(entry.file_name());
         if kind.is_dir() {
             copy_dir(&entry.path(), &target)?;
         } else if kind.is_file() {
@@ -98,6 +102,7 @@ pub fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
             File::open(&target)?.sync_all()?;
         }
     }
+
     sync_dir(to)
 }
 
@@ -148,11 +153,13 @@ mod tests {
     #[test]
     fn replacement_ignores_leftovers_and_fails_atomically() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, victim) = (dir.path().join("key"), dir.path().join("victim"));
+        let path = dir.path().join("key");
+        let victim = dir.path().join("victim");
         std::os::unix::fs::symlink(&victim, dir.path().join("key.new")).unwrap();
         write_durably(&path, b"old", MODE_SECRET).unwrap();
         assert!(!victim.exists());
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, MODE_SECRET);
+
         replace(&path, b"new", MODE_SECRET, |_| {
             Err(io::ErrorKind::StorageFull.into())
         })

@@ -155,8 +155,10 @@ impl Server {
 
     /// Serves until `shutdown` resolves, then drains the connections. Dropping the future closes them immediately.
     pub async fn serve(self, listener: impl Listener, shutdown: impl Future<Output = ()>) {
-        let (server, drain) = (Arc::new(self), watch::Sender::new(()));
-        let (mut shutdown, mut connections) = (pin!(shutdown), JoinSet::new());
+        let server = Arc::new(self);
+        let drain = watch::Sender::new(());
+        let mut shutdown = pin!(shutdown);
+        let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
                 accepted = listener.next_connection(), if connections.len() < server.limits.connections => accepted,
@@ -176,6 +178,7 @@ impl Server {
                 }
             }
         }
+
         drop((listener, drain));
         while connections.join_next().await.is_some() {
             server.open_connections.dec();
@@ -211,8 +214,10 @@ impl Server {
             connection = timeout(limits.header_timeout, handshake) => connection??,
             _ = drain.changed() => return Ok(()),
         };
+
         let disconnect = Disconnect::default();
         extensions.insert(disconnect.clone());
+
         let router = (self.select_router)(&mut extensions);
         let service = service_fn(move |mut request: Request<Incoming>| {
             if !extensions.is_empty() {
@@ -224,6 +229,7 @@ impl Server {
         http.timer(TokioTimer::new())
             .header_read_timeout(limits.header_timeout)
             .max_buf_size(limits.header_bytes);
+
         let mut connection = pin!(
             http.serve_connection(TokioIo::new(stream), service)
                 .with_upgrades()
@@ -236,6 +242,7 @@ impl Server {
             _ = drain.changed() => {}
         }
         connection.as_mut().graceful_shutdown();
+
         timeout(limits.drain_timeout, connection)
             .await?
             .map_err(io::Error::other)

@@ -92,8 +92,10 @@ fn init(filter: EnvFilter, writer: BoxMakeWriter, terminal: bool) {
         .with_env_filter(filter)
         .with_writer(writer)
         .with_ansi(terminal);
+
     // Write errors would be printed to standard error, which is the same file. On a full disk that panics.
     let log = log.log_internal_errors(false);
+
     // Fails only if logging is already initialized.
     let _ = if terminal {
         log.try_init()
@@ -121,6 +123,7 @@ mod tests {
             let result = thread::spawn(|| panic!("injected panic")).join();
             unreachable!("the process survived: {result:?}");
         }
+
         let args = [
             "logging::tests::panic_aborts_process",
             "--exact",

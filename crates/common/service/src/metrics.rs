@@ -94,6 +94,7 @@ impl Collector for Snapshot {
                 Kind::Untyped => MetricType::Unknown,
             };
             let mut metric = encoder.encode_descriptor(family.name, family.help, None, kind)?;
+
             for (labels, value) in &family.series {
                 let mut series = metric.encode_family(labels)?;
                 if family.kind == Kind::Counter {
@@ -127,6 +128,7 @@ mod tests {
             vec![("cpu", "0".to_owned()), ("mode", "user".to_owned())],
             1.5,
         );
+
         let written = encode_text(vec![
             cpu,
             MetricFamily::gauge("node_load1", "Load").with_value(0.25),

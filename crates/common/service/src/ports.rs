@@ -28,6 +28,7 @@ fn lock(port: u16) -> io::Result<()> {
     ))?)?;
     TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
     UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
+
     // The kernel releases the name when the process exits.
     std::mem::forget(lock);
     Ok(())

@@ -61,7 +61,9 @@ pub fn descendants_of(ancestor: i32) -> io::Result<Vec<i32>> {
     let mut others: Vec<_> = stats
         .filter(|stat| !matches!(stat.state, 'Z' | 'X'))
         .collect();
-    let (mut tree, mut next) = (vec![ancestor], 0);
+    let mut tree = vec![ancestor];
+    let mut next = 0;
+
     while let Some(&parent) = tree.get(next) {
         tree.extend(
             others
@@ -70,6 +72,7 @@ pub fn descendants_of(ancestor: i32) -> io::Result<Vec<i32>> {
         );
         next += 1;
     }
+
     Ok(tree.split_off(1))
 }
 
@@ -78,6 +81,7 @@ pub fn processes_in(dir: &Path) -> io::Result<Vec<i32>> {
     let Ok(dir) = fs::canonicalize(dir) else {
         return Ok(Vec::new());
     };
+
     let inside =
         |process: &Process| process.cwd().is_ok_and(|cwd| cwd == dir) && process.is_alive();
     Ok(processes()?
@@ -123,6 +127,7 @@ pub fn listening_addresses(pid: i32) -> Vec<SocketAddr> {
     let Ok(process) = Process::new(pid) else {
         return Vec::new();
     };
+
     let inodes: Vec<u64> = (process.fd().into_iter().flatten().flatten())
         .filter_map(|fd| {
             if let FDTarget::Socket(inode) = fd.target {
@@ -135,6 +140,7 @@ pub fn listening_addresses(pid: i32) -> Vec<SocketAddr> {
     if inodes.is_empty() {
         return Vec::new();
     }
+
     let sockets = [process.tcp(), process.tcp6()]
         .into_iter()
         .flatten()
@@ -173,6 +179,7 @@ mod tests {
                 .contains(&pid)
         );
         assert!(processes_in(Path::new("/nonexistent")).unwrap().is_empty());
+
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         assert!(listening_addresses(pid).contains(&listener.local_addr().unwrap()));
     }

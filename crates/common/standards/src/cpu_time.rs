@@ -65,6 +65,7 @@ mod tests {
             });
             if elapsed < timeout { Ok(()) } else { Err(()) }
         };
+
         within_cpu_time(LIMIT, || usage.get(), attempt).is_ok()
     }
 

@@ -19,19 +19,19 @@ pub type Files = BTreeMap<String, String>;
 
 /// Reads the selected files below a directory. Links to directories are not followed.
 fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, String> {
-    let (mut files, mut pending) = (Files::new(), vec![root.to_owned()]);
+    let mut files = Files::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         let entries = fs::read_dir(&dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         for entry in entries.map_err(|error| format!("cannot list {}: {error}", dir.display()))? {
-            let (path, name) = (
-                entry.path(),
-                entry.file_name().to_string_lossy().into_owned(),
-            );
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().into_owned();
             let relative = path
                 .strip_prefix(root)
                 .unwrap_or(&path)
                 .to_string_lossy()
                 .into_owned();
+
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 pending.extend(
                     (!name.starts_with('.') && !SKIPPED.contains(&name.as_str())).then_some(path),
@@ -40,6 +40,7 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
                 if !path.is_file() {
                     return Err(format!("{} is not a regular file", path.display()));
                 }
+
                 let mut text = String::new();
                 match File::open(&path)
                     .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
@@ -53,6 +54,7 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
             }
         }
     }
+
     Ok(files)
 }
 
@@ -75,6 +77,7 @@ pub fn read_standards(dir: &Path) -> Result<BTreeMap<String, StandardSpec>, Stri
             .map(|(path, text)| (format!("{id}/{path}"), text))
             .collect();
     }
+
     let standards = assemble(&files)?;
     if standards.is_empty() {
         Err(format!("{} contains no {METADATA_FILE}", dir.display()))
@@ -93,6 +96,7 @@ pub fn built_in() -> BTreeMap<String, StandardSpec> {
     for standard in standards.values_mut() {
         standard.enforcement = Enforcement::Warn;
     }
+
     standards
 }
 
@@ -102,6 +106,7 @@ fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, String> {
         if standards.contains_key(id) {
             continue;
         }
+
         let file = |name: &str| {
             files
                 .get(&format!("{id}/{name}"))
@@ -110,6 +115,7 @@ fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, String> {
         let mut spec: StandardSpec = serde_saphyr::from_str(file(METADATA_FILE)?)
             .map_err(|error| format!("{id}/{METADATA_FILE}: {error}"))?;
         spec.rule.clone_from(file("rule.rego")?);
+
         let prefix = format!("{id}/examples/");
         spec.examples = files
             .iter()
@@ -117,5 +123,6 @@ fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, String> {
             .collect();
         standards.insert(id.to_owned(), spec);
     }
+
     Ok(standards)
 }

@@ -19,6 +19,7 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
     if !invalid.0.is_empty() {
         return invalid.0.iter().map(ToString::to_string).collect();
     }
+
     let only = BTreeMap::from([(id.to_owned(), standard.clone())]);
     let rulebook = if is_tenants {
         Rulebook::of_tenant(only)
@@ -28,6 +29,7 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             ..Rulebook::default()
         }
     };
+
     let run = |(name, text): (&String, &String)| {
         let kind = match standard.scope.as_str() {
             "Migration" => FileKind::Migration,
@@ -39,7 +41,8 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
         let previous_openapi = document(text)
             .ok()
             .filter(|_| kind == FileKind::OpenApi)
-            .and_then(|it| Some(it.get("x-previous")?.to_string()));
+            .and_then(|document| Some(document.get("x-previous")?.to_string()));
+
         let options = SourceOptions {
             zone: standard.zones.first().cloned(),
             environment: Some(id.to_owned()),
@@ -50,8 +53,9 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             &subjects_of_file(kind, name, text, &options),
             Timestamp::UNIX_EPOCH,
         );
+
         let cause = match (
-            report.findings.iter().find(|it| it.is_error),
+            report.findings.iter().find(|finding| finding.is_error),
             report.findings.first(),
             name.starts_with("pass"),
         ) {
@@ -61,7 +65,9 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             (_, None, false) => "it should fail, but passes".to_owned(),
             _ => return None,
         };
+
         Some(format!("examples/{name}: {cause}"))
     };
+
     standard.examples.iter().filter_map(run).collect()
 }

@@ -49,7 +49,8 @@ pub(crate) enum FileKind {
 impl FileKind {
     pub(crate) fn of(path: &str) -> Option<Self> {
         let mut parts = path.rsplit('/');
-        let (name, dir) = (parts.next()?, parts.next());
+        let name = parts.next()?;
+        let dir = parts.next();
         match name.rsplit_once('.')? {
             _ if name == PROJECT_FILE => Some(Self::Project),
             (_, "sql" | "SQL") if dir == Some("migrations") => Some(Self::Migration),
@@ -77,6 +78,7 @@ pub fn subjects_of_files(
         environment: options.environment.clone().or_else(|| project?.environment),
         ..options.clone()
     };
+
     let subjects = |(path, text): (&String, &String)| {
         Some(subjects_of_file(FileKind::of(path)?, path, text, &options))
     };
@@ -89,10 +91,8 @@ pub(crate) fn subjects_of_file(
     text: &str,
     options: &SourceOptions,
 ) -> Vec<Subject> {
-    let (name, text) = (
-        options.name.as_deref().unwrap_or_default(),
-        text.trim_start_matches('\u{feff}'),
-    );
+    let name = options.name.as_deref().unwrap_or_default();
+    let text = text.trim_start_matches('\u{feff}');
     let source = |is_flat| Source {
         text: Arc::from(text),
         document: 0,
@@ -126,6 +126,7 @@ pub(crate) fn subjects_of_file(
         }),
         FileKind::Yaml => resources(&source(false)),
     };
+
     let mut subjects = parsed.unwrap_or_else(|error| vec![Subject::new("File", name, Err(error))]);
     for subject in &mut subjects {
         let label = subject
@@ -136,18 +137,17 @@ pub(crate) fn subjects_of_file(
         subject.zone = label
             .or_else(|| options.zone.clone())
             .unwrap_or_else(|| subject.zone.clone());
-        (subject.file, subject.owner_scope) = (
-            Some(path.to_owned()),
-            options.environment.clone().unwrap_or_default(),
-        );
+        subject.file = Some(path.to_owned());
+        subject.owner_scope = options.environment.clone().unwrap_or_default();
     }
+
     subjects
 }
 
 fn yaml_error(error: &serde_saphyr::Error) -> InputError {
     let line = error
         .location()
-        .and_then(|it| usize::try_from(it.line()).ok());
+        .and_then(|location| usize::try_from(location.line()).ok());
     (
         line,
         format!(
@@ -173,12 +173,14 @@ fn resource(
     input: &Value,
     source: &Source,
 ) -> Result<Vec<Subject>, InputError> {
-    let Some(kind) = KINDS
-        .find(kind)
-        .filter(|it| RESOURCE_KINDS.iter().any(|(kind, _)| *kind == it.info.kind))
-    else {
+    let Some(kind) = KINDS.find(kind).filter(|found| {
+        RESOURCE_KINDS
+            .iter()
+            .any(|(kind, _)| *kind == found.info.kind)
+    }) else {
         return Ok(Vec::new());
     };
+
     let document = kind
         .decode(name, input, None, Timestamp::UNIX_EPOCH)
         .map_err(|error| (None, format!("{name}: {error}")))?;
@@ -197,6 +199,7 @@ fn resource(
             ..source.clone()
         });
     }
+
     Ok(subjects)
 }
 
@@ -221,10 +224,10 @@ fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
     if !source.text.lines().any(is_marker) {
         return Ok(Vec::new());
     }
-    let (documents, mut subjects): (Vec<Value>, _) = (
-        serde_saphyr::from_multiple(&source.text).map_err(|error| yaml_error(&error))?,
-        Vec::new(),
-    );
+
+    let documents: Vec<Value> =
+        serde_saphyr::from_multiple(&source.text).map_err(|error| yaml_error(&error))?;
+    let mut subjects = Vec::new();
     for (index, document) in documents.iter().enumerate() {
         let source = Source {
             document: index,
@@ -233,6 +236,7 @@ fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
         let is_own = document["apiVersion"]
             .as_str()
             .is_none_or(|version| version.starts_with("dujiang/"));
+
         if let Some(kind) = document["kind"].as_str().filter(|_| is_own) {
             subjects.extend(resource(
                 kind,
@@ -244,6 +248,7 @@ fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
             subjects.extend(manifest(document, &source)?);
         }
     }
+
     Ok(subjects)
 }
 
@@ -257,12 +262,14 @@ fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
             .enumerate()
     };
     let mut entries = Vec::new();
+
     for (field, kind) in MANIFEST_LISTS {
         entries.extend(
             list(&root[field])
                 .map(|(index, entry)| (format!("{field}[{index}]"), kind, entry, None)),
         );
     }
+
     for (outer, region) in list(&root["regions"]) {
         let entry = |(index, entry)| {
             (
@@ -274,11 +281,13 @@ fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
         };
         entries.extend(list(&region["data_centers"]).map(entry));
     }
+
     let mut subjects = Vec::new();
     for (prefix, kind, entry, region) in entries {
         let Value::Object(mut spec) = entry else {
             return Err((None, format!("{prefix} is not a mapping")));
         };
+
         let [name, own_kind, _] =
             ["name", "kind", "launcher"].map(|field| spec.remove(field).unwrap_or_default());
         spec.extend(region.map(|region| ("region".to_owned(), region)));
@@ -286,10 +295,9 @@ fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
             spec.entry(field)
                 .and_modify(|value| *value = stringify_numbers(value.take()));
         }
-        let (kind, name) = (
-            kind.or(own_kind.as_str()).unwrap_or_default(),
-            name.as_str().unwrap_or_default(),
-        );
+
+        let kind = kind.or(own_kind.as_str()).unwrap_or_default();
+        let name = name.as_str().unwrap_or_default();
         subjects.extend(resource(
             kind,
             name,
@@ -301,6 +309,7 @@ fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
             },
         )?);
     }
+
     Ok(subjects)
 }
 
@@ -310,7 +319,9 @@ fn sbom(text: &str) -> Result<Value, InputError> {
     if document["bomFormat"] != "CycloneDX" {
         return Err((None, "it is not a CycloneDX document".to_owned()));
     }
-    let (mut pending, mut components) = (vec![(String::new(), &document)], Vec::new());
+
+    let mut pending = vec![(String::new(), &document)];
+    let mut components = Vec::new();
     while let Some((parent, holder)) = pending.pop() {
         for (index, component) in holder["components"]
             .as_array()
@@ -318,23 +329,23 @@ fn sbom(text: &str) -> Result<Value, InputError> {
             .flatten()
             .enumerate()
         {
-            let (path, text) = (format!("{parent}components[{index}]"), |field: &str| {
-                component[field].as_str().unwrap_or_default()
-            });
+            let path = format!("{parent}components[{index}]");
+            let text = |field: &str| component[field].as_str().unwrap_or_default();
             let declared = component["licenses"].as_array().into_iter().flatten();
-            let expressions = declared.filter_map(|it| {
+            let expressions = declared.filter_map(|candidate| {
                 [
-                    &it["expression"],
-                    &it["license"]["id"],
-                    &it["license"]["name"],
+                    &candidate["expression"],
+                    &candidate["license"]["id"],
+                    &candidate["license"]["name"],
                 ]
                 .into_iter()
                 .find_map(Value::as_str)
             });
+
             let alternatives = |term: &str| -> Vec<String> {
                 term.split(" OR ")
-                    .flat_map(|it| it.split('/'))
-                    .map(|it| it.trim_matches(['(', ')', ' ']).to_owned())
+                    .flat_map(|alternative| alternative.split('/'))
+                    .map(|alternative| alternative.trim_matches(['(', ')', ' ']).to_owned())
                     .collect()
             };
             let licenses: Vec<_> = expressions
@@ -345,5 +356,6 @@ fn sbom(text: &str) -> Result<Value, InputError> {
             pending.push((format!("{path}."), component));
         }
     }
+
     Ok(json!({"components": components}))
 }

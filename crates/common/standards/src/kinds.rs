@@ -128,16 +128,18 @@ impl StandardSpec {
                 .chain(SOURCE_KINDS)
         };
         errors.require(
-            scopes().any(|it| it == self.scope),
+            scopes().any(|scope| scope == self.scope),
             "spec.scope",
             format!("must be one of {}", join(scopes())),
         );
+
         let is_zone = |zone: &String| ["dev-test", "dmz", "internal"].contains(&zone.as_str());
         errors.require(
             self.zones.iter().all(is_zone),
             "spec.zones",
             "must be among dev-test, dmz and internal",
         );
+
         for (field, text) in [
             ("spec.title", &self.title),
             ("spec.rationale", &self.rationale),
@@ -149,6 +151,7 @@ impl StandardSpec {
                 "needs an English and a Chinese text",
             );
         }
+
         errors.require(
             self.rule.len() <= RULE_BYTES_MAX,
             "spec.rule",
@@ -159,13 +162,16 @@ impl StandardSpec {
             "spec",
             "exceeds 32 KiB",
         );
+
         let count = |prefix| {
             self.examples
                 .keys()
                 .filter(|name| name.starts_with(prefix))
                 .count()
         };
-        let (passing, failing, all) = (count("pass"), count("fail"), self.examples.len());
+        let passing = count("pass");
+        let failing = count("fail");
+        let all = self.examples.len();
         let message =
             format!("needs 2 to {EXAMPLES_MAX} files, some named pass* and the others fail*");
         errors.require(
@@ -183,6 +189,7 @@ impl StandardSpec {
             "spec.version",
             "must increase, because the rule has changed",
         );
+
         let message = match (
             old.filter(|_| !is_new_rule).map(|old| old.enforcement),
             self.enforcement,
@@ -196,6 +203,7 @@ impl StandardSpec {
             }
             _ => return,
         };
+
         errors.add("spec.enforcement", message);
     }
 }
@@ -263,6 +271,7 @@ impl Kind for TenantStandardSpec {
         new.spec
             .0
             .validate_change(old.map(|old| &old.spec.0), errors);
+
         let is_unique = tenancy::parent(new.name()).is_some()
             && others.document(StandardSpec::KIND, new.name()).is_none();
         errors.require(

@@ -36,6 +36,7 @@ impl<'a> Reader<'a> {
             let Some(reference) = value["$ref"].as_str() else {
                 return Ok(value);
             };
+
             let target = reference
                 .strip_prefix('#')
                 .and_then(|pointer| self.document.pointer(pointer));
@@ -59,28 +60,38 @@ impl<'a> Reader<'a> {
         if self.visited > NODES_MAX || self.enclosing.len() > DEPTH_MAX {
             return Err("the schemas are too large or too deeply nested".to_owned());
         }
-        if !schema.is_object() || self.enclosing.iter().any(|it| std::ptr::eq(*it, schema)) {
+
+        if !schema.is_object()
+            || self
+                .enclosing
+                .iter()
+                .any(|outer| std::ptr::eq(*outer, schema))
+        {
             return Ok(());
         }
+
         self.enclosing.push(schema);
         for (name, property) in entries(&schema["properties"]) {
-            let (path, kind) = (format!("{path}.{name}"), &self.resolve(property)?["type"]);
+            let path = format!("{path}.{name}");
+            let kind = &self.resolve(property)?["type"];
             let kind = items(kind)
                 .chain([kind])
                 .filter_map(Value::as_str)
-                .find(|it| *it != "null")
+                .find(|name| *name != "null")
                 .unwrap_or_default()
                 .to_owned();
-            let is_required = is_required && items(&schema["required"]).any(|it| it == name);
+            let is_required = is_required && items(&schema["required"]).any(|field| field == name);
             self.walk(property, &path, is_required, fields)?;
             fields.insert(path, Field { is_required, kind });
         }
+
         for part in items(&schema["allOf"]).chain([&schema["items"]]) {
             self.walk(part, path, is_required, fields)?;
         }
         for variant in items(&schema["oneOf"]).chain(items(&schema["anyOf"])) {
             self.walk(variant, path, false, fields)?;
         }
+
         self.enclosing.pop();
         Ok(())
     }
@@ -96,8 +107,9 @@ impl<'a> Reader<'a> {
     }
 
     fn operation(&mut self, (url, item): (&str, &'a Value), method: &str) -> Result<Value, String> {
-        let (operation, mut request, mut response) =
-            (&item[method], BTreeMap::new(), BTreeMap::new());
+        let operation = &item[method];
+        let mut request = BTreeMap::new();
+        let mut response = BTreeMap::new();
         for parameter in items(&item["parameters"]).chain(items(&operation["parameters"])) {
             let parameter = self.resolve(parameter)?;
             let [place, name] =
@@ -114,8 +126,10 @@ impl<'a> Reader<'a> {
                     .unwrap_or_default()
                     .to_owned(),
             };
+
             request.extend((place != "path").then(|| (format!("{place}.{name}"), field)));
         }
+
         self.body(&operation["requestBody"], "body", &mut request)?;
         let mut error_media_types = BTreeSet::new();
         for (status, body) in entries(&operation["responses"]) {
@@ -127,6 +141,7 @@ impl<'a> Reader<'a> {
                 );
             }
         }
+
         let security = operation
             .get("security")
             .unwrap_or(&self.document["security"]);
@@ -136,9 +151,10 @@ impl<'a> Reader<'a> {
                 .map(|(path, it)| (path.clone(), it.kind.clone()))
                 .collect()
         };
+
         Ok(json!({
             "name": format!("{} {url}", method.to_uppercase()), "method": method, "url": url, "path": format!("paths.{url}.{method}"),
-            "is_secured": items(security).next().is_some() && items(security).all(|it| entries(it).next().is_some()),
+            "is_secured": items(security).next().is_some() && items(security).all(|requirement| entries(requirement).next().is_some()),
             "is_deprecated": operation["deprecated"] == true,
             "required": request.iter().filter(|(_, it)| it.is_required).map(|(path, _)| path).collect::<Vec<_>>(),
             "request": types(&request), "response": types(&response), "error_media_types": error_media_types,
@@ -154,14 +170,14 @@ fn operations(document: &Value) -> Result<BTreeMap<String, Value>, String> {
     {
         return Err("it is not an OpenAPI 3 document".to_owned());
     }
-    let (mut reader, mut operations) = (
-        Reader {
-            document,
-            visited: 0,
-            enclosing: Vec::new(),
-        },
-        BTreeMap::new(),
-    );
+
+    let mut reader = Reader {
+        document,
+        visited: 0,
+        enclosing: Vec::new(),
+    };
+    let mut operations = BTreeMap::new();
+
     for (url, item) in entries(&document["paths"]) {
         let pattern: Vec<&str> = url
             .split('/')
@@ -175,6 +191,7 @@ fn operations(document: &Value) -> Result<BTreeMap<String, Value>, String> {
             );
         }
     }
+
     Ok(operations)
 }
 

@@ -25,47 +25,56 @@ pub(crate) type FieldPath = Vec<String>;
 fn tokens(mut rest: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     while let Some(first) = rest.chars().next() {
-        let is_word = |it: char| it.is_alphanumeric() || matches!(it, '_' | '.');
+        let is_word =
+            |character: char| character.is_alphanumeric() || matches!(character, '_' | '.');
         let mut is_escaped = false;
-        let is_end = |it: char| {
-            let is_end = it == first && !is_escaped;
-            is_escaped = first == '"' && it == '\\' && !is_escaped;
+        let is_end = |character: char| {
+            let is_end = character == first && !is_escaped;
+            is_escaped = first == '"' && character == '\\' && !is_escaped;
             is_end
         };
         let length = match first {
             '#' => rest.find('\n'),
             '"' | '`' => rest[1..].find(is_end).map(|index| index + 2),
-            _ if is_word(first) => rest.find(|it| !is_word(it)),
+            _ if is_word(first) => rest.find(|character| !is_word(character)),
             _ => Some(first.len_utf8()),
         };
+
         let (token, tail) = rest.split_at(length.unwrap_or(rest.len()));
         tokens.extend(Some(token).filter(|_| !first.is_whitespace() && first != '#'));
         rest = tail;
     }
+
     tokens
 }
 
 /// The paths that must exist in the input. Fails if the rule uses a forbidden construct.
 pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String> {
-    let (tokens, mut required, mut depth) = (tokens(rule), BTreeSet::new(), 0_usize);
+    let tokens = tokens(rule);
+    let mut required = BTreeSet::new();
+    let mut depth = 0_usize;
     let root = || BTreeMap::from([("input", FieldPath::new())]);
     let mut variables = root();
     for (index, token) in tokens.iter().enumerate() {
         if FORBIDDEN.contains(token)
-            || token.starts_with(|it: char| it.is_ascii_digit()) && token.contains('.')
+            || token.starts_with(|character: char| character.is_ascii_digit())
+                && token.contains('.')
         {
             return Err(format!(
                 "`{token}` is not allowed in a rule; amounts are integers of minor units"
             ));
         }
+
         depth = (depth + usize::from(*token == "{")).saturating_sub(usize::from(*token == "}"));
         if depth == 0 && *token == "}" {
             variables = root();
         }
+
         let mut steps = token.split('.');
         let Some(base) = steps.next().and_then(|name| variables.get(name)) else {
             continue;
         };
+
         let path: FieldPath = base
             .iter()
             .cloned()
@@ -74,6 +83,7 @@ pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String>
         let is_whole = tokens
             .get(index + 1)
             .is_none_or(|next| !matches!(*next, "[" | "=" | "!" | "<" | ">" | "in"));
+
         match tokens[..index] {
             [.., "not"] => continue,
             [.., "some" | "every", name, "in"] | [.., "some" | "every", _, ",", name, "in"]
@@ -84,8 +94,10 @@ pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String>
             [.., name, ":", "="] if is_whole => drop(variables.insert(name, path.clone())),
             _ => {}
         }
+
         required.insert(path);
     }
+
     Ok(required)
 }
 

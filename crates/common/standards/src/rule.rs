@@ -56,8 +56,11 @@ impl Rule {
         if let Some(rule) = lock(&CACHE).get(text) {
             return Ok(rule.clone());
         }
-        let (required, mut engine) = (required_fields(text)?, Engine::new());
+
+        let required = required_fields(text)?;
+        let mut engine = Engine::new();
         engine.set_strict_builtin_errors(true);
+
         let package = engine
             .add_policy("rule.rego".to_owned(), text.to_owned())
             .map_err(one_line)?;
@@ -67,16 +70,16 @@ impl Rule {
                 package.trim_start_matches("data.")
             ));
         }
-        let (rule, mut cache) = (
-            Arc::new(Self {
-                engine: Mutex::new(engine),
-                required,
-            }),
-            lock(&CACHE),
-        );
+
+        let rule = Arc::new(Self {
+            engine: Mutex::new(engine),
+            required,
+        });
+        let mut cache = lock(&CACHE);
         if cache.len() >= CACHED_MAX {
             cache.clear();
         }
+
         cache.insert(text.to_owned(), rule.clone());
         Ok(rule)
     }

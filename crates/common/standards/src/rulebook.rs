@@ -140,11 +140,13 @@ impl Rulebook {
             )],
             ..Report::default()
         };
+
         if self.standards.is_empty() && !self.is_partial {
             return failed(
                 "no standard is published, so nothing can be checked; run `dujiang standards publish`",
             );
         }
+
         let check_all = || {
             let mut report = Report::default();
             for subject in subjects {
@@ -152,6 +154,7 @@ impl Rulebook {
             }
             report
         };
+
         isolated(check_all).unwrap_or_else(|| failed("the evaluator failed"))
     }
 
@@ -166,6 +169,7 @@ impl Rulebook {
                 cause,
             ));
         }
+
         report
     }
 
@@ -174,7 +178,9 @@ impl Rulebook {
             Ok(facts) => facts.clone(),
             Err((line, cause)) => return report.findings.push(input_error(subject, *line, cause)),
         };
-        (input["name"], input["zone"]) = (json!(subject.name), json!(subject.zone));
+        input["name"] = json!(subject.name);
+        input["zone"] = json!(subject.zone);
+
         let is_owner = |name: &str| {
             tenancy::parent(name)
                 .is_some_and(|scope| tenancy::is_within(&subject.owner_scope, scope))
@@ -183,12 +189,16 @@ impl Rulebook {
             .tenant_standards
             .iter()
             .filter(|(name, _)| is_owner(name))
-            .map(|it| (it, true));
-        let all = self.standards.iter().map(|it| (it, false)).chain(own);
-        let (converted, locate) = (
-            serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined),
-            subject.locator(),
-        );
+            .map(|standard| (standard, true));
+
+        let all = self
+            .standards
+            .iter()
+            .map(|standard| (standard, false))
+            .chain(own);
+        let converted = serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined);
+        let locate = subject.locator();
+
         for ((id, spec), is_tenants) in all.filter(|((_, it), _)| {
             it.scope == subject.kind && (it.zones.is_empty() || it.zones.contains(&subject.zone))
         }) {
@@ -198,22 +208,25 @@ impl Rulebook {
                 Rule::compile(&spec.rule)
                     .and_then(|rule| rule.evaluate(&input, &converted, GROUP_TIME_MAX))
             };
-            let covers = |it: &WaiverSpec| {
-                it.standard == *id && now < it.expires_at && it.subjects.contains(&subject.name)
+            let covers = |spec: &WaiverSpec| {
+                spec.standard == *id
+                    && now < spec.expires_at
+                    && spec.subjects.contains(&subject.name)
             };
-            let (waiver, is_error) = (
-                self.waivers
-                    .iter()
-                    .find(|(_, it)| covers(it))
-                    .map(|(name, _)| name.clone()),
-                result.is_err(),
-            );
+
+            let waiver = self
+                .waivers
+                .iter()
+                .find(|(_, it)| covers(it))
+                .map(|(name, _)| name.clone());
+            let is_error = result.is_err();
             let violations = result.unwrap_or_else(|cause| {
                 vec![Violation {
                     message: format!("the rule cannot be evaluated: {cause}"),
                     ..Violation::default()
                 }]
             });
+
             report.checks += 1;
             if spec.enforcement > Enforcement::Audit {
                 report.marks.push((
@@ -222,6 +235,7 @@ impl Rulebook {
                     violations.is_empty() || waiver.is_some(),
                 ));
             }
+
             report
                 .findings
                 .extend(violations.into_iter().take(VIOLATIONS_MAX).map(

@@ -21,10 +21,11 @@ static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 
 /// To be called first in `main`. Returns the exit code if this process is such a subprocess.
 pub fn serve_sandbox(args: &[OsString]) -> Option<ExitCode> {
-    if args.get(1).is_none_or(|it| it != SUBCOMMAND) {
+    if args.get(1).is_none_or(|argument| argument != SUBCOMMAND) {
         IS_AVAILABLE.store(true, Ordering::Relaxed);
         return None;
     }
+
     let respond = |(rule, input, limit): (String, Value, Duration)| {
         serde_json::to_writer(io::stdout().lock(), &evaluate_here(&rule, &input, limit))
     };
@@ -48,6 +49,7 @@ pub(crate) fn evaluate(
     if !IS_AVAILABLE.load(Ordering::Relaxed) {
         return evaluate_here(rule, input, limit);
     }
+
     let mut command = Command::new("/usr/bin/prlimit");
     // This path remains valid when an upgrade replaces the program.
     command
@@ -55,6 +57,7 @@ pub(crate) fn evaluate(
         .arg(format!("/proc/{}/exe", std::process::id()))
         .arg(SUBCOMMAND)
         .env_clear();
+
     let child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -68,5 +71,6 @@ pub(crate) fn evaluate(
         serde_json::from_reader(io::BufReader::new(stdout.take(OUTPUT_BYTES_MAX))).ok()
     });
     let _ = child.wait();
+
     result.unwrap_or_else(|| Err("it exceeds its limit of 256 MiB or 2 s of CPU time".to_owned()))
 }

@@ -10,17 +10,18 @@ pub fn sarif(rulebook: &Rulebook, findings: &[Finding]) -> Value {
     let rules = rulebook.standards.iter().chain(&rulebook.tenant_standards).map(|(id, it)| {
         json!({"id": id, "shortDescription": {"text": it.title.en}, "fullDescription": {"text": it.rationale.en}, "help": {"text": it.remedy.en}})
     });
-    let results = findings.iter().map(|it| {
-        let level = match it.level {
-            Level::Should if !it.is_error => "warning",
-            Level::May if !it.is_error => "note",
+    let results = findings.iter().map(|finding| {
+        let level = match finding.level {
+            Level::Should if !finding.is_error => "warning",
+            Level::May if !finding.is_error => "note",
             _ => "error",
         };
-        let place = |file| json!({"physicalLocation": {"artifactLocation": {"uri": file}, "region": {"startLine": it.line.unwrap_or(1)}}});
-        json!({"ruleId": it.standard, "level": level, "message": {"text": format!("{}. {}", it.message, it.remedy.en)},
-            "locations": it.file.iter().map(place).collect::<Value>(),
-            "suppressions": it.waiver.iter().map(|waiver| json!({"kind": "external", "justification": waiver})).collect::<Value>()})
+        let place = |file| json!({"physicalLocation": {"artifactLocation": {"uri": file}, "region": {"startLine": finding.line.unwrap_or(1)}}});
+        json!({"ruleId": finding.standard, "level": level, "message": {"text": format!("{}. {}", finding.message, finding.remedy.en)},
+            "locations": finding.file.iter().map(place).collect::<Value>(),
+            "suppressions": finding.waiver.iter().map(|waiver| json!({"kind": "external", "justification": waiver})).collect::<Value>()})
     });
+
     let driver = json!({"name": "dujiang", "version": env!("CARGO_PKG_VERSION"), "rules": rules.collect::<Value>()});
     json!({"version": "2.1.0", "runs": [{"tool": {"driver": driver}, "results": results.collect::<Value>()}]})
 }

@@ -44,11 +44,13 @@ pub fn scorecards(report: Report) -> BTreeMap<String, Scorecard> {
             };
         }
     }
+
     for finding in report.findings {
         all.entry(finding.team.clone())
             .or_default()
             .findings
             .push(finding);
     }
+
     all
 }

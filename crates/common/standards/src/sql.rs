@@ -23,7 +23,9 @@ fn tokens(node: &SyntaxNode) -> impl Iterator<Item = SyntaxToken> {
 
 /// The kinds of a node's descendants, such as `add_column` or `where_clause`.
 fn clauses(node: &SyntaxNode) -> BTreeSet<String> {
-    node.descendants().map(|it| kind_name(it.kind())).collect()
+    node.descendants()
+        .map(|child| kind_name(child.kind()))
+        .collect()
 }
 
 /// A name or a type in lower case, without quotes, comments or the default schemas.
@@ -40,7 +42,8 @@ fn text(node: &SyntaxNode) -> String {
 }
 
 fn child(node: &SyntaxNode, is_wanted: impl Fn(&str) -> bool) -> Option<SyntaxNode> {
-    node.children().find(|it| is_wanted(&kind_name(it.kind())))
+    node.children()
+        .find(|child| is_wanted(&kind_name(child.kind())))
 }
 
 /// The first object that a statement names, apart from an index or a trigger that it creates.
@@ -50,31 +53,31 @@ fn target(statement: &SyntaxNode) -> Option<String> {
     })?;
     holder
         .descendants()
-        .find(|it| it.kind() == SyntaxKind::PATH)
+        .find(|child| child.kind() == SyntaxKind::PATH)
         .map(|path| text(&path))
 }
 
 fn columns(statement: &SyntaxNode, line: impl Fn(&SyntaxNode) -> usize) -> Vec<Value> {
     let column = |node: SyntaxNode| {
-        let (name, kind) = (
-            child(&node, |kind| kind == "name")?,
-            child(&node, |kind| kind.ends_with("_type"))?,
-        );
+        let name = child(&node, |kind| kind == "name")?;
+        let kind = child(&node, |kind| kind.ends_with("_type"))?;
         Some(
             json!({"line": line(&node), "name": text(&name), "type": text(&kind), "clauses": clauses(&node)}),
         )
     };
     statement
         .descendants()
-        .filter(|it| matches!(it.kind(), SyntaxKind::COLUMN | SyntaxKind::ADD_COLUMN))
+        .filter(|child| matches!(child.kind(), SyntaxKind::COLUMN | SyntaxKind::ADD_COLUMN))
         .filter_map(column)
         .collect()
 }
 
 fn is_positive(setting: &SyntaxNode) -> bool {
-    tokens(setting)
-        .last()
-        .is_some_and(|value| value.text().contains(|it: char| ('1'..='9').contains(&it)))
+    tokens(setting).last().is_some_and(|value| {
+        value
+            .text()
+            .contains(|character: char| ('1'..='9').contains(&character))
+    })
 }
 
 /// One object for each statement; `docs/reference/standards.md` lists its fields.
@@ -86,13 +89,15 @@ pub(crate) fn statements(migration: &Migration) -> Result<Vec<Value>, InputError
 }
 
 fn parse(migration: &Migration) -> Result<Vec<Value>, InputError> {
-    let (sql, parsed) = (&migration.sql, SourceFile::parse(&migration.sql));
+    let sql = &migration.sql;
+    let parsed = SourceFile::parse(&migration.sql);
     if let Some(error) = parsed.errors().first() {
         return Err((
             Some(line_at(sql, error.range().start().into())),
             format!("invalid SQL: {}", error.message()),
         ));
     }
+
     let line_starts: Vec<usize> = sql.match_indices('\n').map(|(index, _)| index).collect();
     let line = |node: &SyntaxNode| {
         let offset = tokens(node)
@@ -100,21 +105,26 @@ fn parse(migration: &Migration) -> Result<Vec<Value>, InputError> {
             .map_or(0, |token| usize::from(token.text_range().start()));
         line_starts.partition_point(|start| *start < offset) + 1
     };
-    let (mut in_transaction, mut has_lock_timeout, mut new_tables) =
-        (migration.is_transactional(), false, BTreeSet::new());
+    let mut in_transaction = migration.is_transactional();
+    let mut has_lock_timeout = false;
+    let mut new_tables = BTreeSet::new();
     let mut statements = Vec::new();
+
     for node in parsed.syntax_node().children() {
-        let (kind, table, clauses) = (
-            kind_name(node.kind()),
-            target(&node).unwrap_or_default(),
-            clauses(&node),
-        );
+        let kind = kind_name(node.kind());
+        let table = target(&node).unwrap_or_default();
+        let clauses = clauses(&node);
         let keywords: BTreeSet<String> = tokens(&node)
-            .filter_map(|it| kind_name(it.kind()).strip_suffix("_kw").map(str::to_owned))
+            .filter_map(|token| {
+                kind_name(token.kind())
+                    .strip_suffix("_kw")
+                    .map(str::to_owned)
+            })
             .collect();
         statements.push(json!({"line": line(&node), "kind": kind, "table": table, "is_new_table": new_tables.contains(&table),
             "in_transaction": in_transaction, "has_lock_timeout": has_lock_timeout, "clauses": clauses, "keywords": keywords,
             "columns": columns(&node, line)}));
+
         match kind.as_str() {
             "create_table" | "create_table_as"
                 if in_transaction && !clauses.contains("if_not_exists") =>
@@ -130,10 +140,13 @@ fn parse(migration: &Migration) -> Result<Vec<Value>, InputError> {
             }
             "begin" => in_transaction = true,
             "commit" | "rollback" => {
-                (in_transaction, has_lock_timeout, new_tables) = (false, false, BTreeSet::new());
+                in_transaction = false;
+                has_lock_timeout = false;
+                new_tables = BTreeSet::new();
             }
             _ => {}
         }
     }
+
     Ok(statements)
 }

@@ -62,7 +62,9 @@ pub(crate) struct Source {
 
 impl Subject {
     pub(crate) fn new(kind: &str, name: &str, facts: Result<Value, InputError>) -> Self {
-        let (kind, name, zone) = (kind.to_owned(), name.to_owned(), "internal".to_owned());
+        let kind = kind.to_owned();
+        let name = name.to_owned();
+        let zone = "internal".to_owned();
         Self {
             kind,
             name,
@@ -96,7 +98,8 @@ impl Subject {
 
     /// The subjects of a resource: itself, and the migrations or the OpenAPI document in it. `old` is its previous version.
     pub fn of_resource(document: &Document, old: Option<&Document>) -> Vec<Self> {
-        let (name, spec) = (document.name(), &document.spec);
+        let name = document.name();
+        let spec = &document.spec;
         let mut facts = json!({"labels": document.metadata.labels, "spec": spec});
         if let Some(budget) = spec["budget"]
             .as_str()
@@ -104,15 +107,16 @@ impl Subject {
         {
             facts["budget_minor"] = json!(i64::try_from(budget.0).ok());
         }
+
         let mut subjects = vec![Self::new(&document.kind, name, Ok(facts))];
         if document.kind == MigrationSetSpec::KIND {
             let migrations = document
                 .typed::<MigrationSetSpec>()
                 .into_iter()
                 .flat_map(|set| set.spec.migrations);
-            let parse = |it: Migration| Self {
-                file: Some(format!("migration {}", it.version)),
-                ..Self::migration(name, &it)
+            let parse = |candidate: Migration| Self {
+                file: Some(format!("migration {}", candidate.version)),
+                ..Self::migration(name, &candidate)
             };
             subjects.extend(migrations.map(parse));
         } else if let Some(openapi) = spec.get("openapi") {
@@ -122,6 +126,7 @@ impl Subject {
                 old.and_then(|old| old.spec.get("openapi")),
             ));
         }
+
         subjects
     }
 
@@ -140,6 +145,7 @@ impl Subject {
                 .filter(|_| *is_flat)
                 .unwrap_or(path)
                 .trim_start_matches('.');
+
             let range = positions
                 .get_or_init(|| Positions::of_documents(text))
                 .get(*document)?

@@ -38,8 +38,9 @@ fn check(rulebook: &Rulebook, path: &str, text: &str) -> Vec<String> {
 /// One standard with this scope and module.
 fn custom(scope: &str, rule: &str) -> Rulebook {
     let standards = built_in().into_values().take(1).map(|mut standard| {
-        (standard.scope, standard.rule, standard.zones) =
-            (scope.to_owned(), rule.to_owned(), Vec::new());
+        standard.scope = scope.to_owned();
+        standard.rule = rule.to_owned();
+        standard.zones = Vec::new();
         ("custom".to_owned(), standard)
     });
     Rulebook {
@@ -74,6 +75,7 @@ fn templates_examples_and_applications_comply() {
         for text in files.values_mut() {
             *text = text.replace("APPLICATION_NAME", "hello");
         }
+
         let report = shipped().check_project(
             &subjects_of_files(&files, &SourceOptions::default()),
             Timestamp::UNIX_EPOCH,
@@ -193,6 +195,7 @@ fn waiver_covers_one_subject_until_it_expires() {
         expires_at,
     };
     rulebook.waivers.insert("waiver".to_owned(), waiver);
+
     for (name, second, is_violation) in [
         ("shop", 99, false),
         ("shop", 100, true),
@@ -219,10 +222,10 @@ fn amounts_are_exact_at_a_limit() {
     let tenant =
         |budget| format!("kind: Tenant\nmetadata: {{name: a}}\nspec: {{budget: '{budget}'}}");
     assert_eq!(
-        ["90071992547409.92", "90071992547409.93"].map(|it| check(
+        ["90071992547409.92", "90071992547409.93"].map(|amount| check(
             &rulebook,
             "a.yaml",
-            &tenant(it)
+            &tenant(amount)
         )
         .len()),
         [0, 1]

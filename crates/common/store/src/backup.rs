@@ -111,6 +111,7 @@ impl Snapshot {
                 value,
             })
         });
+
         Ok(Self {
             revision: listing.revision,
             entries: saved.collect::<Result<_, _>>()?,
@@ -144,6 +145,7 @@ impl Backup {
             serde_json::to_writer(&mut bytes, entry)?;
             bytes.push(b'\n');
         }
+
         let sum = checksum(&bytes);
         bytes.extend_from_slice(sum.as_bytes());
         bytes.push(b'\n');
@@ -161,6 +163,7 @@ impl Backup {
         if version != VERSION {
             return Err(BackupError::Version { found: version });
         }
+
         let body = text
             .strip_suffix('\n')
             .ok_or_else(|| damaged("it is truncated"))?;
@@ -170,6 +173,7 @@ impl Backup {
         if checksum(&bytes[..=body.len()]) != sum {
             return Err(damaged("checksum mismatch"));
         }
+
         let header: Header = serde_json::from_str(first)
             .map_err(|error| damaged(&format!("invalid header: {error}")))?;
         let entries = body.lines().skip(1).map(|line| {
@@ -185,6 +189,7 @@ impl Backup {
         if !entries.is_sorted_by(|a, b| a.key < b.key) {
             return Err(damaged("the entries are not sorted"));
         }
+
         Ok(Self { header, entries })
     }
 }
@@ -236,6 +241,7 @@ mod tests {
             revision: Revision(9),
         })
         .unwrap();
+
         Backup::new(content, "two-regions", "0.1.0", Timestamp::UNIX_EPOCH)
     }
 
@@ -261,11 +267,13 @@ mod tests {
         for end in 0..whole.len() {
             assert!(Backup::decode(&whole[..end]).is_err(), "cut off at {end}");
         }
+
         for at in 0..whole.len() {
             let mut changed = whole.clone();
             changed[at] ^= 1;
             assert!(Backup::decode(&changed).is_err(), "changed at {at}");
         }
+
         let mut longer = whole;
         longer.extend_from_slice(b"more\n");
         assert!(Backup::decode(&longer).is_err());
@@ -273,6 +281,7 @@ mod tests {
             Backup::decode(b"platform: two-regions\n"),
             Err(BackupError::NotABackup)
         );
+
         let newer = br#"{"format":"dujiang-store-backup","version":2}"#;
         assert_eq!(
             Backup::decode(newer),

@@ -56,6 +56,7 @@ impl StoreLayer for Fenced {
             FencingToken::Lost => return Err(Error::Fenced),
         };
         let key = fence.key.clone();
+
         // A conflict names the first failed check, so the fence goes first.
         txn.checks.insert(0, fence);
         match self.store.transact(txn).await? {

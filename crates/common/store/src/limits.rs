@@ -28,11 +28,13 @@ pub(crate) fn check_key(key: &str) -> Result<()> {
             detail: "a key is empty".to_owned(),
         });
     }
+
     if key.contains('\0') {
         return Err(Error::Invalid {
             detail: "a key contains a zero byte".to_owned(),
         });
     }
+
     at_most("the key size in bytes", key.len(), KEY_BYTES_MAX)
 }
 
@@ -49,11 +51,13 @@ pub(crate) fn check_prefix(prefix: &str) -> Result<()> {
 pub(crate) fn check_txn(txn: &Txn) -> Result<()> {
     at_most("the number of checks", txn.checks.len(), TXN_OPS_MAX)?;
     at_most("the number of writes", txn.writes.len(), TXN_OPS_MAX)?;
+
     let mut bytes = 0;
     for check in &txn.checks {
         check_key(&check.key)?;
         bytes += check.key.len();
     }
+
     let mut written = BTreeSet::new();
     for write in &txn.writes {
         check_key(write.key())?;
@@ -62,6 +66,7 @@ pub(crate) fn check_txn(txn: &Txn) -> Result<()> {
                 detail: format!("{:?} is written twice in one transaction", write.key()),
             });
         }
+
         bytes += write.key().len();
         if let Write::Put {
             lease: Some(lease), ..
@@ -72,11 +77,13 @@ pub(crate) fn check_txn(txn: &Txn) -> Result<()> {
                 detail: "a transaction binds keys to two leases".to_owned(),
             });
         }
+
         if let Write::Put { value, .. } | Write::Raise { value, .. } = write {
             at_most("the value size in bytes", value.len(), VALUE_BYTES_MAX)?;
             bytes += value.len();
         }
     }
+
     at_most("the transaction size in bytes", bytes, TXN_BYTES_MAX)
 }
 
@@ -87,6 +94,7 @@ pub(crate) fn lease_ttl_seconds(ttl: Duration) -> Result<u32> {
             detail: format!("the maximum lease TTL is {} s", LEASE_TTL_MAX.as_secs()),
         });
     }
+
     let seconds = ttl.max(LEASE_TTL_MIN).as_millis().div_ceil(1000);
     u32::try_from(seconds).map_err(|_| Error::Invalid {
         detail: "the time to live of a lease is too long".to_owned(),
@@ -130,10 +138,13 @@ mod tests {
             check_txn(&Txn::new().put("", "1")),
             Err(Error::Invalid { .. })
         ));
+
         let many = (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.put(format!("k{i}"), "1"));
         assert!(matches!(check_txn(&many), Err(Error::TooLarge { .. })));
+
         let value = vec![0_u8; VALUE_BYTES_MAX];
         assert!(check_txn(&Txn::new().put("a", value.clone())).is_ok());
+
         let heavy = Txn::new()
             .put("a", value.clone())
             .put("b", value.clone())

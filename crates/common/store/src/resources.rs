@@ -83,6 +83,7 @@ pub fn encode<S: Serialize, T: Serialize>(resource: &Resource<S, T>) -> Result<B
         status: &resource.status,
     };
     let json = serde_json::to_vec(&stored.with_revision(Revision(0)));
+
     json.map(Bytes::from).map_err(|error| Error::Invalid {
         detail: format!("{}: {error}", resource.name()),
     })
@@ -96,6 +97,7 @@ pub fn decode<K: Kind>(entry: &Entry) -> Result<Object<K>> {
     };
     let resource: Object<K> =
         serde_json::from_slice(&entry.value).map_err(|error| corrupt(error.to_string()))?;
+
     if resource.kind != K::KIND || resource.key() != entry.key {
         return Err(corrupt(format!(
             "it contains {} {}",
@@ -103,5 +105,6 @@ pub fn decode<K: Kind>(entry: &Entry) -> Result<Object<K>> {
             resource.name()
         )));
     }
+
     Ok(resource.with_revision(entry.revision))
 }

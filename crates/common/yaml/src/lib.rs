@@ -31,6 +31,7 @@ impl Positions {
             .chain(ancestors)
             .chain([""])
             .find_map(|path| self.0.get(path));
+
         span.cloned().unwrap_or_default()
     }
 }
@@ -47,9 +48,8 @@ fn index_node<'a>(
     path: &str,
     spans: &mut BTreeMap<String, Range<usize>>,
 ) -> Option<(String, Range<usize>)> {
-    let (mut text, range) = (String::new(), |span: Span| {
-        span.byte_range().unwrap_or_default()
-    });
+    let mut text = String::new();
+    let range = |span: Span| span.byte_range().unwrap_or_default();
     let span = loop {
         let (event, span) = events.next()?;
         match event {
@@ -75,8 +75,10 @@ fn index_node<'a>(
             Event::SequenceEnd | Event::MappingEnd => return None,
             _ => continue,
         }
+
         break span;
     };
+
     spans.insert(path.to_owned(), range(span));
     Some((text, range(span)))
 }

@@ -65,6 +65,7 @@ impl<'a> AdmissionRequest<'a> {
         if old.is_none() && input.is_none() {
             return Err(ApiError::not_found(&kind.info.kind, name));
         }
+
         Ok(Self {
             old,
             input,
@@ -130,6 +131,7 @@ impl Chain {
         steps.extend(extensions);
         steps.push(Box::new(Authorization));
         steps.push(Box::new(Approval));
+
         Self(steps.into())
     }
 }
@@ -148,7 +150,8 @@ pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> Ap
         .kinds
         .find(&document.kind)
         .ok_or_else(|| ApiError::new(Code::Internal, "the kind is not registered"))?;
-    let (name, new) = (&document.metadata.name.clone(), Some(document));
+    let name = &document.metadata.name.clone();
+    let new = Some(document);
     admit(
         app,
         &mut AdmissionRequest {
@@ -176,7 +179,8 @@ pub async fn create(app: &App, plural: &str, name: &str, input: &Value) -> ApiRe
 pub fn new_object<K: Kind>(name: &str, spec: K) -> Object<K> {
     let (now, status) = (Timestamp::now(), spec.initial_status(Timestamp::now()));
     let mut object = Object::new(name, spec, status);
-    (object.metadata.uid, object.metadata.created_at) = (Uuid::new_v4().to_string(), Some(now));
+    object.metadata.uid = Uuid::new_v4().to_string();
+    object.metadata.created_at = Some(now);
     object
 }
 
@@ -200,7 +204,8 @@ async fn prepare_write(
 ) -> ApiResult<Txn> {
     let caller = Caller::requester("controller");
     let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, input).await?;
-    (request.approved, request.by_controller) = (true, true);
+    request.approved = true;
+    request.by_controller = true;
     admit(app, &mut request).await?;
     Ok(request.into_txn()?.1)
 }
@@ -214,6 +219,7 @@ impl AdmissionStep for Defaulting {
         let (Some(input), now) = (request.input, Timestamp::now()) else {
             return Ok(());
         };
+
         let mut new = request
             .kind
             .decode(request.name, input, request.old.as_ref(), now)
@@ -228,6 +234,7 @@ impl AdmissionStep for Defaulting {
                 new.status = json!(mark_stale(&unit.spec, &unit.status, reason, now));
             }
         }
+
         request.new = Some(new);
         Ok(())
     }
@@ -252,7 +259,9 @@ impl AdmissionStep for Authorization {
         else {
             return Ok(());
         };
-        let (action, name) = (Action::ResourcesWrite, name.to_owned());
+
+        let action = Action::ResourcesWrite;
+        let name = name.to_owned();
         let authz = AuthzRequest {
             caller: caller.clone(),
             action,
@@ -260,6 +269,7 @@ impl AdmissionStep for Authorization {
             name,
         };
         authz.authorize(app, AuthzResource::of(kind, new)).await?;
+
         let is_changed =
             |field: &&&str| new.spec.get(field) != old.as_ref().and_then(|old| old.spec.get(field));
         let changed = join(
@@ -271,6 +281,7 @@ impl AdmissionStep for Authorization {
         if changed.is_empty() || caller.has_certificate() {
             return Ok(());
         }
+
         let detail = format!(
             "changing {changed} requires an operator certificate; use one, or edit the platform manifest"
         );
@@ -291,11 +302,13 @@ impl AdmissionStep for Validation {
             new,
             ..
         } = &*request;
+
         if let Some(new) = new {
             let mut others = app.resource_set(kind.related, kind, name).await?;
             others.remove(&kind.info.kind, name);
             app.kinds.validate(kind, new, old.as_ref(), &others)?;
         }
+
         match old {
             Some(old) if new.as_ref().is_none_or(deletion::is_complete) => {
                 deletion::validate(app, kind, old).await

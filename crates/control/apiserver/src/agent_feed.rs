@@ -73,6 +73,7 @@ impl Record {
         let mut document: Document = codec::document(entry)
             .inspect_err(|error| tracing::error!(%error, "omitting a record from a watch"))
             .ok()?;
+
         // Agents need neither of these large fields.
         document
             .spec
@@ -81,6 +82,7 @@ impl Record {
         if document.kind == ConfigSpec::KIND {
             document.status = json!({"history": []});
         }
+
         let placements = document.status["placement"]
             .as_object()
             .into_iter()
@@ -88,6 +90,7 @@ impl Record {
         let hosts = placements
             .filter_map(|placement| placement["host"].as_str().map(str::to_owned))
             .collect();
+
         // Instances on any host wait for the initialization.
         let is_initializing = document.status["phase"] == json!(Phase::Initializing);
         Some(Self {
@@ -108,6 +111,7 @@ impl FeedState {
         else {
             return;
         };
+
         self.snapshot = None;
         let Event::Put(entry) = event else {
             if let Some(Record { kind, .. }) = self.records.remove(event.key()) {
@@ -123,6 +127,7 @@ impl FeedState {
             }
             return;
         };
+
         let Some(new) = Record::of(entry) else { return };
         let audience = match (
             self.records
@@ -139,6 +144,7 @@ impl FeedState {
             ),
             _ => None,
         };
+
         self.publish(&encode("put", Some(revision), &new.json), audience);
         self.records.insert(entry.key.clone(), new);
     }
@@ -160,16 +166,18 @@ impl AgentFeed {
         store: &dyn Store,
         host: &str,
     ) -> ApiResult<mpsc::Receiver<Bytes>> {
-        let (current, mut revisions) = (store.revision().await?, self.revision.subscribe());
+        let current = store.revision().await?;
+        let mut revisions = self.revision.subscribe();
         let caught_up = tokio::time::timeout(
             CATCH_UP_TIMEOUT,
-            revisions.wait_for(|it| *it >= Some(current)),
+            revisions.wait_for(|revision| *revision >= Some(current)),
         );
         let revision = caught_up
             .await
             .ok()
             .and_then(|seen| *seen.ok()?)
             .ok_or_else(store_unreachable)?;
+
         let FeedState {
             records,
             snapshot,
@@ -187,6 +195,7 @@ impl AgentFeed {
                 &format!(r#"{{"revision":{revision},"items":[{items}]}}"#),
             )
         });
+
         let (queue, events) = mpsc::channel(QUEUED_MAX);
         // The queue is new, so it has room.
         let _ = queue.try_send(snapshot.clone());
@@ -202,8 +211,10 @@ impl AgentFeed {
         for entry in listing.entries {
             state.apply(&Event::Put(entry), listing.revision);
         }
+
         *lock(&self.state) = state;
         self.revision.send_replace(Some(listing.revision));
+
         let mut watch = store.watch("", listing.revision).await?;
         loop {
             let batch = watch.next().await?;
@@ -228,6 +239,7 @@ pub(crate) async fn run(app: App) {
                 "the store watch for agents failed; relisting"
             );
         }
+
         lock(&feed.state).subscribers.clear();
         tokio::time::sleep(RELIST_DELAY).await;
     }

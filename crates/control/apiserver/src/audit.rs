@@ -72,6 +72,7 @@ impl AuditLog {
         if event.via == AuthMethod::Certificate {
             return Ok(());
         }
+
         let acquired = self
             .quotas()
             .entry(quota_key(event).to_owned())
@@ -121,6 +122,7 @@ impl AuditLog {
             // An empty transaction cannot conflict.
             let _ = self.write(Txn::new(), event).await?;
         }
+
         Ok(())
     }
 
@@ -149,11 +151,13 @@ impl AuditLog {
             if let Some(old) = entry.seq.checked_sub(RETAINED_MAX) {
                 txn = txn.delete(key(old));
             }
+
             match store.transact(txn).await? {
                 TxnOutcome::Conflict { key, .. } if key == HEAD_KEY => {}
                 outcome => return Ok(outcome),
             }
         }
+
         Err(Error::Invalid {
             detail: "too many concurrent audit writes; nothing was changed".to_owned(),
         })
@@ -183,8 +187,10 @@ impl AuditLog {
                     entries.push(entry);
                 }
             }
+
             next = (block * BLOCK).saturating_sub(1);
         }
+
         Ok(entries)
     }
 }
@@ -236,7 +242,8 @@ impl AuditContext {
 
     /// The event, with the old and new values of the records that `txn` changes.
     async fn event_for(&self, store: &dyn Store, txn: &Txn) -> Result<AuditEvent> {
-        let (mut before, mut after) = (Map::new(), Map::new());
+        let mut before = Map::new();
+        let mut after = Map::new();
         let mut event = self.event.clone();
         for write in &txn.writes {
             let old = store
@@ -250,16 +257,19 @@ impl AuditContext {
             event.approval = event
                 .approval
                 .or_else(|| approved_requester(old.as_ref(), new.as_ref()));
+
             if new
                 .as_ref()
                 .is_some_and(|new| new.pointer("/status/state") == Some(&Value::from(AWAITING)))
             {
                 AWAITING.clone_into(&mut event.result);
             }
+
             let (old, new) = difference(old, new);
             before.extend(old.map(|old| (write.key().to_owned(), old)));
             after.extend(new.map(|new| (write.key().to_owned(), new)));
         }
+
         Ok(AuditEvent {
             before: Value::Object(before),
             after: Value::Object(after),
@@ -302,11 +312,13 @@ impl StoreLayer for Audited {
         let Ok(context) = CONTEXT.try_with(Arc::clone) else {
             return self.store.transact(txn).await;
         };
+
         let event = context.event_for(&*self.store, &txn).await?;
         let outcome = self.audit_log.write_to(&*self.store, txn, event).await?;
         if outcome.committed().is_some() {
             context.written.store(true, Ordering::Relaxed);
         }
+
         Ok(outcome)
     }
 }
@@ -338,6 +350,7 @@ mod tests {
             approval: None,
             result: "identity.forbidden".to_owned(),
         };
+
         let individual = (0..2_000)
             .filter(|_| audit_log.record_denial(&event))
             .count();
@@ -347,11 +360,13 @@ mod tests {
             [],
             "the quota is exhausted"
         );
+
         for _ in 0..2 {
             audit_log
                 .flush_summaries(now + SignedDuration::from_mins(1))
                 .await
                 .unwrap();
+
             let entries = audit_log.read(None, 10, |_| true).await.unwrap();
             assert_eq!((entries.len(), entries[0].user.as_str()), (1, "li"));
             assert_eq!(
@@ -359,6 +374,7 @@ mod tests {
                 2_000 - individual
             );
         }
+
         assert!(
             audit_log
                 .reserve(&AuditEvent {
@@ -385,7 +401,8 @@ mod tests {
     #[test]
     fn approval_names_requester() {
         let operation = |by: Option<&str>| json!({"spec": {"requested_by": "li"}, "status": {"approval": {"by": by}}});
-        let (requested, approved) = (operation(None), operation(Some("wang")));
+        let requested = operation(None);
+        let approved = operation(Some("wang"));
         assert_eq!(
             approved_requester(Some(&requested), Some(&approved)).as_deref(),
             Some("li")

@@ -111,6 +111,7 @@ impl AuthzRequest {
         if caller.machine.is_some() {
             return self.authorize(app, AuthzResource::default()).await;
         }
+
         let resource = AuthzResource::load(app, kind, name).await?;
         // A tenant's resource is authorized by its name, so that the response does not reveal whether it exists.
         if deferred && resource.is_none() && !self.class(app).is_tenant_owned() {
@@ -122,12 +123,14 @@ impl AuthzRequest {
                 self.class(app),
             )?);
         }
+
         let resource = resource.unwrap_or_default();
         let is_own = match action {
             Action::AccessTokensRead | Action::AccessTokensWrite => *name == caller.name,
             Action::OperationsReject => resource.scope.requested_by.as_ref() == Some(&caller.name),
             _ => false,
         };
+
         // Any user with access to the platform may manage their own tokens and withdraw their own requests.
         Self {
             action: if is_own { Action::StatusRead } else { *action },
@@ -142,6 +145,7 @@ impl AuthzRequest {
         let Err(denial) = self.authorize(app, AuthzResource::default()).await else {
             return Ok(Visibility::All);
         };
+
         let Self {
             caller,
             action,
@@ -153,11 +157,10 @@ impl AuthzRequest {
             // Operations, watches, costs and the audit log mix the items of all tenants.
             _ => AccessClass::TenantAccount,
         };
+
         let is_permitted = |scope: &&str| {
-            let (tenant, owner) = (
-                Some(tenancy::tenant(scope).to_owned()),
-                Some((*scope).to_owned()),
-            );
+            let tenant = Some(tenancy::tenant(scope).to_owned());
+            let owner = Some((*scope).to_owned());
             let object = Object {
                 kind: kind.clone(),
                 class,
@@ -165,11 +168,13 @@ impl AuthzRequest {
                 owner,
                 ..Object::default()
             };
+
             app.policies
                 .get()
                 .authorize(&caller.name, &caller.grants, *action, &object)
                 .is_ok()
         };
+
         let scopes: Vec<String> = caller
             .grants
             .iter()
@@ -177,6 +182,7 @@ impl AuthzRequest {
             .filter(is_permitted)
             .map(str::to_owned)
             .collect();
+
         if scopes.is_empty() {
             Err(denial)
         } else {
@@ -186,15 +192,14 @@ impl AuthzRequest {
 
     /// Authorizes the action on an object, in each of its zones.
     pub(crate) async fn authorize(&self, app: &App, resource: AuthzResource) -> ApiResult<()> {
-        let (
-            Self {
-                caller,
-                action,
-                kind,
-                name,
-            },
-            mut class,
-        ) = (self, self.class(app));
+        let Self {
+            caller,
+            action,
+            kind,
+            name,
+        } = self;
+        let mut class = self.class(app);
+
         if let Some(machine) = &caller.machine {
             if !matches!(class, AccessClass::Platform | AccessClass::Workload) {
                 return Err(ApiError::new(
@@ -205,6 +210,7 @@ impl AuthzRequest {
             return authorize_machine(machine, *action, name)
                 .map_err(|reason| ApiError::new(Code::Forbidden, reason));
         }
+
         let key = resource
             .scope
             .target
@@ -214,6 +220,7 @@ impl AuthzRequest {
         if owned.is_some() && kind == OperationSpec::PLURAL {
             class = AccessClass::TenantAccount;
         }
+
         // Changing a scope takes a role in the enclosing one, so that administrators cannot raise their own quota.
         let is_change = matches!(
             action,
@@ -224,6 +231,7 @@ impl AuthzRequest {
         } else {
             owned
         };
+
         let resource = resource.resolve(app).await?;
         let Scope {
             data_centers,
@@ -239,6 +247,7 @@ impl AuthzRequest {
                     .await?
             }
         };
+
         let mut zones = BTreeSet::new();
         for dc in data_centers {
             zones.insert(
@@ -247,16 +256,16 @@ impl AuthzRequest {
                     .await?,
             );
         }
+
         if zones.is_empty() {
             zones.insert(resource.labels.get(ZONE_LABEL).cloned());
         }
+
         for zone in zones {
-            let (kind, name, data_centers, tenant) = (
-                kind.clone(),
-                name.clone(),
-                data_centers.clone(),
-                tenant.clone(),
-            );
+            let kind = kind.clone();
+            let name = name.clone();
+            let data_centers = data_centers.clone();
+            let tenant = tenant.clone();
             let object = Object {
                 kind,
                 name,
@@ -266,10 +275,12 @@ impl AuthzRequest {
                 class,
                 owner: owner.map(str::to_owned),
             };
+
             app.policies
                 .get()
                 .authorize(&caller.name, &caller.grants, *action, &object)?;
         }
+
         Ok(())
     }
 }
@@ -302,7 +313,9 @@ pub async fn authorize(
 
 /// The resources of a kind that the caller may read. `kind` is a plural.
 pub(crate) async fn visibility(app: &App, caller: &Caller, kind: &str) -> ApiResult<Visibility> {
-    let (caller, action, kind) = (caller.clone(), Action::ResourcesRead, kind.to_owned());
+    let caller = caller.clone();
+    let action = Action::ResourcesRead;
+    let kind = kind.to_owned();
     AuthzRequest {
         caller,
         action,
@@ -349,6 +362,7 @@ impl UnauthorizedBody {
         .resolve(app)
         .await?;
         resource.scope.data_centers = scope.data_centers;
+
         self.request.authorize(app, resource).await.map(|()| body)
     }
 
@@ -400,6 +414,7 @@ fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), 
             ));
         }
     };
+
     let reports = matches!(action, Action::AgentsReport | Action::GatewaysReport);
     if peer.role() != role {
         return Err(format!("{peer} does not have the role {role}"));
@@ -407,6 +422,7 @@ fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), 
     if reports && peer.host().is_none_or(|host| host.as_str() != name) {
         return Err(format!("{peer} cannot report for {name}"));
     }
+
     Ok(())
 }
 
@@ -426,6 +442,7 @@ mod tests {
             "dc/a/postgres",
             "dc/a/joiner/t-1",
         ];
+
         let allowed = |action: Action, dc: &str| -> Vec<&str> {
             let name = |path: &str| format!("spiffe://p/{path}").parse::<SpiffeId>().unwrap();
             all.into_iter()
@@ -442,6 +459,7 @@ mod tests {
             Action::ReadinessRead,
             Action::EvidenceRead,
         ];
+
         for action in Action::ALL.iter().copied() {
             let callers = allowed(action, "a");
             match action {

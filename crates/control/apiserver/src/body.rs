@@ -48,6 +48,7 @@ impl<S: Send + Sync> FromRequest<S> for RawJson {
                 "this route must read its body through UnauthorizedBody",
             ));
         }
+
         let kind = request
             .headers()
             .get(header::CONTENT_TYPE)
@@ -58,12 +59,14 @@ impl<S: Send + Sync> FromRequest<S> for RawJson {
             .next()
             .unwrap_or_default()
             .trim();
+
         // This also prevents CSRF: the media type requires a CORS preflight.
         if !essence.eq_ignore_ascii_case("application/json") {
             return Err(ApiError::invalid(
                 "the body must be sent with Content-Type: application/json",
             ));
         }
+
         read(request.into_body()).await.map(Self)
     }
 }

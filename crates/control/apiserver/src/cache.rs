@@ -73,6 +73,7 @@ impl ResourceCache {
             .entries
             .iter()
             .for_each(|entry| cache.update(&entry.key, Some(entry)));
+
         cache
     }
 
@@ -133,7 +134,7 @@ impl ResourceCache {
                 let system = entry
                     .map(codec::document)
                     .transpose()?
-                    .filter(|it| it.metadata.deleted_at.is_none());
+                    .filter(|document| document.metadata.deleted_at.is_none());
                 if let Some(ExternalSystem {
                     address,
                     backend:

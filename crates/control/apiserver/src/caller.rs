@@ -43,6 +43,7 @@ impl Caller {
         if action == Action::WebhooksReceive {
             return Ok(None);
         }
+
         let no_session = || ApiError::new(Code::SessionRequired, "sign in with POST /v1/session");
         let from = parts
             .extensions
@@ -53,6 +54,7 @@ impl Caller {
         let peer = parts.extensions.get::<Peer>().map(|peer| &peer.name);
         let is_forwarded =
             peer.is_some_and(|id| id.role() == pki::Role::Control) && token.is_some();
+
         if let Some(id) = peer.filter(|_| !is_forwarded) {
             let (name, grants, machine) =
                 match id.subject().filter(|_| id.role() == pki::Role::Operator) {
@@ -72,13 +74,13 @@ impl Caller {
                 machine,
             }));
         }
+
         if matches!(action, Action::SessionsCreate | Action::HealthRead) {
             return Ok(None);
         }
-        let (token, interactive) = (
-            token.ok_or_else(no_session)?,
-            sessions::is_interactive(&parts.headers),
-        );
+
+        let token = token.ok_or_else(no_session)?;
+        let interactive = sessions::is_interactive(&parts.headers);
         let active =
             sessions::find(app.audit_log.store(), token, interactive, Timestamp::now()).await?;
         let active = active.ok_or_else(no_session)?;
@@ -107,21 +109,25 @@ impl Caller {
         action: Action,
     ) -> ApiResult<()> {
         let Some(active) = &self.session else {
-            let (cache, host) = (app.cache(), self.machine.as_ref().and_then(SpiffeId::host));
+            let cache = app.cache();
+            let host = self.machine.as_ref().and_then(SpiffeId::host);
             if let Some(host) = host.filter(|host| cache.revoked_hosts.contains(*host)) {
                 return Err(ApiError::new(
                     Code::Forbidden,
                     format!("{host} was removed from the platform"),
                 ));
             }
+
             if cache.disabled_users.contains(&self.name) {
                 return Err(ApiError::new(
                     Code::Forbidden,
                     format!("{} is disabled", self.name),
                 ));
             }
+
             return Ok(());
         };
+
         if !app.limits.allow_request(&self.name, Timestamp::now()) {
             return Err(ApiError::retry_after(
                 1,
@@ -129,6 +135,7 @@ impl Caller {
                 "request rate limit exceeded",
             ));
         }
+
         // Browsers attach cookies to cross-site requests, but not bearer tokens.
         let needs_csrf = self.via == AuthMethod::Session && !parts.method.is_safe();
         if needs_csrf
@@ -142,6 +149,7 @@ impl Caller {
                 format!("send `csrf` from GET /v1/session as {CSRF_HEADER}"),
             ));
         }
+
         let exempt = [
             Action::SessionsRead,
             Action::SessionsDelete,
@@ -153,12 +161,14 @@ impl Caller {
                 "change it with POST /v1/session/password",
             ));
         }
+
         Ok(())
     }
 
     /// The requester of an approved write. It has no roles, because the request was authorized when it was made.
     pub(crate) fn requester(name: &str) -> Self {
-        let (grants, from) = (BTreeSet::new(), IpAddr::from([0, 0, 0, 0]));
+        let grants = BTreeSet::new();
+        let from = IpAddr::from([0, 0, 0, 0]);
         Self {
             name: name.to_owned(),
             grants,

@@ -89,13 +89,15 @@ impl UnitCell {
             Decision::Keep { .. } => None,
         };
         state.write_sequence += u64::from(state.writing.is_some());
+
         decision
     }
 
     /// Ends a write with the committed unit, or with `None` if the unit must be read again.
     pub fn finish_write(&self, committed: Option<Unit>) {
         let mut state = self.state();
-        (state.committed, state.writing) = (committed, None);
+        state.committed = committed;
+        state.writing = None;
         state.write_sequence += 1;
     }
 
@@ -139,6 +141,7 @@ impl UnitCell {
         if granted {
             state.controller.last_grant_ms = state.controller.last_grant_ms.max(now_ms);
         }
+
         granted.then_some(lease_ms)
     }
 
@@ -190,7 +193,8 @@ mod tests {
 
     #[test]
     fn grant_respects_write_in_flight() {
-        let (cell, unit) = (UnitCell::new(ControllerState::new(0)), serving());
+        let cell = UnitCell::new(ControllerState::new(0));
+        let unit = serving();
         let home = unit.status.home.clone();
         assert!(
             cell.grant(&home, EPOCH, 10).is_none(),
@@ -235,12 +239,15 @@ mod tests {
 
     #[test]
     fn ignores_stale_read() {
-        let (cell, mut unit) = (UnitCell::new(ControllerState::new(0)), serving());
-        let (read, token) = (unit.clone(), cell.start_read().unwrap());
+        let cell = UnitCell::new(ControllerState::new(0));
+        let mut unit = serving();
+        let read = unit.clone();
+        let token = cell.start_read().unwrap();
         unit.metadata.revision = Revision(unit.metadata.revision.0 + 1);
         unit.status.phase = Phase::Electing;
         cell.finish_read(&unit, token);
         assert_eq!(cell.start_read(), None);
+
         cell.finish_read(&read, token);
         cell.follow(&read);
         assert!(cell.grant(&read.status.home, EPOCH, 10).is_none());
@@ -248,6 +255,7 @@ mod tests {
             cell.is_newer_than(read.metadata.revision)
                 && !cell.is_newer_than(unit.metadata.revision)
         );
+
         unit.metadata.revision = Revision(unit.metadata.revision.0 + 1);
         cell.follow(&unit);
         assert!(
@@ -258,10 +266,12 @@ mod tests {
 
     #[test]
     fn ignores_read_racing_with_write() {
-        let (cell, unit) = (UnitCell::new(ControllerState::new(0)), serving());
+        let cell = UnitCell::new(ControllerState::new(0));
+        let unit = serving();
         let home = unit.status.home.clone();
         let before = cell.start_read().unwrap();
         change(&cell, &unit, Phase::Electing);
+
         let during = cell.start_read().unwrap();
         cell.finish_write(None);
         for token in [before, during] {
@@ -272,6 +282,7 @@ mod tests {
                 "the read may predate the election"
             );
         }
+
         cell.finish_read(&unit, cell.start_read().unwrap());
         assert!(
             cell.grant(&home, EPOCH, 20).is_some(),

@@ -88,6 +88,7 @@ async fn security_headers(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     headers.extend(HEADERS);
+
     // API responses are private and must not be cached.
     headers
         .entry(header::CACHE_CONTROL)
@@ -115,6 +116,7 @@ async fn require_tls(mut request: Request, next: Next) -> Response {
     request
         .headers_mut()
         .extend(cookies.map(|cookies| (header::COOKIE, cookies)));
+
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
     headers.insert(header::STRICT_TRANSPORT_SECURITY, HSTS);
@@ -128,6 +130,7 @@ async fn require_tls(mut request: Request, next: Next) -> Response {
             }
         }
     }
+
     response
 }
 
@@ -136,6 +139,7 @@ fn file(method: &Method, path: &str, headers: &HeaderMap) -> Response {
     if !method.is_safe() {
         return ApiError::new(Code::MethodNotAllowed, format!("{method} /{path}")).into_response();
     }
+
     let (name, asset) = match Console::get(path) {
         Some(asset) => (path, asset),
         // An asset of an older build must not receive the index page.
@@ -148,6 +152,7 @@ fn file(method: &Method, path: &str, headers: &HeaderMap) -> Response {
             None => return (StatusCode::OK, Html(NOT_BUILT)).into_response(),
         },
     };
+
     let cache = if name.starts_with(HASHED) {
         "public, max-age=31536000, immutable"
     } else {
@@ -159,6 +164,7 @@ fn file(method: &Method, path: &str, headers: &HeaderMap) -> Response {
         (header::CACHE_CONTROL, cache.to_owned()),
         (header::VARY, header::ACCEPT_ENCODING.to_string()),
     ];
+
     let compressed = if accepts_gzip(headers) {
         Console::get(&format!("{name}{GZIP_SUFFIX}"))
     } else {

@@ -16,6 +16,7 @@ pub(crate) async fn validate(app: &App, kind: &DynKind, document: &Document) -> 
         .map(|kind| kind.info.plural.as_str())
         .collect();
     let others = app.resource_set(&plurals, kind, document.name()).await?;
+
     app.kinds
         .validate_deletion(kind, document, &others)
         .map_err(|reason| ApiError::new(Code::Rejected, reason))

@@ -49,6 +49,7 @@ impl Default for Extensions {
         extensions.task("status", status::publish);
         extensions.task("store size", store_size::run);
         extensions.task("operations", operations::run);
+
         extensions
     }
 }

@@ -52,6 +52,7 @@ pub(crate) async fn filter(
     let Some(route) = request.extensions().get::<MatchedPath>().cloned() else {
         return Ok(next.run(request).await);
     };
+
     let (mut parts, mut body) = request.into_parts();
     let endpoint = app
         .extension::<Endpoints>()
@@ -62,12 +63,14 @@ pub(crate) async fn filter(
             format!("{} {}", parts.method, parts.uri.path()),
         ));
     };
+
     let deferred = mode == Mode::Deferred;
     let mut object = parts.uri.path().trim_start_matches("/v1/").to_owned();
     let (mut kind, mut name) = path_target(&mut parts, route.as_str()).await?;
     let Some(caller) = Caller::authenticate(&app, &parts, action).await? else {
         return Ok(next.run(Request::from_parts(parts, body)).await);
     };
+
     // A workflow with its own action is authorized and audited as that action on its target.
     if deferred && action == Action::OperationsCreate {
         let bytes = body::read(body).await?;
@@ -75,10 +78,14 @@ pub(crate) async fn filter(
             operations::action_for(&app, &bytes).filter(|(own, _)| *own != action)
         {
             object = format!("{}/{}", target.kind, target.name);
-            (action, kind, name) = (own, target.kind, target.name);
+            action = own;
+            kind = target.kind;
+            name = target.name;
         }
+
         body = bytes.into();
     }
+
     let event = audit::event(&caller.name, caller.via, caller.from, action, &object);
     let authz = AuthzRequest {
         caller: caller.clone(),
@@ -94,6 +101,7 @@ pub(crate) async fn filter(
         Ok(()) => authz.authorize_path(&app, deferred).await,
         denied => denied,
     };
+
     if let Err(error) = authorized {
         tracing::warn!(user = caller.name, %action, path = event.object, reason = error.0.detail, "request denied");
         if action.audit_level() != AuditLevel::None && error.0.status < 500 {
@@ -101,10 +109,12 @@ pub(crate) async fn filter(
         }
         return Err(error);
     }
+
     if deferred {
         parts.extensions.insert(AuthorizationPending);
         parts.extensions.insert(authz);
     }
+
     parts.extensions.insert(caller.clone());
     let request = Request::from_parts(parts, body);
     if !request.method().is_safe()
@@ -118,6 +128,7 @@ pub(crate) async fn filter(
         }
         return proxy::to_leader(&app, caller.from, request).await;
     }
+
     let response = run_audited(&app, action, event, request, next).await?;
     let media_type = response.headers().get(header::CONTENT_TYPE);
     let is_stream =
@@ -144,6 +155,7 @@ async fn path_target(parts: &mut Parts, route: &str) -> ApiResult<(String, Strin
         Some("{kind}") => params.remove("kind"),
         literal => literal.map(str::to_owned),
     };
+
     let name = params
         .remove("name")
         .or_else(|| params.into_values().next());
@@ -161,10 +173,12 @@ async fn run_audited(
     if matches!(action.audit_level(), AuditLevel::None | AuditLevel::Denied) {
         return Ok(next.run(request).await);
     }
+
     if let Err(error) = app.audit_log.reserve(&event) {
         audit_denial(app, event, &error.0.code).await;
         return Err(error);
     }
+
     if action.audit_level() == AuditLevel::Change {
         let (response, committed) = AuditContext::scope(event.clone(), next.run(request)).await;
         if !committed {
@@ -173,8 +187,10 @@ async fn run_audited(
                 audit_denial(app, event, code).await;
             }
         }
+
         return Ok(response);
     }
+
     // The action changes no record, so its request body is audited before it starts.
     let (parts, body) = request.into_parts();
     let body = body::read(body).await?;
@@ -197,6 +213,7 @@ async fn run_audited(
         }
         Err(error) => return Err(ApiError::of_write(&error)),
     }
+
     let response = next.run(Request::from_parts(parts, body.into())).await;
     if response
         .extensions()
@@ -205,6 +222,7 @@ async fn run_audited(
     {
         audit_denial(app, event, Code::Forbidden.as_str()).await;
     }
+
     Ok(response)
 }
 

@@ -48,12 +48,14 @@ pub(crate) fn cache() -> ResourceCache {
             ),
         );
     }
+
     let all = ["a", "b", "c"];
     let spec =
         json!({"command": "shop", "data_centers": all, "instances": 2, "port": 9000, "routes": []});
     cache
         .applications
         .insert("shop".parse().unwrap(), resource("shop", spec));
+
     let spec = json!({"application": "shop", "home": "a", "replicas": all, "slots": ["0-99"],
         "durability": "synchronous", "port": 5401});
     let mut unit: Unit = resource("unit-1", spec);
@@ -61,5 +63,6 @@ pub(crate) fn cache() -> ResourceCache {
         |name| serde_json::from_value(json!({"host": name, "port": 5401, "region": "r"})).unwrap();
     unit.status.placement = all.map(|name| (dc(name), placement(name))).into();
     cache.units.insert("unit-1".parse().unwrap(), unit);
+
     cache
 }

@@ -45,6 +45,7 @@ pub(crate) fn check(
     if let Some(operation) = &token.pending_approval {
         return Err(format!("the token awaits approval of {operation}"));
     }
+
     match &token.used {
         None => Ok(Usage::First),
         Some(used) if used.request == digest(request) => Ok(Usage::Repeated),
@@ -105,8 +106,10 @@ mod tests {
     #[test]
     fn token_is_single_use_scoped_and_expiring() {
         let at = |seconds| Timestamp::from_second(seconds).unwrap();
-        let (a, b) = (HostId::new("a").unwrap(), HostId::new("b").unwrap());
-        let (created_at, expires_at) = (at(0), at(60));
+        let a = HostId::new("a").unwrap();
+        let b = HostId::new("b").unwrap();
+        let created_at = at(0);
+        let expires_at = at(60);
         let token = JoinToken {
             id: "t-1".to_owned(),
             host: a.clone(),
@@ -116,6 +119,7 @@ mod tests {
             pending_approval: None,
             used: None,
         };
+
         assert_eq!(check(&token, &a, "one", at(59)), Ok(Usage::First));
         assert!(
             check(&token, &b, "one", at(59))
@@ -127,6 +131,7 @@ mod tests {
                 .unwrap_err()
                 .contains("expired")
         );
+
         let unapproved = JoinToken {
             pending_approval: Some("join-a-1".to_owned()),
             ..token.clone()
@@ -136,6 +141,7 @@ mod tests {
                 .unwrap_err()
                 .contains("join-a-1")
         );
+
         let used = mark_used(token, "one", at(5));
         assert_eq!(check(&used, &a, "one", at(59)), Ok(Usage::Repeated));
         assert!(

@@ -63,6 +63,7 @@ impl Leader {
         } else {
             String::new()
         };
+
         let state = Mutex::new(State {
             leadership,
             leader,
@@ -122,9 +123,10 @@ impl Leader {
         };
         let mut state = self.state();
         state.last_contact = Instant::now();
-        state.leader = entry(LEADER_KEY).map_or_else(String::new, |e| {
-            String::from_utf8_lossy(&e.value).into_owned()
+        state.leader = entry(LEADER_KEY).map_or_else(String::new, |entry| {
+            String::from_utf8_lossy(&entry.value).into_owned()
         });
+
         (record, state.leadership.read(record, self.now_ms()))
     }
 
@@ -169,6 +171,7 @@ impl Leader {
             .check(HEARTBEAT_KEY, record.heartbeat)
             .put(LEADER_KEY, self.name.clone())
             .put(HEARTBEAT_KEY, stamp());
+
         match self.store.transact(txn).await {
             Ok(TxnOutcome::Committed(term)) => {
                 let mut state = self.state();
@@ -192,6 +195,7 @@ impl Leader {
         let Some(term) = self.state().leadership.leads(0) else {
             return;
         };
+
         let mut in_flight = FuturesUnordered::new();
         let mut next = tokio::time::interval(HEARTBEAT_INTERVAL);
         next.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -237,6 +241,7 @@ impl Leader {
             Ok(Err(error)) => tracing::warn!(error = chain(&error), "leader heartbeat failed"),
             Err(_) => tracing::warn!("leader heartbeat timed out"),
         }
+
         true
     }
 }

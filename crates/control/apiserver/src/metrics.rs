@@ -102,6 +102,7 @@ impl Metrics {
         for (name, (help, family)) in lock(&self.gauges).iter() {
             registry.register(*name, *help, family.clone());
         }
+
         registry
     }
 }

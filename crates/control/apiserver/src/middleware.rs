@@ -39,6 +39,7 @@ pub(crate) async fn access_log(State(app): State<App>, request: Request, next: N
     let status = response.status().as_u16();
     let seconds = started.elapsed().as_secs_f64();
     let ms = started.elapsed().as_millis();
+
     let frequent = route.ends_with("/report")
         || route == "/v1/identities"
         || !route.starts_with("/v1/")
@@ -48,6 +49,7 @@ pub(crate) async fn access_log(State(app): State<App>, request: Request, next: N
     } else {
         tracing::info!(%method, path, status, ms, "request");
     }
+
     let labels = RequestLabels {
         method: method_label(&method),
         route,
@@ -55,6 +57,7 @@ pub(crate) async fn access_log(State(app): State<App>, request: Request, next: N
     };
     app.metrics.requests.get_or_create(&labels).inc();
     app.metrics.request_seconds.observe(seconds);
+
     response
 }
 
@@ -90,6 +93,7 @@ pub(crate) async fn run_to_completion(
     } else {
         app.workers.spawn(handler)
     };
+
     match tokio::time::timeout(time_max, handler).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => {
@@ -125,15 +129,17 @@ pub(crate) async fn as_problem(request: Request, next: Next) -> Response {
     if request.uri().path().starts_with("/api/") {
         return next.run(request).await;
     }
+
     let response = next.run(request).await;
     let status = response.status();
     let is_problem = response
         .headers()
         .get(header::CONTENT_TYPE)
-        .is_some_and(|v| v == PROBLEM_MEDIA_TYPE);
+        .is_some_and(|value| value == PROBLEM_MEDIA_TYPE);
     if is_problem || !(status.is_client_error() || status.is_server_error()) {
         return response;
     }
+
     let body = axum::body::to_bytes(response.into_body(), DETAIL_BYTES_MAX)
         .await
         .unwrap_or_default();
@@ -145,6 +151,7 @@ pub(crate) async fn as_problem(request: Request, next: Next) -> Response {
         _ if status.is_client_error() => Code::RequestInvalid,
         _ => Code::Internal,
     };
+
     ApiError::new(code, detail).into_response()
 }
 

@@ -62,12 +62,14 @@ impl Mirror {
     /// Lists the kinds and starts watching them.
     pub async fn open(app: &App, plurals: &[&'static str]) -> ApiResult<(Self, Vec<Document>)> {
         let watch = app.store().watch("", app.store().revision().await?).await?;
-        let (mut listed, mut documents) = (BTreeMap::new(), Vec::new());
+        let mut listed = BTreeMap::new();
+        let mut documents = Vec::new();
         for &plural in plurals {
             let listing = app.store().list(&format!("{plural}/")).await?;
             documents.extend(listing.entries.iter().flat_map(codec::document));
             listed.insert(plural, listing.revision);
         }
+
         Ok((Self { watch, listed }, documents))
     }
 
@@ -83,12 +85,14 @@ impl Mirror {
                     Event::Put(entry) => Some(codec::document(entry).ok()?),
                     Event::Delete { .. } => None,
                 };
+
                 Some(Update {
                     plural,
                     name: name.to_owned(),
                     document,
                 })
             };
+
             let updates: Vec<Update> = batch.events.iter().filter_map(update).collect();
             if !updates.is_empty() {
                 return Ok(updates);

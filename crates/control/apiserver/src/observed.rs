@@ -67,12 +67,14 @@ impl Observed {
             );
             return true;
         };
+
         let same = latest.report.session == report.session;
         if same && report.sequence <= latest.report.sequence
             || latest.ended_sessions.contains(&report.session)
         {
             return false;
         }
+
         if !same {
             latest
                 .ended_sessions
@@ -81,9 +83,11 @@ impl Observed {
                 latest.ended_sessions.pop_front();
             }
         }
+
         self.transitions
             .record(Some(&latest.report), &report, Timestamp::now());
-        (latest.report, latest.at) = (report, at);
+        latest.report = report;
+        latest.at = at;
         true
     }
 
@@ -97,12 +101,14 @@ impl Observed {
         let Some(latest) = self.agents.get(host) else {
             return;
         };
+
         let is_placed = |unit| {
             cache
                 .units
                 .get(unit)
                 .is_some_and(|unit| unit.status.placement_on(host).is_some())
         };
+
         for (unit, report) in latest
             .report
             .units
@@ -134,6 +140,7 @@ impl Observed {
                     .insert(version);
             }
         }
+
         all.into_iter()
             .map(|(key, versions)| (key, join(versions)))
             .collect()

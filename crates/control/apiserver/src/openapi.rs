@@ -27,11 +27,13 @@ impl OpenApiDocument {
             "version": env!("CARGO_PKG_VERSION"),
         });
         add_kinds(&mut document["components"]["schemas"], kinds);
+
         for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
             for (method, operation) in item.as_object_mut().into_iter().flatten() {
                 complete_operation(method, path, operation, kinds);
             }
         }
+
         document.sort_all_objects();
         Self(format!("{document:#}\n").into())
     }
@@ -49,13 +51,15 @@ fn add_kinds(components: &mut Value, kinds: &Registry) {
     collect_schemas::<UserChange>(&mut schemas);
     kinds.iter().for_each(|kind| (kind.schemas)(&mut schemas));
     for (name, schema) in schemas {
-        let (known, schema) = (&mut components[&name], json!(schema));
+        let known = &mut components[&name];
+        let schema = json!(schema);
         assert!(
             known.is_null() || *known == schema,
             "two different schemas are named {name}"
         );
         *known = schema;
     }
+
     let input = |name: &str| {
         let mut properties = components[name]["properties"].clone();
         properties["status"] = json!({"description": "Ignored."});
@@ -82,6 +86,7 @@ fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &R
         "{method}{}",
         path.replace(['{', '}'], "").replace(['/', '-', '.'], "_")
     ));
+
     let parameters = operation
         .get_mut("parameters")
         .and_then(Value::as_array_mut)
@@ -90,11 +95,13 @@ fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &R
     for parameter in parameters.filter(|parameter| parameter["name"] == "kind") {
         parameter["schema"]["enum"] = kinds.iter().map(|kind| kind.info.plural.as_str()).collect();
     }
+
     let mut content = json!({PROBLEM_MEDIA_TYPE: {"schema": schema_ref("Problem")}});
     // Prometheus and Alertmanager have their own error formats.
     if path.starts_with("/api/") {
         content["application/json"] = json!({});
     }
+
     let responses = &mut operation["responses"];
     responses["4XX"] = json!({"description": "Client error"});
     responses["5XX"] = json!({"description": "Server error"});

@@ -61,6 +61,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &header::HeaderName) -> ApiResult<Opti
     let Some(value) = values.next() else {
         return Ok(None);
     };
+
     match (value.to_str(), values.next()) {
         (Ok(text), None) => Ok(Some(text.trim())),
         _ => Err(ApiError::invalid(format!(
@@ -70,9 +71,12 @@ fn text<'a>(headers: &'a HeaderMap, name: &header::HeaderName) -> ApiResult<Opti
 }
 
 fn parse(tag: &str) -> ApiResult<Revision> {
-    let inner = tag.strip_prefix('"').and_then(|t| t.strip_suffix('"'));
-    let digits = inner.filter(|t| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit()));
-    let revision = digits.and_then(|t| t.parse().ok()).map(Revision);
+    let inner = tag
+        .strip_prefix('"')
+        .and_then(|text| text.strip_suffix('"'));
+    let digits =
+        inner.filter(|text| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()));
+    let revision = digits.and_then(|text| text.parse().ok()).map(Revision);
     revision.ok_or_else(|| {
         ApiError::invalid(format!(
             "If-Match: {tag} is not a revision such as \"12\", in quotes"
@@ -124,6 +128,7 @@ mod tests {
             of(&[(header::IF_NONE_MATCH, "*")]).unwrap(),
             Precondition::Absent
         );
+
         for bad in [
             "7",
             "\"\"",
@@ -134,16 +139,18 @@ mod tests {
         ] {
             assert!(of(&[(header::IF_MATCH, bad)]).is_err(), "{bad}");
         }
+
         assert!(of(&[(header::IF_NONE_MATCH, "\"7\"")]).is_err());
         assert!(of(&[(header::IF_MATCH, "*"), (header::IF_NONE_MATCH, "*")]).is_err());
     }
 
     #[test]
     fn checks_stored_revision() {
-        let code = |p: Precondition, current: Option<u64>| {
-            p.check(current.map(Revision))
+        let code = |precondition: Precondition, current: Option<u64>| {
+            precondition
+                .check(current.map(Revision))
                 .err()
-                .map(|e| e.0.platform_code().unwrap())
+                .map(|error| error.0.platform_code().unwrap())
         };
         assert_eq!(code(Precondition::None, None), None);
         assert_eq!(code(Precondition::Revision(Revision(7)), Some(7)), None);

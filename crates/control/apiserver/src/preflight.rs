@@ -35,6 +35,7 @@ impl PreflightQueue {
                 busy.unit, busy.progress
             ));
         }
+
         if let Some(pending) = self
             .0
             .get(host)
@@ -45,6 +46,7 @@ impl PreflightQueue {
                 pending.check.unit
             ));
         }
+
         self.0.insert(host.clone(), Pending { check, at: now });
         Ok(())
     }
@@ -65,6 +67,7 @@ impl PreflightQueue {
             self.0.remove(host);
             return None;
         }
+
         Some(pending.check.clone())
     }
 
@@ -74,7 +77,8 @@ impl PreflightQueue {
             pending.check.id == id && now.duration_since(pending.at) < START_TIMEOUT
         };
         let pending = self.0.values().find(waits)?;
-        let (id, unit) = (pending.check.id.clone(), pending.check.unit.clone());
+        let id = pending.check.id.clone();
+        let unit = pending.check.unit.clone();
         Some(PreflightStatus {
             id,
             unit,
@@ -114,12 +118,14 @@ mod tests {
 
     #[test]
     fn delivers_one_check_until_started() {
-        let (mut queue, now) = (PreflightQueue::default(), Instant::now());
+        let mut queue = PreflightQueue::default();
+        let now = Instant::now();
         queue.enqueue(&host("a"), check("x"), None, now).unwrap();
         assert!(
             queue.enqueue(&host("a"), check("y"), None, now).is_err(),
             "x waits"
         );
+
         queue.enqueue(&host("b"), check("z"), None, now).unwrap();
         let mut agent = report("s", 1);
         assert_eq!(queue.pending_for(&host("a"), &agent, now), Some(check("x")));
@@ -129,6 +135,7 @@ mod tests {
             "the response may have been lost"
         );
         assert_eq!(queue.waiting("x", now).unwrap().unit, check("x").unit);
+
         agent.preflight = Some(status("x", false));
         assert_eq!(queue.pending_for(&host("a"), &agent, now), None);
         assert_eq!(
@@ -142,13 +149,16 @@ mod tests {
                 .is_err(),
             "x is running"
         );
+
         queue
             .enqueue(&host("a"), check("y"), Some(&status("x", true)), now)
             .unwrap();
+
         // An agent that reconnects later does not receive an expired check.
         let later = now + START_TIMEOUT;
         assert_eq!(queue.waiting("y", later), None);
         assert_eq!(queue.pending_for(&host("a"), &report("s", 2), later), None);
+
         queue.enqueue(&host("b"), check("w"), None, later).unwrap();
     }
 }

@@ -41,7 +41,8 @@ const RESPONSE_HEADERS: &[&str] = &[
 
 /// In a replicated control plane each server is named after its data center.
 fn leader_url(app: &App) -> Option<String> {
-    let (cache, name) = (app.cache(), app.leader.name());
+    let cache = app.cache();
+    let name = app.leader.name();
     let leader = cache
         .control_hosts()
         .find(|host| host.dc.as_str() == name)?;
@@ -73,11 +74,13 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
         if error.is_connect() {
             return not_leader();
         }
+
         ApiError::new(
             Code::OutcomeUnknown,
             "the leader did not respond; check whether the change took effect",
         )
     };
+
     let (parts, body) = request.into_parts();
     let request = app
         .peers
@@ -90,10 +93,9 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
         .send()
         .await
         .map_err(failed)?;
-    let (status, headers) = (
-        response.status(),
-        select(response.headers(), RESPONSE_HEADERS),
-    );
+
+    let status = response.status();
+    let headers = select(response.headers(), RESPONSE_HEADERS);
     Ok((
         status,
         headers,
@@ -106,13 +108,15 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
 pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
     let (parts, body) = request.into_parts();
     let body = body::read(body).await?;
-    let (cache, mut hosts) = (app.cache(), app.hosts_nearest_first());
+    let cache = app.cache();
+    let mut hosts = app.hosts_nearest_first();
     let collectors = cache
         .datacenters
         .keys()
         .filter_map(|dc| host::collector(cache.hosts.values(), dc));
     let collectors: Vec<&str> = collectors.map(Host::name).collect();
     hosts.retain(|host| collectors.contains(&host.name()));
+
     for host in hosts {
         let address = host.spec.telemetry_address();
         let request = app.collectors.request(
@@ -122,13 +126,12 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
         let request = request
             .headers(select(&parts.headers, COLLECTOR_HEADERS))
             .body(body.clone());
+
         match tokio::time::timeout(COLLECTOR_TIMEOUT, request.send()).await {
             Ok(Ok(response)) if response.status() == Code::MetricsUnavailable.status() => {}
             Ok(Ok(response)) => {
-                let (status, headers) = (
-                    response.status(),
-                    select(response.headers(), RESPONSE_HEADERS),
-                );
+                let status = response.status();
+                let headers = select(response.headers(), RESPONSE_HEADERS);
                 return Ok(
                     (status, headers, Body::from_stream(response.bytes_stream())).into_response(),
                 );
@@ -139,6 +142,7 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
             Err(_) => tracing::warn!(%address, "telemetry collector timed out"),
         }
     }
+
     Err(ApiError::new(
         Code::MetricsUnavailable,
         "no telemetry collector is reachable; see `dujiang logs telemetry`",
@@ -156,13 +160,14 @@ pub async fn query(app: &App, promql: &str) -> Option<Vec<f64>> {
         .await
         .ok()?;
     let response: serde_json::Value = serde_json::from_slice(&body).ok()?;
+
     let series = response
         .pointer("/data/result")?
         .as_array()
         .filter(|series| !series.is_empty())?;
     series
         .iter()
-        .map(|it| it.pointer("/value/1")?.as_str()?.parse().ok())
+        .map(|sample| sample.pointer("/value/1")?.as_str()?.parse().ok())
         .collect()
 }
 
@@ -187,6 +192,7 @@ pub async fn to_agent(
     if response.status().is_success() {
         return Ok(response);
     }
+
     Err(response
         .json::<Problem>()
         .await

@@ -23,7 +23,9 @@ impl AdmissionStep for HostRevocation {
         if request.kind.info.plural != HostSpec::PLURAL {
             return Ok(());
         }
-        let (name, key) = (request.name, format!("{REVOKED_HOSTS}/{}", request.name));
+
+        let name = request.name;
+        let key = format!("{REVOKED_HOSTS}/{}", request.name);
         match (&request.old, &request.new) {
             (None, _) if app.store().get(&key).await?.is_some() => {
                 let detail = format!(
@@ -37,6 +39,7 @@ impl AdmissionStep for HostRevocation {
             }
             _ => {}
         }
+
         Ok(())
     }
 }

@@ -89,6 +89,7 @@ impl Routes {
                 );
             }
         }
+
         self.router = std::mem::take(&mut self.router).routes(handlers);
         self
     }

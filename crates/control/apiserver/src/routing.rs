@@ -38,6 +38,7 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
                 database: database_route(cache, unit),
             }
         });
+
     let applications = cache
         .applications
         .iter()
@@ -64,10 +65,8 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
 
 /// Sidecars keep the primary while gateways drain, because the requests in flight still need it.
 fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
-    let (status, has_sidecars) = (
-        &unit.status,
-        !cache.applications.get(&unit.spec.application)?.spec.sdk,
-    );
+    let status = &unit.status;
+    let has_sidecars = !cache.applications.get(&unit.spec.application)?.spec.sdk;
     let placement = status.placement.get(&status.home)?;
     let address = cache
         .hosts
@@ -76,6 +75,7 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
         .socket(placement.port);
     let is_open =
         matches!(status.phase, Phase::Serving | Phase::Holding { .. }) && !status.is_fenced();
+
     (has_sidecars && is_open).then(|| DatabaseRoute {
         dc: status.home.clone(),
         address,
@@ -84,7 +84,8 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
 }
 
 fn application_route(cache: &ResourceCache, application: &Application) -> ApplicationRoute {
-    let (name, spec) = (application.name(), &application.spec);
+    let name = application.name();
+    let spec = &application.spec;
     let hosts = cache
         .hosts
         .iter()
@@ -93,6 +94,7 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         .apis
         .values()
         .filter(|api| api.spec.application.as_str() == name);
+
     let canary_instances = hosts.clone().filter_map(|(name, host)| {
         Some((
             name.clone(),
@@ -103,6 +105,7 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
             ),
         ))
     });
+
     let canary = application.status.canary.as_ref();
     ApplicationRoute {
         routes: spec.routes.clone(),
@@ -128,7 +131,8 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
 
 /// The subscribers of the application's APIs, and the applications of its environment that declare it as a service.
 fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
-    let (name, environment) = (application.name(), &application.spec.environment);
+    let name = application.name();
+    let environment = &application.spec.environment;
     let subscribers = cache.subscriptions.values().filter_map(|subscription| {
         let SubscriptionSpec {
             api,
@@ -141,6 +145,7 @@ fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
             .get(api)
             .filter(|api| api.spec.application.as_str() == name)?
             .spec;
+
         Some(Grant {
             caller: application
                 .as_ref()
@@ -155,11 +160,17 @@ fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
                 .map(|at| at.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()),
         })
     });
+
     let neighbors = cache.applications.values().filter(|other| {
         environment.is_some()
             && other.spec.environment == *environment
-            && other.spec.services.iter().any(|it| it.as_str() == name)
+            && other
+                .spec
+                .services
+                .iter()
+                .any(|service| service.as_str() == name)
     });
+
     let everything = |other: &Application| Grant {
         caller: other.name().to_owned(),
         prefixes: vec!["/".to_owned()],
@@ -184,8 +195,10 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
             health: host.spec.gateway_admin_address(),
             drained: dc.status.drained.is_some() || !host.status.phase.accepts_clients(),
         };
+
         Some((name.clone(), endpoint))
     };
+
     let gateways = cache.hosts.iter().filter_map(endpoint).collect();
     Some(DnsTable {
         spec,
@@ -208,6 +221,7 @@ pub(crate) fn next_table(current: &RoutingTable, cache: &ResourceCache) -> Optio
         .units
         .values()
         .any(|unit| unit.status.holds() && unit.metadata.revision > current.version);
+
     (!same || held_newer).then_some(next)
 }
 
@@ -247,6 +261,7 @@ mod tests {
             .unwrap();
         unit.status.home = fixture::dc("b");
         unit.status.epoch = Epoch(7);
+
         let table = routing_table(&cache);
         assert_eq!(
             (table.units[0].home.as_str(), table.units[0].epoch),
@@ -261,6 +276,7 @@ mod tests {
             table.mesh[&fixture::host("b")],
             "127.0.12.1:7200".parse().unwrap()
         );
+
         let application = table.applications.values().next().unwrap();
         let expected: Vec<std::net::SocketAddr> = vec![
             "127.0.11.1:9000".parse().unwrap(),
@@ -279,6 +295,7 @@ mod tests {
             .values_mut()
             .for_each(|unit| unit.status.reason = "another".to_owned());
         assert_eq!(next_table(&table, &cache), None);
+
         cache
             .units
             .values_mut()

@@ -58,18 +58,21 @@ pub async fn serve(options: Options, extensions: Extensions) -> Result<(), Error
     let signal = dujiang_service::shutdown_signal().map_err(Error::Signal)?;
     let identity = trust.store_identity()?;
     let store = dujiang_store::open(&url, &identity).await?;
+
     let election_store = if store.is_shared() {
         on_lease_thread(async move { Ok(dujiang_store::open(&url, &identity).await?) }).await?
     } else {
         Arc::clone(&store)
     };
     let mut server = Server::start(store, election_store, name, listen, trust, extensions).await?;
+
     // Primaries depend on this server's leases, so a console failure is not fatal.
     if let Some(address) = console
         && let Err(error) = server.open_console(address, certificate).await
     {
         tracing::error!(error = chain(&error), "cannot start the console");
     }
+
     tokio::select! {
         () = signal => {}
         Some(result) = server.tasks.join_next() => return Err(result.unwrap_or(Error::Ended { task: "background" })),
@@ -77,6 +80,7 @@ pub async fn serve(options: Options, extensions: Extensions) -> Result<(), Error
     }
     tracing::info!("API server shutting down");
     server.shutdown().await;
+
     Ok(())
 }
 
@@ -113,14 +117,17 @@ impl Server {
             &trust.identity,
             AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner])),
         )?;
+
         let (listener, address) = on_lease_thread(bind(listen)).await?;
         let (router, openapi) = routes.router.split_for_parts();
         state.insert(OpenApiDocument::new(&openapi, &kinds));
         state.insert(routes.endpoints);
         state.insert(Chain::new(admission));
         state.insert(workflows);
+
         let app =
             ServerState::load(store, election_store, name, address, trust, kinds, state).await?;
+
         // A request passes through the layers from last to first.
         let router = router
             .method_not_allowed_fallback(middleware::method_not_allowed)
@@ -133,6 +140,7 @@ impl Server {
             .layer(from_fn(middleware::as_problem))
             .layer(from_fn_with_state(app.clone(), middleware::access_log))
             .with_state(app.clone());
+
         let mut server = Self {
             app,
             router: router.clone(),
@@ -148,6 +156,7 @@ impl Server {
         server
             .tasks
             .spawn(tasks::sync_cache(server.app.clone()).map(Error::Store));
+
         let election = tasks::run_election(server.app.clone());
         server.tasks.spawn_on(
             election.map(|()| Error::Ended {
@@ -155,11 +164,13 @@ impl Server {
             }),
             lease_thread::handle(),
         );
+
         for (task, run) in tasks {
             server
                 .tasks
                 .spawn(run(server.app.clone()).map(move |()| Error::Ended { task }));
         }
+
         tracing::info!(%address, "API server listening");
         Ok(server)
     }
@@ -173,6 +184,7 @@ impl Server {
         if certificate.is_none() && !listen.ip().is_loopback() {
             return Err(Error::ConsoleExposed(listen));
         }
+
         let (listener, address) = bind(listen).await?;
         let api = self.router.clone();
         match certificate {
@@ -193,6 +205,7 @@ impl Server {
                 self.tasks.spawn(reloader.run().map(|never| match never {}));
             }
         }
+
         tracing::info!(%address, "console listening");
         Ok(address)
     }

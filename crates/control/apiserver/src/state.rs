@@ -150,6 +150,7 @@ impl ServerState {
         let election = Arc::clone(&leader);
         let fenced = Arc::new(Fenced::new(store, move || election.fencing_token()));
         let client = |role| http_client(&trust.identity, AllowedPeers::roles(&[role]));
+
         Ok(Arc::new(Self {
             resources: Resources::new(Arc::new(Layered(Audited {
                 store: fenced,
@@ -254,6 +255,7 @@ impl ServerState {
                 .store()
                 .list(&format!("{plural}/{}", tenant.unwrap_or_default()))
                 .await?;
+
             let is_selected = |item: &Document| {
                 tenant.is_none_or(|tenant| tenancy::is_within(item.name(), tenant))
             };
@@ -265,6 +267,7 @@ impl ServerState {
                     .filter(is_selected),
             );
         }
+
         Ok(documents)
     }
 
@@ -339,6 +342,7 @@ impl ServerState {
                 Some(&host.spec.dc) != self.trust.identity.name().dc(),
             )
         });
+
         all.into_iter().map(|(_, host)| host).collect()
     }
 

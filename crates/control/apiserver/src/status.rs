@@ -73,6 +73,7 @@ fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
             .and_then(|standbys| standbys.get(dc))
             .map(|standby| standby.lag_bytes)
     };
+
     let replicas = unit.spec.replicas.iter().map(|dc| {
         let seen = observed.report(dc);
         let age_ms = seen.map(|seen| seen.age_ms);
@@ -82,11 +83,12 @@ fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
             ReplicaView {
                 reporting,
                 age_ms,
-                report: seen.map(|s| s.report.clone()),
+                report: seen.map(|seen| seen.report.clone()),
                 lag_bytes: lag(dc),
             },
         )
     });
+
     let replicas: BTreeMap<_, _> = replicas.collect();
     let rpo = rpo_of(app, id, &observed, unit);
     UnitView {
@@ -117,6 +119,7 @@ fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
             },
         )
     };
+
     cache.hosts.iter().map(view).collect()
 }
 
@@ -142,11 +145,13 @@ fn current<'a, T>(
         all.partition_point(|(age_ms, ..)| *age_ms <= fresh_ms)
             .max(1),
     );
+
     all
 }
 
 fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
-    let (observed, fresh_ms) = (app.observed(), app.timing().fresh_ms);
+    let observed = app.observed();
+    let fresh_ms = app.timing().fresh_ms;
     let view = |dc: &DcId| {
         let agents = current(
             cache,
@@ -161,6 +166,7 @@ fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
             .filter(|host| host.spec.dc == *dc)
             .nth(1)
             .is_some();
+
         let mut instances = BTreeMap::new();
         for (_, host, seen) in &agents {
             let qualify = |name: &String| {
@@ -177,6 +183,7 @@ fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
                     .map(|(name, report)| (qualify(name), report.clone())),
             );
         }
+
         let age_ms = agents.first().map(|(age_ms, ..)| *age_ms);
         AgentView {
             reporting: age_ms.is_some_and(|age| age <= fresh_ms),
@@ -192,6 +199,7 @@ fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
                 .unwrap_or_default(),
         }
     };
+
     cache
         .datacenters
         .keys()
@@ -218,12 +226,14 @@ fn gateways(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, GatewayView> {
                 sum.merge(&other);
                 sum
             });
+
         GatewayView {
             reporting: age_ms.is_some_and(|age| age <= fresh_ms),
             age_ms,
             report,
         }
     };
+
     cache
         .datacenters
         .keys()

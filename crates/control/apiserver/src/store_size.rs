@@ -37,6 +37,7 @@ pub(crate) async fn measure(app: &App) -> dujiang_store::Result<()> {
     };
     let before = app.size.send_replace(Some(view.clone()));
     let was_raised = before.is_some_and(|before| before.alarm.is_some());
+
     match &view.alarm {
         Some(alarm) if !was_raised => {
             tracing::error!(
@@ -49,6 +50,7 @@ pub(crate) async fn measure(app: &App) -> dujiang_store::Result<()> {
         None if was_raised => tracing::info!(bytes = view.bytes, "store size alarm cleared"),
         _ => {}
     }
+
     Ok(())
 }
 
@@ -61,9 +63,11 @@ fn alarm(size: &Size) -> Option<String> {
             "etcd has raised {names} and rejects writes, which blocks failover: {REMEDY}"
         ));
     }
+
     let percent = size.bytes.saturating_mul(100) / size.quota_bytes.max(1);
     (percent >= WARN_PERCENT).then(|| {
-        let (bytes, quota) = (mib(size.bytes), mib(size.quota_bytes));
+        let bytes = mib(size.bytes);
+        let quota = mib(size.quota_bytes);
         format!(
             "the store uses {bytes} of {quota} MiB ({percent} %), and a full store blocks failover: {REMEDY}"
         )

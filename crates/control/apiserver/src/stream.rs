@@ -116,6 +116,7 @@ where
     if !app.leader.is_store_reachable() {
         return Err(store_unreachable());
     }
+
     let permit = Arc::clone(if caller.machine.is_some() {
         &app.machine_streams
     } else {
@@ -129,6 +130,7 @@ where
             "too many open watches; try again later",
         )
     })?;
+
     app.metrics.streams.inc();
     let (events, received) = mpsc::channel(EVENTS_MAX);
     tokio::spawn(produce(Sender {
@@ -137,6 +139,7 @@ where
         app: app.clone(),
         _permit: permit,
     }));
+
     let events = stream::unfold(received, async |mut received: mpsc::Receiver<Bytes>| {
         let event = tokio::time::timeout(KEEP_ALIVE, received.recv()).await;
         Some((
@@ -148,5 +151,6 @@ where
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
     ];
+
     Ok((headers, Body::from_stream(events)).into_response())
 }

@@ -26,6 +26,7 @@ pub(crate) async fn sync_cache(app: App) -> dujiang_store::Error {
     loop {
         let Err(error) = watch_store(&app).await;
         tracing::warn!(error = chain(&error), "store watch failed; relisting");
+
         let failed_at = Instant::now();
         loop {
             sleep(RELIST_DELAY).await;
@@ -68,6 +69,7 @@ pub(crate) async fn run_election(app: App) {
         if !workers_respond(&app).await {
             continue;
         }
+
         // Before the campaign, so that the first decision already accounts for outstanding leases.
         app.reset_units();
         if app.leader.campaign(record).await {

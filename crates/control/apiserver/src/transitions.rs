@@ -46,6 +46,7 @@ impl Transitions {
             if previous.flatten().as_ref() == Some(&(state.clone(), epoch)) {
                 continue;
             }
+
             let transitions = self.0.entry(unit.clone()).or_default();
             transitions.push_back(Transition {
                 at,
@@ -53,6 +54,7 @@ impl Transitions {
                 state,
                 epoch,
             });
+
             if transitions.len() > TRANSITIONS_MAX {
                 transitions.pop_front();
             }

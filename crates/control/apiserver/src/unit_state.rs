@@ -28,7 +28,8 @@ pub struct ObservedState {
 impl ObservedState {
     /// Takes a snapshot of the reports from the hosts on which `unit` has its replicas.
     pub fn of(app: &App, unit: &Unit) -> Self {
-        let (cache, observed) = (app.cache(), app.observed());
+        let cache = app.cache();
+        let observed = app.observed();
         let mut state = Self {
             reports: BTreeMap::new(),
             gateways: BTreeMap::new(),
@@ -40,18 +41,22 @@ impl ObservedState {
                 ..SafetyContext::default()
             },
         };
+
         let Ok(id) = UnitId::new(unit.name()) else {
             return state;
         };
+
         for (dc, placement) in &unit.status.placement {
             let Some(seen) = observed.agents.get(&placement.host) else {
                 continue;
             };
+
             let age_ms = app.age_ms(seen.at);
             let report = seen.report.units.get(&id).cloned();
             state
                 .reports
                 .extend(report.map(|report| (dc.clone(), Observation { report, age_ms })));
+
             // The home's last report, even if stale, gives the load that a failover target must absorb.
             if age_ms <= state.timing.fresh_ms || *dc == unit.status.home {
                 state
@@ -66,6 +71,7 @@ impl ObservedState {
                 );
             }
         }
+
         state.gateways = gateways(app, &cache, &observed, &id, unit);
         state.context.serving = Some(serving(app, &cache, &observed, unit));
         state.context.active_moves = earlier_moves(&cache, &id);
@@ -116,14 +122,17 @@ fn gateways(
         unit.status.host_in(&unit.status.home).into_iter().collect()
     };
     let mut combined = BTreeMap::<DcId, Observation<GatewayReport>>::new();
+
     for name in hosts {
         let (Some(host), Some(seen)) = (cache.hosts.get(name), observed.gateways.get(name)) else {
             continue;
         };
+
         let age_ms = app.age_ms(seen.at);
         if age_ms > Timing::of(unit.status.timing).gateway_alive_ms() {
             continue;
         }
+
         let in_flight = seen
             .report
             .in_flight
@@ -136,6 +145,7 @@ fn gateways(
             in_flight,
             ..GatewayReport::default()
         };
+
         if let Some(sum) = combined.get_mut(&host.spec.dc) {
             sum.report.merge(&report);
             sum.age_ms = sum.age_ms.min(age_ms);
@@ -143,6 +153,7 @@ fn gateways(
             combined.insert(host.spec.dc.clone(), Observation { report, age_ms });
         }
     }
+
     combined
 }
 
@@ -158,6 +169,7 @@ fn serving(app: &App, cache: &ResourceCache, observed: &Observed, unit: &Unit) -
                 .copied()
                 .is_some_and(is_fresh);
         };
+
         // A gateway that never reported is ignored; one that stopped reporting counts as down.
         observed
             .agents
@@ -168,6 +180,7 @@ fn serving(app: &App, cache: &ResourceCache, observed: &Observed, unit: &Unit) -
                 .get(host)
                 .is_none_or(|seen| app.age_ms(seen.at) <= timing.gateway_alive_ms())
     };
+
     Serving {
         available: cache
             .datacenters
@@ -188,6 +201,7 @@ fn earlier_moves(cache: &ResourceCache, unit: &UnitId) -> usize {
             .filter(|operation| operation.spec.is::<Move>())
     };
     let own = moves().find(|operation| operation.spec.target.name == unit.as_str());
+
     moves()
         .filter(|other| own.is_none_or(|own| other.metadata.created_at < own.metadata.created_at))
         .count()

@@ -63,6 +63,7 @@ pub(crate) async fn plan(
                 summary,
             });
         }
+
         let summary = format!("reset the credentials of {name}");
         let (password, hash) = one_time_password(app, user.service, share).await?;
         let activated = user.activated || !user.must_change;
@@ -75,12 +76,14 @@ pub(crate) async fn plan(
             generation: Uuid::new_v4(),
             ..user
         };
+
         return Ok(Planned {
             txn: save(name, revision, &user)?.delete(factors::key(name)),
             password,
             summary,
         });
     };
+
     let roles: BTreeSet<Grant> = roles
         .iter()
         .map(|role| role.parse())
@@ -91,10 +94,12 @@ pub(crate) async fn plan(
         join(&roles),
         if *disabled { ", disabled" } else { "" }
     );
+
     let old = users::get(&**app.store(), name).await?;
     if old.as_ref().map(|old| access_of(&old.value)) != *was {
         return Err(conflict_error(app, name).await?);
     }
+
     check_scopes(app, &roles, old.as_ref().map(|old| &old.value.roles)).await?;
     if let Some(Stored {
         value: user,
@@ -106,6 +111,7 @@ pub(crate) async fn plan(
             "change {name}{disabled_note} from {} to {new_roles}",
             join(&user.roles)
         );
+
         // A new generation keeps old sessions invalid after the user is enabled again.
         let generation = if *disabled {
             Uuid::new_v4()
@@ -119,18 +125,21 @@ pub(crate) async fn plan(
             generation,
             ..user
         };
+
         return Ok(Planned {
             txn: save(name, revision, &user)?,
             password: None,
             summary,
         });
     }
+
     if app.store().list(users::PREFIX).await?.entries.len() >= USERS_MAX {
         return Err(ApiError::new(
             Code::Rejected,
             format!("there are already {USERS_MAX} users; delete unused ones"),
         ));
     }
+
     let (password, hash) = one_time_password(app, *service, share).await?;
     let user = users::User {
         display: display.clone(),
@@ -144,6 +153,7 @@ pub(crate) async fn plan(
         generation: Uuid::new_v4(),
         created_at: Timestamp::now(),
     };
+
     let summary = format!(
         "create {} {name} as {new_roles}",
         if *service { "service account" } else { "user" }
@@ -164,6 +174,7 @@ pub(crate) async fn conflict_error(app: &App, name: &str) -> ApiResult<ApiError>
             .any(|side| side.get(&key).is_some())
     };
     let last = app.audit_log.read(None, 1, mentions_user).await?;
+
     // An approved change is attributed to its requester.
     let by = last.first().map_or("another user", |entry| {
         entry.approval.as_deref().unwrap_or(&entry.user)
@@ -203,6 +214,7 @@ async fn check_scopes(
             )));
         }
     }
+
     Ok(())
 }
 
@@ -222,6 +234,7 @@ async fn one_time_password(
     if service {
         return Ok((None, String::new()));
     }
+
     let rest = passwords::random();
     let first = share.map_or_else(passwords::random, str::to_owned);
     let secret = format!("{first}-{rest}");
@@ -245,17 +258,17 @@ fn save(name: &str, revision: Revision, user: &users::User) -> ApiResult<Txn> {
 pub async fn approval_required(app: &App, caller: &str) -> ApiResult<bool> {
     let listing = app.store().list(users::PREFIX).await?;
     let production = app.policies.spec().production;
-    let (mut requesters, mut approvers) = (BTreeSet::from([caller]), BTreeSet::new());
+    let mut requesters = BTreeSet::from([caller]);
+    let mut approvers = BTreeSet::new();
     for entry in &listing.entries {
-        let (name, user) = (
-            &entry.key[users::PREFIX.len()..],
-            codec::decode::<users::User>(entry)?.value,
-        );
+        let name = &entry.key[users::PREFIX.len()..];
+        let user = codec::decode::<users::User>(entry)?.value;
         let has_role =
             |role: &Role| user.is_activated() && user.roles.contains(&Grant::from(*role));
         if has_role(&Role::Administrator) {
             requesters.insert(name);
         }
+
         // Outside production the first user has every role, and must still be able to work alone.
         let has_all = Role::ALL
             .iter()
@@ -265,6 +278,7 @@ pub async fn approval_required(app: &App, caller: &str) -> ApiResult<bool> {
             approvers.insert(name);
         }
     }
+
     Ok(approvers
         .iter()
         .any(|approver| requesters.iter().any(|requester| requester != approver)))

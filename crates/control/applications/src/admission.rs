@@ -21,19 +21,22 @@ pub(crate) struct ApplicationAdmission;
 #[async_trait]
 impl AdmissionStep for ApplicationAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let (caller, old) = (request.caller, request.old.as_ref());
+        let caller = request.caller;
+        let old = request.old.as_ref();
+
         // The rollout that the change belongs to has checked its privileges, and has been approved.
         let Some(new) = request.new.as_mut().filter(|_| !request.by_controller) else {
             return Ok(());
         };
+
         let needs_approval = match &*new.kind {
             ApplicationSpec::KIND if !caller.has_certificate() => {
-                let (new, old) = (
-                    typed::<ApplicationSpec>(new)?.spec,
-                    old.map(typed).transpose()?.map(|old| old.spec),
-                );
+                let new = typed::<ApplicationSpec>(new)?.spec;
+                let old = old.map(typed).transpose()?.map(|old| old.spec);
+
                 // All agents of an installation run as root, or none does.
                 check_privileges(&new, old.as_ref(), nix::unistd::geteuid().is_root())?;
+
                 let behavior = |spec: &ApplicationSpec| {
                     (
                         spec.template(),
@@ -43,6 +46,7 @@ impl AdmissionStep for ApplicationAdmission {
                         spec.suspended,
                     )
                 };
+
                 old.is_none_or(|old| behavior(&old) != behavior(&new))
                     && zones(app).await?.application_zone(&new) != DEV_TEST
             }
@@ -63,6 +67,7 @@ impl AdmissionStep for ApplicationAdmission {
                 let exposure =
                     |api: &ApiSpec| (api.zone, api.prefixes.clone(), api.hostname.clone());
                 let old = old.map(typed::<ApiSpec>).transpose()?.map(|old| old.spec);
+
                 // Subscribers keep their access when the zone is removed, so that needs approval too.
                 let was_published = old.as_ref().is_some_and(|old| old.zone.is_some());
                 (admit_api_use(&zones(app).await?, &api, None).map_err(ApiError)? || was_published)
@@ -82,6 +87,7 @@ impl AdmissionStep for ApplicationAdmission {
             }
             _ => return Ok(()),
         };
+
         // As elsewhere, an administrator works alone until there is an approver.
         let works_alone =
             caller.is_administrator() && !approval_required(app, &caller.name).await?;
@@ -160,6 +166,7 @@ fn check_privileges(
     let detail = format!(
         "changing {change} requires an operator certificate; use one, or edit the platform manifest"
     );
+
     Err(ApiError::new(Code::Forbidden, detail))
 }
 

@@ -50,6 +50,7 @@ impl Autoscaler {
             self.low = None;
             return needed;
         }
+
         let (since, most) = self.low.get_or_insert((now, needed));
         *most = needed.max(*most);
         if now >= *since + SCALE_DOWN_DELAY {
@@ -70,10 +71,9 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             let Some(spec) = application.spec.autoscale else {
                 continue;
             };
-            let (autoscaler, load) = (
-                autoscalers.entry(name.clone()).or_default(),
-                load(&app, name.as_str(), spec).await,
-            );
+
+            let autoscaler = autoscalers.entry(name.clone()).or_default();
+            let load = load(&app, name.as_str(), spec).await;
             let needed = autoscaler.decide(spec, application.spec.instances, load, Instant::now());
             if needed != application.spec.instances && scale(&app, application, needed).await? {
                 *autoscaler = Autoscaler {
@@ -96,6 +96,7 @@ async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
             spec.requests_per_second.map(f64::from),
         ),
     ];
+
     let queries = targets.iter().filter_map(|(metric, target)| {
         Some(format!(
             "sum by (instance) (rate({metric}{{process=\"{name}\"}}[{}s])) / {}",
@@ -108,6 +109,7 @@ async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
         let value = *proxy::query(app, &format!("max({query})")).await?.first()?;
         highest = Some(highest.map_or(value, |other| other.max(value)));
     }
+
     highest
 }
 
@@ -116,14 +118,13 @@ async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> 
     let _lock = app.write_lock.lock().await;
     let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
     let Some(mut application) =
-        stored.filter(|it| it.metadata.generation == cached.metadata.generation)
+        stored.filter(|stored| stored.metadata.generation == cached.metadata.generation)
     else {
         return Ok(false);
     };
-    let (inventory, old) = (
-        Inventory::of(&app.documents(Inventory::KINDS, None).await?),
-        application.to_document(),
-    );
+
+    let inventory = Inventory::of(&app.documents(Inventory::KINDS, None).await?);
+    let old = application.to_document();
     let current = std::mem::replace(&mut application.spec.instances, needed);
     while application.spec.instances > current
         && admission::admit(
@@ -137,6 +138,7 @@ async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> 
     {
         application.spec.instances -= 1;
     }
+
     if application.spec.instances == current {
         tracing::warn!(
             application = cached.name(),
@@ -146,6 +148,7 @@ async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> 
         );
         return Ok(false);
     }
+
     tracing::info!(
         application = cached.name(),
         from = current,
@@ -153,6 +156,7 @@ async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> 
         "scaling"
     );
     application.metadata.generation += 1;
+
     app.save(application).await.map(|_| true)
 }
 
@@ -168,7 +172,9 @@ mod tests {
             cpu_millis: None,
             requests_per_second: Some(1),
         };
-        let (mut autoscaler, start) = (Autoscaler::default(), Instant::now());
+        let mut autoscaler = Autoscaler::default();
+        let start = Instant::now();
+
         for (second, current, load, expected) in [
             (0, 1, None, 2),
             (0, 9, None, 8),
@@ -187,6 +193,7 @@ mod tests {
                 "at {second} s"
             );
         }
+
         autoscaler.scaled_at = Some(start);
         assert_eq!(autoscaler.decide(spec, 4, Some(2.0), start + INTERVAL), 4);
     }

@@ -21,12 +21,11 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let cache = app.cache();
-        for cached in cache
-            .applications
-            .values()
-            .filter(|it| !rollout::is_complete(it) || it.spec.image.is_some())
-        {
-            let (hosts, mut status) = (observe(&app, cached), cached.status.clone());
+        for cached in cache.applications.values().filter(|application| {
+            !rollout::is_complete(application) || application.spec.image.is_some()
+        }) {
+            let hosts = observe(&app, cached);
+            let mut status = cached.status.clone();
             if !rollout::is_complete(cached) {
                 let has_unit = cache
                     .units
@@ -37,6 +36,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
                 } else {
                     Ok(())
                 };
+
                 match created {
                     Ok(()) => status = rollout::advance(cached, &hosts, Timestamp::now()),
                     Err(error) if error.0.status >= 500 => return Err(error),
@@ -45,8 +45,8 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
                         let since = status
                             .conditions
                             .first()
-                            .filter(|it| it.reason == reason)
-                            .map_or_else(Timestamp::now, |it| it.since);
+                            .filter(|condition| condition.reason == reason)
+                            .map_or_else(Timestamp::now, |condition| condition.since);
                         status.conditions = vec![Condition {
                             kind: UPDATED.to_owned(),
                             status: ConditionStatus::False,
@@ -57,14 +57,16 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
                     }
                 }
             }
+
             rollout::update_endpoints(&mut status, &hosts);
             if status == cached.status {
                 continue;
             }
+
             let _lock = app.write_lock.lock().await;
             let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
             if let Some(stored) =
-                stored.filter(|it| it.metadata.revision == cached.metadata.revision)
+                stored.filter(|stored| stored.metadata.revision == cached.metadata.revision)
             {
                 let reason = status
                     .conditions
@@ -79,11 +81,9 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 
 /// Creates the application's only unit, unless the cache is outdated and it has one.
 async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
-    let (name, replicas, _lock) = (
-        application.name(),
-        &application.spec.data_centers,
-        app.write_lock.lock().await,
-    );
+    let name = application.name();
+    let replicas = &application.spec.data_centers;
+    let _lock = app.write_lock.lock().await;
     if app
         .resources
         .list::<UnitSpec>()
@@ -93,17 +93,16 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
     {
         return Ok(());
     }
+
     let spec = json!({"application": name, "home": replicas.first(), "replicas": replicas, "slots": ["0-16383"], "durability": "synchronous"});
     admission::create(app, UnitSpec::PLURAL, name, &json!({"spec": spec})).await
 }
 
 /// The reporting hosts by data center, each with the application's instances.
 fn observe(app: &App, application: &Application) -> BTreeMap<DcId, Vec<HostState>> {
-    let (table, observed, mut hosts) = (
-        app.routing_version(),
-        app.observed(),
-        BTreeMap::<_, Vec<_>>::new(),
-    );
+    let table = app.routing_version();
+    let observed = app.observed();
+    let mut hosts = BTreeMap::<_, Vec<_>>::new();
     for (name, agent) in observed
         .agents
         .iter()
@@ -112,7 +111,7 @@ fn observe(app: &App, application: &Application) -> BTreeMap<DcId, Vec<HostState
         let gateway = observed
             .gateways
             .get(name)
-            .filter(|it| app.age_ms(it.at) <= app.timing().gateway_alive_ms());
+            .filter(|seen| app.age_ms(seen.at) <= app.timing().gateway_alive_ms());
         let instances = agent
             .report
             .instances
@@ -125,14 +124,16 @@ fn observe(app: &App, application: &Application) -> BTreeMap<DcId, Vec<HostState
                     .ok()?;
                 Some((number, report.clone()))
             });
+
         hosts
             .entry(agent.report.dc.clone())
             .or_default()
             .push(HostState {
                 name: name.clone(),
                 instances: instances.collect(),
-                has_current_routes: gateway.is_none_or(|it| it.report.table >= table),
+                has_current_routes: gateway.is_none_or(|seen| seen.report.table >= table),
             });
     }
+
     hosts
 }

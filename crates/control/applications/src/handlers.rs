@@ -35,22 +35,22 @@ async fn bind(
     Path(name): Path<String>,
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<LocalBindings>> {
-    let (spec, cache) = (
-        app.require::<ApplicationSpec>(&name).await?.spec,
-        app.cache(),
-    );
+    let spec = app.require::<ApplicationSpec>(&name).await?.spec;
+    let cache = app.cache();
     if spec.sdk || zones(&app).await?.application_zone(&spec) != DEV_TEST {
         return Err(ApiError::new(
             Code::Forbidden,
             format!("{name} is not an application with a sidecar in the dev/test zone"),
         ));
     }
+
     let units = || {
         cache
             .units
             .iter()
             .filter(|(_, unit)| unit.spec.application.as_str() == name)
     };
+
     // The cache that deployed instances use is at the unit's home.
     let home = units().find_map(|(_, unit)| unit.status.host_in(&unit.status.home));
     let hosts = cache
@@ -60,19 +60,18 @@ async fn bind(
     let nearest = hosts.min_by_key(|(id, _)| Some(*id) != home);
     let (id, host) = nearest
         .ok_or_else(|| ApiError::new(Code::Rejected, format!("no host of {name} is reporting")))?;
-    let (ca, keyring, key) = (
-        &app.trust.ca,
-        Keyring::new(app.trust.secret.0.as_bytes()),
-        application_key(&app, &name)?,
-    );
+    let ca = &app.trust.ca;
+    let keyring = Keyring::new(app.trust.secret.0.as_bytes());
+    let key = application_key(&app, &name)?;
     let application = AppId::new(&name).map_err(ApiError::internal)?;
     let identity = SpiffeId::application(ca.platform(), &host.spec.dc, &application).on(id);
     let certificate = ca.sign_for(&body.request, &identity, &[], CERTIFICATE_LIFETIME);
+
     let secrets = app
         .resources
         .get::<SecretSpec>(&name)
         .await?
-        .map(|it| it.spec)
+        .map(|secret| secret.spec)
         .unwrap_or_default();
     Ok(axum::Json(LocalBindings {
         certificate: Certificate {
@@ -85,7 +84,7 @@ async fn bind(
             .resources
             .get::<ConfigSpec>(&name)
             .await?
-            .map(|it| it.spec.values)
+            .map(|config| config.spec.values)
             .unwrap_or_default(),
         secrets: key.decrypt_all(&secrets.secrets),
         bindings: Bindings {

@@ -36,7 +36,7 @@ pub(crate) fn is_complete(
         && status
             .conditions
             .iter()
-            .any(|it| it.status == ConditionStatus::True)
+            .any(|condition| condition.status == ConditionStatus::True)
 }
 
 /// The status after one step. A data center without a reporting host is passed over until it has one.
@@ -49,17 +49,15 @@ pub(crate) fn advance(
         return suspended(application, now);
     }
 
-    let (spec, generation, mut status) = (
-        &application.spec,
-        application.metadata.generation,
-        application.status.clone(),
-    );
+    let spec = &application.spec;
+    let generation = application.metadata.generation;
+    let mut status = application.status.clone();
     let template = spec.template();
     let revision = status
         .revisions
         .iter()
-        .find(|it| it.template == template)
-        .map_or(generation, |it| it.number);
+        .find(|revision| revision.template == template)
+        .map_or(generation, |revision| revision.number);
     if status.template(revision).is_none() {
         status.revisions.push(InstanceRevision {
             number: revision,
@@ -100,6 +98,7 @@ pub(crate) fn advance(
             .filter_map(|(dc, state, hosts)| rollout.start_canary(dc, state, hosts))
             .collect();
         canary.is_ready = pending.is_empty() && !hosts.is_empty();
+
         let pending = pending
             .into_iter()
             .min_by_key(|(state, _)| *state != ConditionStatus::False);
@@ -129,8 +128,8 @@ pub(crate) fn advance(
             )
         });
     let since = previous
-        .filter(|it| it.reason == reason)
-        .map_or(now, |it| it.since);
+        .filter(|condition| condition.reason == reason)
+        .map_or(now, |condition| condition.since);
     status.conditions = vec![Condition {
         kind: UPDATED.to_owned(),
         status: state,
@@ -142,12 +141,12 @@ pub(crate) fn advance(
         status
             .data_centers
             .values()
-            .flat_map(|it| it.idle.into_iter().chain([it.serving]))
+            .flat_map(|sets| sets.idle.into_iter().chain([sets.serving]))
     };
-    status.revisions.retain(|it| {
-        it.number == revision
-            || Some(it.number) == candidate
-            || sets().any(|set| set.revision == it.number)
+    status.revisions.retain(|kept| {
+        kept.number == revision
+            || Some(kept.number) == candidate
+            || sets().any(|set| set.revision == kept.number)
     });
     status
 }
@@ -189,6 +188,7 @@ pub(crate) fn update_endpoints(
         .values()
         .flatten()
         .flat_map(|host| host.instances.values().map(move |report| (host, report)));
+
     let ready = reports.filter(|(_, report)| report.ready);
     let mut endpoints: Vec<_> = ready
         .map(|(host, it)| Endpoint {
@@ -202,6 +202,7 @@ pub(crate) fn update_endpoints(
             .iter()
             .any(|new| (&new.host, new.revision) == (&old.host, old.revision))
     };
+
     endpoints.extend(
         status
             .endpoints
@@ -248,6 +249,7 @@ impl Rollout<'_> {
             Some(_) if hosts.iter().all(|host| host.has_current_routes) => state.idle = None,
             Some(_) => {}
         }
+
         Some((
             ConditionStatus::Unknown,
             format!("replacing the instances in {dc}"),
@@ -282,15 +284,15 @@ impl Rollout<'_> {
             let report = |number| {
                 host.instances
                     .get(&number)
-                    .filter(|it| it.revision == set.revision)
+                    .filter(|report| report.revision == set.revision)
             };
             numbers
                 .clone()
                 .map(move |number| (host, number, report(number)))
         });
-        let waiting = instances.filter(|(.., report)| report.is_none_or(|it| !it.ready));
-        let (host, number, report) =
-            waiting.min_by_key(|(.., report)| report.is_none_or(|it| it.failure.is_none()))?;
+        let waiting = instances.filter(|(.., report)| report.is_none_or(|report| !report.ready));
+        let (host, number, report) = waiting
+            .min_by_key(|(.., report)| report.is_none_or(|report| report.failure.is_none()))?;
         if let Some(report) = report.filter(|report| report.waiting && report.failure.is_none()) {
             return Some((
                 ConditionStatus::Unknown,
@@ -298,32 +300,33 @@ impl Rollout<'_> {
             ));
         }
 
-        let (starting, failed) = (
-            format!("revision {} is starting in {dc}", set.revision),
-            format!("revision {} fails in {dc}:", set.revision),
-        );
+        let starting = format!("revision {} is starting in {dc}", set.revision);
+        let failed = format!("revision {} fails in {dc}:", set.revision);
         // The first cause is kept, so that a crash loop does not rewrite the status.
-        if let Some(previous) = self.previous.filter(|it| it.reason.starts_with(&failed)) {
+        if let Some(previous) = self
+            .previous
+            .filter(|condition| condition.reason.starts_with(&failed))
+        {
             return Some((ConditionStatus::False, previous.reason.clone()));
         }
-        let is_late = self
-            .previous
-            .is_some_and(|it| it.reason == starting && it.since + READINESS_TIMEOUT < self.now);
+        let is_late = self.previous.is_some_and(|condition| {
+            condition.reason == starting && condition.since + READINESS_TIMEOUT < self.now
+        });
         let late = || {
             format!(
                 "is not ready: {}",
-                report.map_or("it has not started", |it| &it.note)
+                report.map_or("it has not started", |report| &report.note)
             )
         };
         let log = report
-            .and_then(|it| it.log_tail.as_ref())
+            .and_then(|report| report.log_tail.as_ref())
             .filter(|log| !log.is_empty());
         let log = log
             .map(|log| format!("; last log lines:\n{log}"))
             .unwrap_or_default();
         Some(
             match report
-                .and_then(|it| it.failure.clone())
+                .and_then(|report| report.failure.clone())
                 .or_else(|| is_late.then(late))
             {
                 Some(cause) => (
@@ -363,8 +366,8 @@ mod tests {
     impl Platform {
         fn new() -> Self {
             let spec = json!({"command": "v1", "data_centers": ["a", "b"], "instances": 2, "port": 9000, "routes": []});
-            let (spec, now): (ApplicationSpec, _) =
-                (serde_json::from_value(spec).unwrap(), Timestamp::UNIX_EPOCH);
+            let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
+            let now = Timestamp::UNIX_EPOCH;
             let application = Application::new("shop", spec.clone(), spec.initial_status(now));
             Self {
                 application,
@@ -389,6 +392,7 @@ mod tests {
                 ..
             } = &mut self.application;
             metadata.generation += 1;
+
             let template = ApplicationSpec {
                 command: command.to_owned(),
                 ..spec.clone()
@@ -437,6 +441,7 @@ mod tests {
                         failure: (self.command(set) == "crash")
                             .then(|| format!("exited at {}", self.now)),
                     };
+
                     let report = match self.waits_for {
                         Some(dependency) => {
                             InstanceReport::waiting_for(dependency, report.address, set.revision)
@@ -466,17 +471,20 @@ mod tests {
                     .collect();
                 self.now += SignedDuration::from_secs(1);
                 self.application.status = advance(&self.application, &hosts, self.now);
+
                 let states = || self.application.status.data_centers.values();
                 assert!(
                     states().all(|state| self.command(state.serving).starts_with('v')),
                     "a broken revision serves"
                 );
+
                 let changing = states().filter(|state| state.idle.is_some()).count();
                 assert!(
                     changing <= 1 || self.had_canary,
                     "two data centers change at once"
                 );
             }
+
             let status = &self.application.status;
             (
                 status
@@ -510,6 +518,7 @@ mod tests {
                 condition.reason
             );
         }
+
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v2", "v2"]);
         assert!(
@@ -542,6 +551,7 @@ mod tests {
         };
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v2", "v1"]);
+
         platform.deploy("v1");
         platform.has_current_routes = true;
         assert_eq!(platform.run().0, ["v1", "v1"]);
@@ -554,15 +564,17 @@ mod tests {
         platform.start_canary("crash");
         assert_eq!(platform.run().1.status, ConditionStatus::False);
         assert!(!platform.canary_is_ready());
+
         platform.start_canary("v2");
         assert_eq!(platform.run().0, ["v1", "v1"]);
         assert!(platform.canary_is_ready() && !is_complete(&platform.application));
+
         let canaries: Vec<_> = platform
             .application
             .status
             .data_centers
             .values()
-            .map(|it| it.idle.unwrap())
+            .map(|sets| sets.idle.unwrap())
             .collect();
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v2", "v2"]);
@@ -572,7 +584,7 @@ mod tests {
                 .status
                 .data_centers
                 .values()
-                .map(|it| it.serving)
+                .map(|sets| sets.serving)
                 .eq(canaries),
             "no instance restarts"
         );
@@ -583,15 +595,15 @@ mod tests {
         let mut platform = Platform::new();
         platform.start_canary("v2");
         platform.run();
+
         let before = platform.application.status.data_centers.clone();
         platform.has_current_routes = false;
         platform.start_canary("v3");
         platform.run();
         assert!(platform.application.status.data_centers == before && !platform.canary_is_ready());
-        (
-            platform.application.status.canary,
-            platform.has_current_routes,
-        ) = (None, true);
+
+        platform.application.status.canary = None;
+        platform.has_current_routes = true;
         assert_eq!(platform.run().0, ["v1", "v1"]);
         assert_eq!(platform.application.status.revisions.len(), 1);
     }
@@ -600,11 +612,14 @@ mod tests {
     fn endpoints_outlast_an_empty_report() {
         let mut platform = Platform::new();
         platform.application.status.revisions[0].template.image = Some("shop".to_owned());
-        let (dc, mut status) = ("a".parse().unwrap(), platform.application.status.clone());
+
+        let dc = "a".parse().unwrap();
+        let mut status = platform.application.status.clone();
         let mut hosts = BTreeMap::from([(
             DcId::clone(&dc),
             vec![platform.host(&dc, status.instances_in(&dc))],
         )]);
+
         for (reported, kept) in [(2, 2), (0, 2)] {
             hosts.get_mut(&dc).unwrap()[0]
                 .instances
@@ -623,6 +638,7 @@ mod tests {
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v1", "v2"]);
         assert!(!is_complete(&platform.application));
+
         platform.down = None;
         assert_eq!(platform.run().0, ["v2", "v2"]);
     }

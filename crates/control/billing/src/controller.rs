@@ -22,11 +22,16 @@ const BATCH: usize = 60;
 
 pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     let (mut mirror, documents) = Mirror::open(&app, Inventory::KINDS).await?;
-    let (mut inventory, mut stored) = (Inventory::of(&documents), usage::stored_time(&app).await?);
+    let mut inventory = Inventory::of(&documents);
+    let mut stored = usage::stored_time(&app).await?;
     let mut metering = Metering::resume(usage::intervals(&app, None).await?);
-    let (clock, started_ms) = (BillingClock::start(Timestamp::now(), stored), app.now_ms());
-    let (mut previous, mut has_changed, mut ticks) = (stored, true, interval(SCAN_INTERVAL));
+    let clock = BillingClock::start(Timestamp::now(), stored);
+    let started_ms = app.now_ms();
+    let mut previous = stored;
+    let mut has_changed = true;
+    let mut ticks = interval(SCAN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             // Pending changes go first, so that the clock never passes one.
@@ -40,10 +45,12 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             }
             _ = ticks.tick() => {}
         }
+
         // A platform that has never had a tenant stores nothing.
         if stored == 0 && inventory.tenants.is_empty() {
             continue;
         }
+
         let time = ScanTime {
             previous,
             now: clock.now(app.now_ms() - started_ms),
@@ -58,6 +65,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             store(&app, &transitions, time.now).await?;
             stored = time.now;
         }
+
         previous = time.now;
     }
 }
@@ -78,6 +86,7 @@ async fn store(app: &App, transitions: &[Transition], now: i64) -> ApiResult<()>
                 None => txn.delete(key),
             };
         }
+
         app.commit(txn).await?;
         start += BATCH;
         if start >= transitions.len() {

@@ -77,20 +77,20 @@ impl UsageQuery {
                 });
             }
         };
-        let (mut intervals, tenants) = (
-            Vec::new(),
-            scopes
-                .iter()
-                .map(|scope| tenancy::tenant(scope))
-                .collect::<BTreeSet<_>>(),
-        );
+
+        let mut intervals = Vec::new();
+        let tenants = scopes
+            .iter()
+            .map(|scope| tenancy::tenant(scope))
+            .collect::<BTreeSet<_>>();
         for tenant in tenants {
             intervals.extend(usage::intervals(app, Some(tenant)).await?);
         }
-        intervals.retain(|it| {
+
+        intervals.retain(|interval| {
             scopes
                 .iter()
-                .any(|scope| *scope == it.payer || tenancy::is_within(&it.scope, scope))
+                .any(|scope| *scope == interval.payer || tenancy::is_within(&interval.scope, scope))
         });
         Ok(Selection {
             month,
@@ -107,18 +107,14 @@ async fn costs(
     Extension(visibility): Extension<Visibility>,
     Query(query): Query<UsageQuery>,
 ) -> ApiResult<Json<CostReport>> {
-    let (
-        Selection {
-            month,
-            now,
-            intervals,
-        },
-        tariff,
-    ) = (
-        query.select(&app, &visibility).await?,
-        usage::tariff(&app).await?,
-    );
+    let Selection {
+        month,
+        now,
+        intervals,
+    } = query.select(&app, &visibility).await?;
+    let tariff = usage::tariff(&app).await?;
     let month = month.seconds();
+
     usage::compute(move || {
         Json(tariff.report(
             &intervals,
@@ -136,27 +132,21 @@ async fn export(
     Extension(visibility): Extension<Visibility>,
     Query(query): Query<UsageQuery>,
 ) -> ApiResult<impl IntoResponse> {
-    let (
-        Selection {
-            month,
-            now,
-            mut intervals,
-        },
-        tariff,
-    ) = (
-        query.select(&app, &visibility).await?,
-        usage::tariff(&app).await?,
-    );
-    let (tenants, mut invoices) = (
-        app.resources.list::<TenantSpec>().await?,
-        app.resources.list::<InvoiceSpec>().await?,
-    );
+    let Selection {
+        month,
+        now,
+        mut intervals,
+    } = query.select(&app, &visibility).await?;
+    let tariff = usage::tariff(&app).await?;
+    let tenants = app.resources.list::<TenantSpec>().await?;
+    let mut invoices = app.resources.list::<InvoiceSpec>().await?;
     invoices.retain(|invoice| {
         let tenant = tenancy::tenant(invoice.name());
         invoice.spec.month == month.to_string()
             && visibility.includes(tenant)
             && query.scope.as_ref().is_none_or(|scope| scope == tenant)
     });
+
     let provider = app.trust.ca.platform().to_string();
     let write = move || {
         intervals.sort_by(|a, b| a.payer.cmp(&b.payer));
@@ -168,14 +158,16 @@ async fn export(
             .map(|interval| interval.payer.as_str())
             .chain(invoiced)
             .collect();
-        let (mut csv, mut result) = (csv::Writer::from_writer(Vec::new()), Ok(()));
+
+        let mut csv = csv::Writer::from_writer(Vec::new());
+        let mut result = Ok(());
         for tenant in payers.into_iter().filter(|payer| *payer != UNALLOCATED) {
-            let range = intervals.partition_point(|it| *it.payer < *tenant)
-                ..intervals.partition_point(|it| *it.payer <= *tenant);
+            let range = intervals.partition_point(|interval| *interval.payer < *tenant)
+                ..intervals.partition_point(|interval| *interval.payer <= *tenant);
             let display = tenants
                 .iter()
-                .find(|it| it.name() == tenant)
-                .map_or("", |it| &it.spec.display);
+                .find(|candidate| candidate.name() == tenant)
+                .map_or("", |tenant| &tenant.spec.display);
             let invoice = invoices
                 .iter()
                 .find(|invoice| tenancy::tenant(invoice.name()) == tenant);
@@ -190,9 +182,11 @@ async fn export(
                 result = std::mem::replace(&mut result, Ok(())).and(csv.serialize(row));
             });
         }
+
         result.map_err(ApiError::internal)?;
         csv.into_inner().map_err(ApiError::internal)
     };
+
     Ok((
         [(header::CONTENT_TYPE, "text/csv; charset=utf-8")],
         usage::compute(write).await??,
@@ -220,6 +214,7 @@ async fn estimate(
     if let Some(flavor) = &query.flavor {
         allocation = allocation + app.require::<FlavorSpec>(flavor).await?.spec.allocation();
     }
+
     let estimate = usage::tariff(&app)
         .await?
         .estimate(allocation, Timestamp::now());

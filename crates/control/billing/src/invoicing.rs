@@ -36,6 +36,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             }
             publish_metrics(&app, now.max(Timestamp::now().as_second())).await?;
         }
+
         tokio::time::sleep(INTERVAL).await;
     }
 }
@@ -47,11 +48,12 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
             usage::intervals(app, None)
                 .await?
                 .iter()
-                .map(|it| it.start)
+                .map(|interval| interval.start)
                 .min()
                 .unwrap_or(now),
         ),
     };
+
     while month.seconds().end <= now {
         let mut by_payer: BTreeMap<String, Vec<Interval>> = app
             .resources
@@ -60,6 +62,7 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
             .into_iter()
             .map(|tenant| (tenant.metadata.name, Vec::new()))
             .collect();
+
         for interval in usage::intervals(app, None).await? {
             if interval
                 .end
@@ -73,16 +76,19 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
                     .push(interval);
             }
         }
+
         // One tenant's error must not withhold the invoices of the others.
         let mut result = Ok(());
         for (tenant, intervals) in by_payer {
             result = issue(app, &tenant, intervals, month).await.and(result);
         }
+
         result?;
         app.commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month.seconds().end)?))
             .await?;
         month = Month::of(month.seconds().end);
     }
+
     Ok(())
 }
 
@@ -92,20 +98,26 @@ async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) 
     if app.store().get(&InvoiceSpec::key(&name)).await?.is_some() {
         return Ok(());
     }
+
     let mut adjustments = app.resources.list::<AdjustmentSpec>().await?;
-    adjustments.retain(|it| tenancy::tenant(it.name()) == tenant && it.status.billed_in.is_none());
+    adjustments.retain(|adjustment| {
+        tenancy::tenant(adjustment.name()) == tenant && adjustment.status.billed_in.is_none()
+    });
     adjustments.truncate(ADJUSTMENTS_MAX);
+
     let lines = adjustments
         .iter()
-        .map(|it| (it.name().to_owned(), it.spec.clone()))
+        .map(|adjustment| (adjustment.name().to_owned(), adjustment.spec.clone()))
         .collect();
     let tariff = usage::tariff(app).await?;
     let Some(spec) = usage::compute(move || tariff.invoice(&intervals, month, lines)).await? else {
         return Ok(());
     };
-    let (mut invoice, mut txn) = (Resource::new(name, spec, Empty {}), Txn::new());
-    (invoice.metadata.uid, invoice.metadata.created_at) =
-        (Uuid::new_v4().to_string(), Some(Timestamp::now()));
+
+    let mut invoice = Resource::new(name, spec, Empty {});
+    let mut txn = Txn::new();
+    invoice.metadata.uid = Uuid::new_v4().to_string();
+    invoice.metadata.created_at = Some(Timestamp::now());
     invoice
         .metadata
         .labels
@@ -115,16 +127,15 @@ async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) 
         adjustment.status.billed_in = Some(invoice.name().to_owned());
         txn.save(&adjustment)?;
     }
+
     app.commit(txn).await?;
     tracing::info!(invoice = invoice.name(), total = %invoice.spec.total, "issued an invoice");
     Ok(())
 }
 
 async fn publish_metrics(app: &App, now: i64) -> ApiResult<()> {
-    let (tariff, intervals) = (
-        usage::tariff(app).await?,
-        usage::intervals(app, None).await?,
-    );
+    let tariff = usage::tariff(app).await?;
+    let intervals = usage::intervals(app, None).await?;
     let report =
         usage::compute(move || tariff.report(&intervals, &(Month::of(now).seconds().start..now)))
             .await?;
@@ -135,6 +146,7 @@ async fn publish_metrics(app: &App, now: i64) -> ApiResult<()> {
         .iter()
         .map(|(tenant, cost)| sample(tenant, *cost))
         .collect();
+
     let tenants = app.resources.list::<TenantSpec>().await?;
     let budgets = tenants
         .iter()
@@ -147,5 +159,6 @@ async fn publish_metrics(app: &App, now: i64) -> ApiResult<()> {
     );
     app.metrics
         .set_gauge("tenant_budget", "Monthly budget of the tenant", budgets);
+
     Ok(())
 }

@@ -34,6 +34,7 @@ pub(crate) async fn intervals(app: &App, payer: Option<&str>) -> ApiResult<Vec<I
             .map(|entry| Ok(codec::decode(entry)?.value))
             .collect()
     };
+
     compute(decode).await?
 }
 

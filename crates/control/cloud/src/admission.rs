@@ -51,13 +51,15 @@ impl AdmissionStep for CloudAdmission {
             }
             _ => return Ok(()),
         };
+
         let needs_approval = match (request.new.take(), &request.old) {
             (Some(new), old) => {
                 if new.kind == FlowRuleSpec::KIND && !request.approved {
                     // A rule also opens the source's ACL. Authorizing it first hides whether the source exists.
                     let from = new.spec["from"].as_str().unwrap_or_default();
                     let name = format!("{}-rule", tenancy::environment(from).unwrap_or(from));
-                    let (action, scope) = (Action::ResourcesWrite, Scope::default());
+                    let action = Action::ResourcesWrite;
+                    let scope = Scope::default();
                     authz::authorize(
                         app,
                         request.caller,
@@ -68,6 +70,7 @@ impl AdmissionStep for CloudAdmission {
                     )
                     .await?;
                 }
+
                 let mut new_uid = || Uuid::new_v4().to_string();
                 let admitted = admission::admit(
                     &inventory,
@@ -77,6 +80,7 @@ impl AdmissionStep for CloudAdmission {
                     &mut new_uid,
                 );
                 let admitted = admitted.map_err(ApiError)?;
+
                 for document in &admitted.created {
                     let key = app
                         .kinds
@@ -87,6 +91,7 @@ impl AdmissionStep for CloudAdmission {
                         std::mem::take(&mut request.txn).check(&*key, document.metadata.revision);
                     request.txn = txn.put(key, resources::encode(document)?);
                 }
+
                 request.new = Some(admitted.document);
                 Some(admitted.needs_approval)
             }
@@ -95,6 +100,7 @@ impl AdmissionStep for CloudAdmission {
             }
             (None, None) => None,
         };
+
         // As for the platform's own resources, an administrator works alone until there is an approver.
         let works_alone = request.caller.is_administrator()
             && !approval_required(app, &request.caller.name).await?;

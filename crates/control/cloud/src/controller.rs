@@ -41,41 +41,47 @@ impl Entry {
         } else {
             0
         };
+
         let delay = match outcome {
             _ if self.is_stale => Duration::ZERO,
             Outcome::Settled => RESYNC_INTERVAL,
             Outcome::Waiting => WAITING_INTERVAL,
             Outcome::Failed => BACKOFF_MAX.min(WAITING_INTERVAL * (1 << self.failures.min(6))),
         };
-        (self.due, self.is_running) = (Instant::now() + delay, false);
+        self.due = Instant::now() + delay;
+        self.is_running = false;
     }
 }
 
 pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     let (mut mirror, documents) = Mirror::open(&app, Inventory::KINDS).await?;
     let mut inventory = Arc::new(Inventory::of(&documents));
-    let (mut queue, mut tasks, mut keys) = (
-        BTreeMap::<Key, Entry>::new(),
-        JoinSet::new(),
-        HashMap::new(),
-    );
+    let mut queue = BTreeMap::<Key, Entry>::new();
+    let mut tasks = JoinSet::new();
+    let mut keys = HashMap::new();
     let mut has_changed = true;
+
     loop {
         if std::mem::take(&mut has_changed) {
             enqueue(&mut queue, &inventory);
             publish_metrics(&app, &inventory);
         }
-        let (now, mut load) = (Instant::now(), BTreeMap::<String, usize>::new());
+
+        let now = Instant::now();
+        let mut load = BTreeMap::<String, usize>::new();
         for entry in queue.values().filter(|entry| entry.is_running) {
             *load.entry(entry.pool.clone()).or_default() += 1;
         }
+
         let mut next = now + RESYNC_INTERVAL;
         for (key, entry) in queue.iter_mut().filter(|(_, entry)| !entry.is_running) {
             let load = load.entry(entry.pool.clone()).or_default();
             if entry.due > now {
                 next = next.min(entry.due);
             } else if *load < CONCURRENCY {
-                (*load, entry.is_running, entry.is_stale) = (*load + 1, true, false);
+                *load = *load + 1;
+                entry.is_running = true;
+                entry.is_stale = false;
                 keys.insert(
                     tasks
                         .spawn(reconcile::run(app.clone(), inventory.clone(), key.clone()))
@@ -84,6 +90,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
                 );
             }
         }
+
         tokio::select! {
             updates = mirror.next() => {
                 for update in updates? {
@@ -104,7 +111,8 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 
 /// Makes new and changed objects due, and forgets removed ones.
 fn enqueue(queue: &mut BTreeMap<Key, Entry>, inventory: &Inventory) {
-    let (mut previous, due) = (std::mem::take(queue), Instant::now());
+    let mut previous = std::mem::take(queue);
+    let due = Instant::now();
     for (key, pool, inputs) in reconcile::objects(inventory) {
         let entry = match previous.remove(&key) {
             Some(entry) if entry.inputs == inputs => entry,
@@ -122,12 +130,15 @@ fn enqueue(queue: &mut BTreeMap<Key, Entry>, inventory: &Inventory) {
         };
         queue.insert(key, entry);
     }
+
     queue.extend(previous.into_iter().filter(|(_, entry)| entry.is_running));
 }
 
 #[expect(clippy::cast_precision_loss, reason = "metrics are floating point")]
 fn publish_metrics(app: &App, inventory: &Inventory) {
-    let (mut ready, mut capacity, mut allocated) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut capacity = Vec::new();
+    let mut allocated = Vec::new();
     for (name, pool) in &inventory.pools {
         let labels = vec![("name", name.clone()), ("zone", pool.spec.zone.clone())];
         let is_ready = pool
@@ -136,6 +147,7 @@ fn publish_metrics(app: &App, inventory: &Inventory) {
             .iter()
             .any(|condition| condition.status == ConditionStatus::True);
         ready.push((labels.clone(), f64::from(u8::from(is_ready))));
+
         for (samples, amount) in [
             (&mut capacity, pool.status.capacity),
             (&mut allocated, pool.status.allocated),
@@ -152,6 +164,7 @@ fn publish_metrics(app: &App, inventory: &Inventory) {
             }
         }
     }
+
     app.metrics.set_gauge(
         "pool_ready",
         "1 if the pool's engine is reachable and usable",

@@ -43,6 +43,7 @@ async fn exec(
     if request.command.is_empty() {
         return Err(ApiError::invalid("command: must not be empty"));
     }
+
     let machine = app.require::<MachineSpec>(&name).await?;
     if machine.status.state != ProvisionState::Running {
         return Err(ApiError::new(
@@ -50,6 +51,7 @@ async fn exec(
             format!("{name} is not running; see `dujiang describe machine {name}`"),
         ));
     }
+
     let incus = Incus::of_pool(&app, &machine.status.pool).await?;
     // The task outlives a timeout, so that it still deletes the output from the host.
     let task = tokio::spawn(async move { run_command(&incus, &name, &request.command).await });
@@ -60,6 +62,7 @@ async fn exec(
         );
         return Err(ApiError::new(Code::OutcomeUnknown, detail));
     };
+
     Ok(axum::Json(result.map_err(ApiError::internal)??))
 }
 
@@ -74,10 +77,12 @@ async fn run_command(incus: &Incus, name: &str, command: &[String]) -> incus::Re
             break operation;
         }
     };
+
     // Incus also marks the operation as failed if the exit status is 126 or 127.
     let Some(exit_code) = operation["metadata"]["return"].as_i64() else {
         return Err(incus::Error::failed(text(&operation["err"])));
     };
+
     let output = &operation["metadata"]["output"];
     Ok(ExecResponse {
         exit_code,
@@ -91,6 +96,7 @@ async fn take_output(incus: &Incus, url: &Value) -> incus::Result<String> {
     let Some(path) = text(url).strip_prefix("/1.0") else {
         return Ok(String::new());
     };
+
     let mut response = incus
         .request(Method::GET, path)
         .timeout(EXEC_TIMEOUT)
@@ -98,11 +104,13 @@ async fn take_output(incus: &Incus, url: &Value) -> incus::Result<String> {
         .await?
         .error_for_status()?;
     let mut bytes = Vec::new();
+
     while bytes.len() < OUTPUT_BYTES_MAX
         && let Some(chunk) = response.chunk().await?
     {
         bytes.extend(chunk);
     }
+
     bytes.truncate(OUTPUT_BYTES_MAX);
     incus.delete(path).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -137,6 +145,7 @@ async fn check_flow(
         port,
         protocol,
     } = &query;
+
     if let Some(name) = [from, to]
         .into_iter()
         .find(|name| !visibility.includes(name))
@@ -146,6 +155,7 @@ async fn check_flow(
             format!("{name} is outside your scopes"),
         ));
     }
+
     let verdict = flow::check(&inventory(&app).await?, from, to, *protocol, *port);
     verdict
         .map(axum::Json)

@@ -94,6 +94,7 @@ impl Incus {
                 builder.connect_timeout(CONNECT_TIMEOUT).build()?,
             );
         }
+
         Ok(Self {
             http: clients[&spec.fingerprint].clone(),
             spec: spec.clone(),
@@ -165,6 +166,7 @@ impl Incus {
             Err(Error::Failed { .. }) => self.get(&format!("/operations/{id}")).await?,
             result => result?,
         };
+
         Ok((operation["status_code"].as_u64() >= Some(200)).then_some(operation))
     }
 

@@ -71,10 +71,8 @@ async fn upload_image(
     Query(query): Query<UploadQuery>,
     body: Body,
 ) -> ApiResult<StatusCode> {
-    let (image, incus) = (
-        app.require::<ImageSpec>(&name).await?,
-        Incus::of_pool(&app, &query.pool).await?,
-    );
+    let image = app.require::<ImageSpec>(&name).await?;
+    let incus = Incus::of_pool(&app, &query.pool).await?;
     let fingerprint = upload(&incus, image.spec.kind, true, IMAGE_GIB_MAX, body).await?;
     commit::<ImageSpec>(&app, &incus, &image, &fingerprint, |image| {
         Ok(image
@@ -103,8 +101,10 @@ async fn upload_disk(
             format!("{name} already has a disk; import under another name"),
         )),
     };
+
     let machine = app.require::<MachineSpec>(&name).await?;
     check(&machine)?;
+
     let incus = Incus::of_pool(&app, &machine.status.pool).await?;
     let fingerprint = upload(
         &incus,
@@ -114,6 +114,7 @@ async fn upload_disk(
         body,
     )
     .await?;
+
     commit::<MachineSpec>(&app, &incus, &machine, &fingerprint, |machine| {
         check(machine).map(|()| machine.status.imported_image.replace(fingerprint.clone()))
     })
@@ -136,9 +137,11 @@ async fn commit<K: Kind>(
                 format!("{} was deleted during the upload", object.name()),
             ));
         }
+
         let replaced = set(&mut stored)?;
         app.save(stored).await.map(|_| replaced)
     };
+
     let result = loop {
         match attempt().await {
             Err(error) if error.0.code == Code::RevisionConflict => {}
@@ -149,11 +152,13 @@ async fn commit<K: Kind>(
         Ok(replaced) => replaced.as_deref(),
         Err(error) => Some(fingerprint).filter(|_| error.0.code != Code::OutcomeUnknown),
     };
+
     if let Some(unused) = unused
         && let Err(error) = incus.delete(&format!("/images/{unused}")).await
     {
         tracing::warn!(fingerprint = unused, %error, "cannot delete an unused image");
     }
+
     result.map(|_| StatusCode::NO_CONTENT)
 }
 
@@ -173,7 +178,8 @@ async fn upload(
         )
     };
     let _permit = UPLOADS.try_acquire().map_err(busy)?;
-    let (server, boundary) = (incus.get("").await?, Uuid::new_v4().simple().to_string());
+    let server = incus.get("").await?;
+    let boundary = Uuid::new_v4().simple().to_string();
     let part = |name: &str| {
         format!(
             "--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{name}\"\r\n\r\n"
@@ -227,13 +233,16 @@ async fn forward(
     gib_max: u64,
     sender: &mpsc::Sender<io::Result<Bytes>>,
 ) -> ApiResult<()> {
-    let (mut chunks, mut header, mut length) = (body.into_data_stream(), Vec::new(), 0);
+    let mut chunks = body.into_data_stream();
+    let mut header = Vec::new();
+    let mut length = 0;
     let incomplete = || {
         ApiError::new(
             Code::RequestIncomplete,
             "the upload stalled or was interrupted; send it again",
         )
     };
+
     while let Some(chunk) = tokio::time::timeout(IDLE_TIMEOUT, chunks.next())
         .await
         .map_err(|_| incomplete())?
@@ -246,16 +255,19 @@ async fn forward(
                 format!("the content exceeds {gib_max} GiB; choose a larger flavor"),
             ));
         }
+
         if header.len() < HEADER_BYTES {
             header.extend(chunk.iter().take(HEADER_BYTES - header.len()));
             if header.len() == HEADER_BYTES {
                 check_header(&header, kind, gib_max)?;
             }
         }
+
         if sender.send(Ok(chunk)).await.is_err() {
             break;
         }
     }
+
     check_header(&header, kind, gib_max)
 }
 
@@ -279,6 +291,7 @@ fn check_header(header: &[u8], kind: MachineType, gib_max: u64) -> ApiResult<()>
                     && number(72) & 4 == 0
             }
         };
+
     let detail = "the content is not an uncompressed tar archive that starts with ./ (containers) or a standalone qcow2 image \
                   (virtual machines); `dujiang machine import` converts other formats";
     if is_valid {
@@ -302,6 +315,7 @@ fn metadata(architecture: &str, serial: &str, with_templates: bool) -> io::Resul
     let files =
         templates.map(|(name, content)| (format!("templates/{name}"), (*content).to_owned()));
     let mut archive = tar::Builder::new(Vec::new());
+
     for (path, content) in [("metadata.yaml".to_owned(), document.to_string())]
         .into_iter()
         .chain(files)
@@ -314,6 +328,7 @@ fn metadata(architecture: &str, serial: &str, with_templates: bool) -> io::Resul
         header.set_mtime(0);
         archive.append_data(&mut header, path, content.as_bytes())?;
     }
+
     archive.into_inner()
 }
 
@@ -330,7 +345,9 @@ mod tests {
             }
             header
         };
-        let (tar, qcow2) = ((257, &b"ustar"[..]), (0, &b"QFI\xfb\0\0\0\x03"[..]));
+        let tar = (257, &b"ustar"[..]);
+        let qcow2 = (0, &b"QFI\xfb\0\0\0\x03"[..]);
+
         for (kind, header, is_valid) in [
             (MachineType::Container, header(&[(0, b"./"), tar]), true),
             (

@@ -63,6 +63,7 @@ async fn drive(
             Err(error) => Err(error),
         },
     };
+
     match pending {
         Ok(None) => Ok(Progress::Done),
         Ok(Some(id)) => {
@@ -90,15 +91,14 @@ impl Workflow for RestoreWorkflow {
         caller: &Caller,
         RestoreSnapshot { snapshot: name }: &RestoreSnapshot,
     ) -> ApiResult<Admission> {
-        let (snapshot, inventory) = (
-            ctx.app.require::<SnapshotSpec>(name).await?,
-            inventory(&ctx.app).await?,
-        );
+        let snapshot = ctx.app.require::<SnapshotSpec>(name).await?;
+        let inventory = inventory(&ctx.app).await?;
         if !inventory.is_live(&snapshot.metadata) || !is_ready(&snapshot.status.conditions) {
             return Err(rejected(format!(
                 "{name} is not ready; see `dujiang describe snapshot {name}`"
             )));
         }
+
         // Incus also restores a machine's old limits. The controller corrects them before it starts the machine, so a
         // restore cannot exceed a quota.
         let source = snapshot.spec.source().1;
@@ -109,14 +109,16 @@ impl Workflow for RestoreWorkflow {
             .as_deref()
             .or_else(mounted_by)
             .and_then(|name| inventory.machines.get(name));
-        if let Some(machine) = machine.filter(|it| {
-            it.spec.power != Power::Stopped || it.status.state != ProvisionState::Stopped
+
+        if let Some(machine) = machine.filter(|machine| {
+            machine.spec.power != Power::Stopped || machine.status.state != ProvisionState::Stopped
         }) {
             return Err(rejected(format!(
                 "{0} must be stopped first: dujiang machine stop {0}",
                 machine.name()
             )));
         }
+
         let works_alone =
             caller.is_administrator() && !approval_required(&ctx.app, &caller.name).await?;
         let needs_approval = inventory
@@ -146,6 +148,7 @@ impl Workflow for RestoreWorkflow {
             json!({"restore": snapshot_name(&snapshot)}),
         )
         .await?;
+
         if progress == Progress::Done && snapshot.spec.volume.is_some() {
             // A restored volume has its old quota until the size is set to a different string.
             let gib = incus::text(&incus.get(&path).await?["config"]["size"])
@@ -161,6 +164,7 @@ impl Workflow for RestoreWorkflow {
                     .await?;
             }
         }
+
         Ok(progress)
     }
 }
@@ -217,6 +221,7 @@ async fn admit_member_change(
             "{member} is not a cluster member of {name}; see `dujiang get pools`"
         )));
     }
+
     if drains
         && !members
             .iter()
@@ -226,12 +231,15 @@ async fn admit_member_change(
             "{name} has no other online member to take the machines"
         )));
     }
+
     let pools = ctx.app.resources.list::<PoolSpec>().await?;
     let is_same_cluster = |name: &str| {
-        pools
-            .iter()
-            .any(|it| it.name() == name && it.spec.incus.fingerprint == pool.spec.incus.fingerprint)
+        pools.iter().any(|candidate| {
+            candidate.name() == name
+                && candidate.spec.incus.fingerprint == pool.spec.incus.fingerprint
+        })
     };
+
     match ctx.active.iter().find(|other| {
         other.spec.target.kind == PoolSpec::PLURAL && is_same_cluster(&other.spec.target.name)
     }) {
@@ -250,10 +258,9 @@ async fn change_member(
     member: &str,
     drains: bool,
 ) -> ApiResult<Progress> {
-    let (incus, path) = (
-        Incus::of_pool(&ctx.app, pool).await?,
-        format!("/cluster/members/{member}"),
-    );
+    let incus = Incus::of_pool(&ctx.app, pool).await?;
+    let path = format!("/cluster/members/{member}");
+
     // Incus rejects a repeated request.
     if operation.status.result.is_none()
         && (incus.get(&path).await?["status"] == "Evacuated") == drains
@@ -274,6 +281,7 @@ async fn change_member(
             Progress::Done
         });
     }
+
     let body = json!({"action": if drains { "evacuate" } else { "restore" }});
     drive(
         &incus,

@@ -36,6 +36,7 @@ impl AdmissionStep for StandardsAdmission {
                 .or(request.needs_approval);
             return Ok(());
         };
+
         match &*new.kind {
             StandardSpec::KIND | TenantStandardSpec::KIND => {
                 admit_standard(app, request, &new).await
@@ -59,27 +60,28 @@ async fn admit_resource(
         document
             .typed::<ApplicationSpec>()
             .ok()
-            .map(|it| it.spec.template())
+            .map(|application| application.spec.template())
     };
     let old = request
         .old
         .clone()
         .filter(|old| template(old) == template(&new));
-    let (rulebook, subjects) = (
-        rulebook(app).await?,
-        subjects_of_resource(app, new, request.old.clone()).await?,
-    );
+
+    let rulebook = rulebook(app).await?;
+    let subjects = subjects_of_resource(app, new, request.old.clone()).await?;
     let findings = evaluate(rulebook.clone(), subjects).await?.findings;
     let mut blocking: Vec<&Finding> = findings
         .iter()
         .filter(|finding| finding.reaches(Enforcement::Enforce))
         .collect();
+
     if let Some(old) = old.filter(|_| !blocking.is_empty()) {
         let before = evaluate(rulebook, subjects_of_resource(app, old, None).await?)
             .await?
             .findings;
         blocking.retain(|finding| !before.iter().any(|other| other.is_same(finding)));
     }
+
     reject_blocking(blocking)?;
     request.warnings.extend(
         findings
@@ -87,6 +89,7 @@ async fn admit_resource(
             .filter(|finding| finding.reaches(Enforcement::Warn))
             .map(ToString::to_string),
     );
+
     Ok(())
 }
 
@@ -97,11 +100,9 @@ async fn admit_standard(
     new: &Document,
 ) -> ApiResult<()> {
     let parse = |document: &Document| serde_json::from_value::<StandardSpec>(document.spec.clone());
-    let (name, spec, old) = (
-        new.name().to_owned(),
-        parse(new).map_err(ApiError::internal)?,
-        request.old.as_ref().and_then(|old| parse(old).ok()),
-    );
+    let name = new.name().to_owned();
+    let spec = parse(new).map_err(ApiError::internal)?;
+    let old = request.old.as_ref().and_then(|old| parse(old).ok());
     let is_group = new.kind == StandardSpec::KIND;
     if old
         .as_ref()
@@ -111,17 +112,22 @@ async fn admit_standard(
         request.needs_approval =
             Some(is_group && approval_required(app, &request.caller.name).await?);
     }
+
     if old.is_some_and(|old| old.has_same_rule(&spec) && old.enforcement >= spec.enforcement) {
         return Ok(());
     }
-    let (id, copy) = (name.clone(), spec.clone());
+
+    let id = name.clone();
+    let copy = spec.clone();
     let errors = tokio::task::spawn_blocking(move || test_examples(&id, &copy, !is_group))
         .await
         .map_err(ApiError::internal)?;
     if !errors.is_empty() {
         return Err(ApiError::invalid(errors.join("; ")));
     }
-    let (only, waivers) = ([(name.clone(), spec)].into(), rulebook(app).await?.waivers);
+
+    let only = [(name.clone(), spec)].into();
+    let waivers = rulebook(app).await?.waivers;
     let rulebook = Rulebook {
         waivers,
         ..if is_group {
@@ -133,6 +139,7 @@ async fn admit_standard(
             Rulebook::of_tenant(only)
         }
     };
+
     let subjects = all_subjects(app, &rulebook).await?;
     let mut findings = evaluate(rulebook, subjects).await?.findings;
     findings.retain(|finding| finding.standard == name && finding.waiver.is_none());
@@ -143,6 +150,7 @@ async fn admit_standard(
     request
         .warnings
         .extend(findings.iter().map(ToString::to_string));
+
     Ok(())
 }
 
@@ -150,22 +158,25 @@ fn admit_waiver(request: &mut AdmissionRequest<'_>, mut new: Document) -> ApiRes
     if request.old.as_ref().is_some_and(|old| old.spec == new.spec) {
         return Ok(());
     }
-    let (expires_at, now) = (
-        new.typed::<WaiverSpec>()
-            .map_err(ApiError::internal)?
-            .spec
-            .expires_at,
-        Timestamp::now(),
-    );
+
+    let expires_at = new
+        .typed::<WaiverSpec>()
+        .map_err(ApiError::internal)?
+        .spec
+        .expires_at;
+    let now = Timestamp::now();
+
     if expires_at <= now || expires_at > now + WAIVER_DURATION_MAX {
         return Err(ApiError::invalid(
             "spec.expires_at: must be in the future, and at most a year ahead",
         ));
     }
+
     new.status = json!(WaiverStatus {
         requested_by: request.caller.name.clone(),
         approved_by: request.approver.clone().unwrap_or_default()
     });
-    (request.new, request.needs_approval) = (Some(new), Some(true));
+    request.new = Some(new);
+    request.needs_approval = Some(true);
     Ok(())
 }

@@ -33,11 +33,12 @@ pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
         .list::<StandardSpec>()
         .await?
         .into_iter()
-        .map(|it| (it.metadata.name, it.spec))
+        .map(|standard| (standard.metadata.name, standard.spec))
         .collect();
     if standards.is_empty() && !is_seeded {
         standards = built_in();
     }
+
     let mut rulebook = Rulebook {
         standards,
         is_partial: false,
@@ -46,16 +47,17 @@ pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
             .list::<TenantStandardSpec>()
             .await?
             .into_iter()
-            .map(|it| (it.metadata.name, it.spec.0))
+            .map(|standard| (standard.metadata.name, standard.spec.0))
             .collect(),
         waivers: app
             .resources
             .list::<WaiverSpec>()
             .await?
             .into_iter()
-            .map(|it| (it.metadata.name, it.spec))
+            .map(|waiver| (waiver.metadata.name, waiver.spec))
             .collect(),
     };
+
     rulebook
         .standards
         .values_mut()
@@ -76,7 +78,7 @@ pub fn reject_blocking<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> A
     let quoted: Vec<String> = findings
         .into_iter()
         .take(QUOTED_FINDINGS_MAX)
-        .map(|it| format!("{it}. {}", it.remedy.en))
+        .map(|finding| format!("{finding}. {}", finding.remedy.en))
         .collect();
     if quoted.is_empty() {
         Ok(())
@@ -100,10 +102,12 @@ fn placement(app: &App, document: &Document) -> (String, Option<String>) {
             None,
         );
     }
+
     let text = |field: &str| document.spec[field].as_str().map(str::to_owned);
     if document.kind == ApplicationSpec::KIND {
         return (text("environment").unwrap_or_default(), text("owner"));
     }
+
     let name = text("application")
         .or_else(|| (document.kind == "MigrationSet").then(|| document.name().to_owned()));
     let application = name.and_then(|name| {
@@ -115,7 +119,9 @@ fn placement(app: &App, document: &Document) -> (String, Option<String>) {
                 .clone(),
         )
     });
-    let (environment, owner) = application.map_or((None, None), |it| (it.environment, it.owner));
+
+    let (environment, owner) =
+        application.map_or((None, None), |spec| (spec.environment, spec.owner));
     (environment.unwrap_or_default(), text("owner").or(owner))
 }
 
@@ -134,9 +140,13 @@ pub async fn team_and_zone(
         Some(name) => app.resources.get::<EnvironmentSpec>(name).await?,
         None => None,
     };
+
     Ok((
         team,
-        environment.map_or_else(|| "internal".to_owned(), |it| it.spec.zone),
+        environment.map_or_else(
+            || "internal".to_owned(),
+            |environment| environment.spec.zone,
+        ),
     ))
 }
 
@@ -155,10 +165,13 @@ pub async fn subjects_of_resource(
     let mut subjects = spawn_blocking(move || Subject::of_resource(&document, old.as_ref()))
         .await
         .map_err(ApiError::internal)?;
+
     for subject in &mut subjects {
-        (subject.team, subject.zone, subject.owner_scope) =
-            (team.clone(), zone.clone(), scope.clone());
+        subject.team = team.clone();
+        subject.zone = zone.clone();
+        subject.owner_scope = scope.clone();
     }
+
     Ok(subjects)
 }
 
@@ -168,7 +181,7 @@ pub(crate) async fn all_subjects(app: &App, rulebook: &Rulebook) -> ApiResult<Ve
         .standards
         .values()
         .chain(rulebook.tenant_standards.values())
-        .map(|it| it.scope.as_str())
+        .map(|standard| standard.scope.as_str())
         .collect();
     let is_needed = |kind: &str| scopes.contains(&kind) || ["Api", "MigrationSet"].contains(&kind);
     let plurals: Vec<&str> = RESOURCE_KINDS
@@ -176,14 +189,16 @@ pub(crate) async fn all_subjects(app: &App, rulebook: &Rulebook) -> ApiResult<Ve
         .filter(|(kind, _)| is_needed(kind))
         .map(|(_, plural)| *plural)
         .collect();
+
     let mut subjects = app.extension::<RunningSubjects>()(app.clone()).await?;
     for document in app
         .documents(&plurals, None)
         .await?
         .into_iter()
-        .filter(|it| it.metadata.deleted_at.is_none())
+        .filter(|document| document.metadata.deleted_at.is_none())
     {
         subjects.extend(subjects_of_resource(app, document, None).await?);
     }
+
     Ok(subjects)
 }

@@ -33,10 +33,8 @@ pub(crate) fn routes(all: &mut Routes) {
 }
 
 async fn scan(app: &App, visibility: &Visibility) -> ApiResult<BTreeMap<String, Scorecard>> {
-    let (_permit, rulebook) = (
-        SCANS.acquire().await.map_err(ApiError::internal)?,
-        rulebook(app).await?,
-    );
+    let _permit = SCANS.acquire().await.map_err(ApiError::internal)?;
+    let rulebook = rulebook(app).await?;
     let mut subjects = all_subjects(app, &rulebook).await?;
     subjects.retain(|subject| visibility.includes(&subject.owner_scope));
     Ok(scorecards(evaluate(rulebook, subjects).await?))
@@ -63,6 +61,7 @@ async fn get_scorecards(
             );
         }
     }
+
     Ok(Json(teams))
 }
 
@@ -74,6 +73,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
         if !is_empty {
             record(&app, &scan(&app, &Visibility::All).await?).await?;
         }
+
         tokio::time::sleep(if is_empty {
             SCAN_INTERVAL / 20
         } else {
@@ -87,7 +87,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 async fn seed(app: &App) -> ApiResult<()> {
     let mut seeded: BTreeSet<String> = codec::read(app.store().as_ref(), SEEDED_KEY)
         .await?
-        .map(|it| it.value)
+        .map(|record| record.value)
         .unwrap_or_default();
     let mut txn = Txn::new();
     for (id, spec) in built_in()
@@ -98,10 +98,12 @@ async fn seed(app: &App) -> ApiResult<()> {
             txn.save(&admission::new_object(&id, spec))?;
         }
     }
+
     if !txn.writes.is_empty() {
         app.commit(txn.put(SEEDED_KEY, codec::encode(&seeded)?))
             .await?;
     }
+
     Ok(())
 }
 
@@ -116,7 +118,7 @@ async fn record(app: &App, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()>
             let findings = scorecard
                 .findings
                 .iter()
-                .filter(|it| it.waiver.is_none() && it.enforcement == enforcement);
+                .filter(|finding| finding.waiver.is_none() && finding.enforcement == enforcement);
             samples.push((
                 vec![
                     ("team", team.replace(['"', '\\', '\n'], "_")),
@@ -126,21 +128,22 @@ async fn record(app: &App, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()>
             ));
         }
     }
+
     app.metrics.set_gauge(
         "standard_violations",
         "Findings of the last scan that no waiver covers",
         samples,
     );
+
     let scores = codec::encode(
         &teams
             .iter()
             .map(|(team, it)| (team, it.total))
             .collect::<BTreeMap<_, _>>(),
     )?;
-    let (key, days) = (
-        format!("{TREND_PREFIX}{}", Timestamp::now().strftime("%F")),
-        app.store().list(TREND_PREFIX).await?.entries,
-    );
+    let key = format!("{TREND_PREFIX}{}", Timestamp::now().strftime("%F"));
+    let days = app.store().list(TREND_PREFIX).await?.entries;
+
     if days.iter().all(|day| day.key != key || day.value != scores) {
         let expired = days.iter().rev().skip(TREND_DAYS);
         app.commit(expired.fold(Txn::new().put(key, scores), |txn, day| {
@@ -148,5 +151,6 @@ async fn record(app: &App, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()>
         }))
         .await?;
     }
+
     Ok(())
 }

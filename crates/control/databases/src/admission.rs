@@ -15,7 +15,7 @@ pub(crate) struct AppliedMigrations;
 fn migrations(document: Option<&Document>) -> Option<Vec<Migration>> {
     Some(
         document
-            .filter(|it| it.kind == MigrationSetSpec::KIND)?
+            .filter(|document| document.kind == MigrationSetSpec::KIND)?
             .typed::<MigrationSetSpec>()
             .ok()?
             .spec
@@ -32,14 +32,16 @@ impl AdmissionStep for AppliedMigrations {
         ) else {
             return Ok(());
         };
+
         let changed: Vec<i32> = old
             .iter()
-            .filter(|it| !new.contains(it))
-            .map(|it| it.version)
+            .filter(|migration| !new.contains(migration))
+            .map(|migration| migration.version)
             .collect();
         if changed.is_empty() {
             return Ok(());
         }
+
         let mut units = Vec::new();
         for (unit, state) in schema_states(app, request.name).await {
             units.push((
@@ -51,14 +53,20 @@ impl AdmissionStep for AppliedMigrations {
                     .applied,
             ));
         }
+
         for version in changed {
             let mut applied = units
                 .iter()
                 .filter_map(|(unit, applied)| Some((unit, applied.get(&version)?)));
+
             // The oldest migrations may be omitted once every unit has them.
             let is_retired = new.first().is_some_and(|first| version < first.version)
                 && applied.clone().count() == units.len();
-            let sum = new.iter().find(|it| it.version == version).map(checksum);
+            let sum = new
+                .iter()
+                .find(|migration| migration.version == version)
+                .map(checksum);
+
             if let Some((unit, _)) = applied
                 .find(|(_, it)| Some(*it) != sum.as_ref())
                 .filter(|_| !is_retired)
@@ -69,6 +77,7 @@ impl AdmissionStep for AppliedMigrations {
                 )));
             }
         }
+
         Ok(())
     }
 }

@@ -49,11 +49,13 @@ pub(crate) async fn poll<T: DeserializeOwned>(
         .host_in(dc)
         .and_then(|host| app.cache().hosts.get(host).cloned());
     let host = host.ok_or_else(|| rejected(format!("{name} has no replica in {dc}")))?;
-    let (path, body) = (format!("/v1/units/{name}/jobs"), json!(request));
+    let path = format!("/v1/units/{name}/jobs");
+    let body = json!(request);
     let state = match proxy::to_agent(app, &host.spec, Method::POST, &path, Some(&body)).await {
         Ok(response) => response.json().await.map_err(|error| error.to_string()),
         Err(cause) => Err(cause),
     };
+
     match state {
         Ok(JobState::Succeeded(result)) => serde_json::from_value(result)
             .map(Poll::Done)
@@ -84,6 +86,7 @@ pub(crate) async fn call<T: DeserializeOwned>(
             }
         }
     };
+
     let late = |_| {
         rejected(format!(
             "{} in {dc} did not respond within {CALL_TIMEOUT:?}",
@@ -98,8 +101,14 @@ pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitI
     let repositories = app.resources.list::<BackupRepositorySpec>().await?;
     let hosts: BTreeSet<HostId> = units
         .iter()
-        .flat_map(|unit| unit.status.placement.values().map(|it| it.host.clone()))
+        .flat_map(|unit| {
+            unit.status
+                .placement
+                .values()
+                .map(|placement| placement.host.clone())
+        })
         .collect();
+
     let requests: Vec<_> = hosts
         .into_iter()
         .map(|host| read_reports(app, host))
@@ -109,6 +118,7 @@ pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitI
         .collect::<Vec<_>>()
         .await;
     let reports: BTreeMap<_, _> = responses.into_iter().flatten().collect();
+
     let view = |unit: &Unit| {
         let id = UnitId::new(unit.name()).ok()?;
         let placements = unit.status.placement.iter();
@@ -121,12 +131,14 @@ pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitI
             peer: unit.status.link().map(|link| link.peer.clone()),
             repository: repositories
                 .iter()
-                .map(|it| it.name().to_owned())
-                .find(|it| it == unit.spec.repository()),
+                .map(|repository| repository.name().to_owned())
+                .find(|name| name == unit.spec.repository()),
             replicas: replicas.collect(),
         };
+
         Some((id, view))
     };
+
     Ok(units.iter().filter_map(view).collect())
 }
 
@@ -168,6 +180,7 @@ async fn read_reports(
             .await
             .ok()
     };
+
     Some((name, timeout(REPORT_TIMEOUT, read).await.ok()??))
 }
 
@@ -183,6 +196,7 @@ pub(crate) fn worker(unit: &Unit, view: &DatabaseView) -> ApiResult<DcId> {
         .replicas
         .keys()
         .min_by_key(|dc| (**dc == view.home, region(dc) != region(&view.home)));
+
     dc.cloned().ok_or_else(|| {
         rejected(format!(
             "no agent of {} is reachable; see `dujiang status`",
@@ -205,6 +219,7 @@ pub async fn schema_states(
         .units
         .iter()
         .filter(|(_, it)| it.spec.application.as_str() == application && !it.spec.slots.is_empty());
+
     let requests: Vec<_> = units.map(|(id, unit)| inspect(id, unit)).collect();
     stream::iter(requests)
         .buffer_unordered(CONCURRENT_REQUESTS)

@@ -33,5 +33,6 @@ pub(crate) async fn report(
         async move { agents::call::<Activity>(app, unit, &dc, command).await }
     };
     let (replaced, kept) = tokio::try_join!(read(replaced), read(kept))?;
+
     Ok(DiscardReport::new(&replaced, &kept))
 }

@@ -100,9 +100,10 @@ async fn get_schema_drift(
         .resources
         .get::<MigrationSetSpec>(&name)
         .await?
-        .map(|it| it.spec)
+        .map(|set| set.spec)
         .unwrap_or_default();
     let states = agents::schema_states(&app, &name).await;
+
     Ok(Json(drift(&states, &desired.migrations)))
 }
 
@@ -115,14 +116,14 @@ async fn issue_write_credentials(
     Path(name): Path<String>,
     body::Json(body): body::Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<Json<DatabaseCredentials>> {
-    let (unit, ca) = (app.require::<UnitSpec>(&name).await?, &app.trust.ca);
+    let unit = app.require::<UnitSpec>(&name).await?;
+    let ca = &app.trust.ca;
     let lifetime = write_access::remaining(&app, &caller, &name).await?;
     let certificate = ca.sign_for(&body.request, &SpiffeId::dba(ca.platform()), &[], lifetime);
-    let (id, role) = (
-        UnitId::new(name).map_err(ApiError::internal)?,
-        credential_name(DBA_DATABASE_ROLE, unit.status.password_generation),
-    );
+    let id = UnitId::new(name).map_err(ApiError::internal)?;
+    let role = credential_name(DBA_DATABASE_ROLE, unit.status.password_generation);
     let password = Secret(Keyring::new(app.trust.secret.0.as_bytes()).password(&id, &role));
+
     Ok(Json(DatabaseCredentials {
         certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
         ca_certificate: ca.certificate().to_owned(),

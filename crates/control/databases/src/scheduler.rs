@@ -25,34 +25,35 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     let mut attempts = BTreeMap::<UnitId, Instant>::new();
     loop {
         sleep(INTERVAL).await;
-        let (repositories, cache) = (
-            app.resources.list::<BackupRepositorySpec>().await?,
-            app.cache(),
-        );
+        let repositories = app.resources.list::<BackupRepositorySpec>().await?;
+        let cache = app.cache();
         if repositories.is_empty()
             || cache
                 .operations
                 .values()
-                .any(|it| it.spec.is::<VerifyBackup>())
+                .any(|operation| operation.spec.is::<VerifyBackup>())
         {
             continue;
         }
+
         attempts.retain(|_, at| at.elapsed() < RETRY);
         let due_at = |view: &DatabaseView| {
             let repository = repositories
                 .iter()
-                .find(|it| Some(it.name()) == view.repository.as_deref())?;
+                .find(|repository| Some(repository.name()) == view.repository.as_deref())?;
             let interval =
                 SignedDuration::from_hours(repository.spec.schedule.verification_hours.into());
             let status = view
                 .backups()
                 .filter(|status| status.backed_up_at().is_some())?;
+
             Some(
                 status
                     .verified_at()
                     .map_or(Timestamp::MIN, |at| at + interval),
             )
         };
+
         let units: Vec<_> = cache.units.values().cloned().collect();
         let views = agents::views(&app, &units)
             .await?
@@ -61,6 +62,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
         let earliest = views
             .filter_map(|(id, view)| Some((due_at(&view)?, id)))
             .min();
+
         if let Some((_, database)) = earliest.filter(|(at, _)| *at <= Timestamp::now()) {
             let summary = format!("scheduled test restore of {database}");
             attempts.insert(database.clone(), Instant::now());

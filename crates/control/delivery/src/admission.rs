@@ -22,7 +22,8 @@ fn typed<K: Kind>(document: Option<&Document>) -> Option<Object<K>> {
 #[async_trait]
 impl AdmissionStep for DeliveryAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let (old, new) = (request.old.as_ref(), request.new.as_ref());
+        let old = request.old.as_ref();
+        let new = request.new.as_ref();
         match request.kind.info.kind.as_str() {
             _ if request.by_controller => {}
             ApplicationSpec::KIND => {
@@ -36,7 +37,8 @@ impl AdmissionStep for DeliveryAdmission {
                 .await?;
             }
             PipelineSpec::KIND => {
-                let (old, new) = (typed::<PipelineSpec>(old), typed::<PipelineSpec>(new));
+                let old = typed::<PipelineSpec>(old);
+                let new = typed::<PipelineSpec>(new);
                 let mut reaches_production = false;
                 for stage in old.iter().flat_map(|old| &old.spec.stages) {
                     reaches_production |= is_production(app, stage.environment.as_deref()).await?;
@@ -74,6 +76,7 @@ impl AdmissionStep for DeliveryAdmission {
             }
             _ => {}
         }
+
         Ok(())
     }
 }
@@ -95,13 +98,15 @@ fn check_may_change(request: &AdmissionRequest<'_>, pipeline: &Pipeline) -> ApiR
 /// The releases that any instance runs or is about to.
 pub(crate) fn releases_in_use(app: &App) -> Vec<String> {
     let cache = app.cache();
-    let releases = cache.applications.values().flat_map(|it| {
-        it.status
+    let releases = cache.applications.values().flat_map(|application| {
+        application
+            .status
             .revisions
             .iter()
-            .map(|it| &it.template.release)
-            .chain([&it.spec.release])
+            .map(|revision| &revision.template.release)
+            .chain([&application.spec.release])
     });
+
     releases
         .flatten()
         .map(|release| release.name.clone())
@@ -116,25 +121,29 @@ async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<bool> {
             .resources
             .get::<ApplicationSpec>(stage.application.as_str())
             .await?;
-        if existing.is_some_and(|it| it.spec.environment != stage.environment) {
+        if existing.is_some_and(|application| application.spec.environment != stage.environment) {
             return Err(ApiError::invalid(format!(
                 "spec.stages[{index}].environment: must be that of {}",
                 stage.application
             )));
         }
+
         let is_production = is_production(app, stage.environment.as_deref()).await?;
         if is_production && stage.automatic {
             return Err(ApiError::invalid(format!(
                 "spec.stages[{index}].automatic: needs an environment in the dev/test zone"
             )));
         }
+
         if !is_production && !stage.privileges.is_empty() {
             return Err(ApiError::invalid(format!(
                 "spec.stages[{index}].privileges: cannot be granted in the dev/test zone, where rollouts need no approval"
             )));
         }
+
         reaches_production |= is_production;
     }
+
     Ok(reaches_production)
 }
 
@@ -145,10 +154,12 @@ async fn check_program(
     new: &Application,
     has_certificate: bool,
 ) -> ApiResult<()> {
-    let (name, before) = (new.name(), old.map(|old| old.spec.template()));
+    let name = new.name();
+    let before = old.map(|old| old.spec.template());
     if before.as_ref() == Some(&new.spec.template()) {
         return Ok(());
     }
+
     let needs_release = matches!(
         before,
         Some(InstanceTemplate {
@@ -168,6 +179,7 @@ async fn check_program(
     } else {
         return Ok(());
     };
+
     Err(ApiError::new(
         Code::Rejected,
         format!("cannot change the program of {name}: {cause}"),

@@ -84,6 +84,7 @@ impl ArtifactStore {
         let (Err(_), Some(remote)) = (verify_local(), remote) else {
             return verify_local();
         };
+
         let _guard = lock(&self.replacing);
         verify_local().or_else(|_| {
             let staging = self.staging()?;
@@ -106,12 +107,14 @@ async fn remote(app: &App) -> ApiResult<Option<RegistrySpec>> {
         .resources
         .get::<RegistrySpec>(REGISTRY_NAME)
         .await?
-        .map(|it| it.spec))
+        .map(|registry| registry.spec))
 }
 
 /// Verifies a release's signature and digests, and returns the path of its package.
 pub(crate) async fn open(app: &App, release: &ReleaseSpec) -> ApiResult<PathBuf> {
-    let (store, remote, release) = (store(app), remote(app).await?, release.clone());
+    let store = store(app);
+    let remote = remote(app).await?;
+    let release = release.clone();
     blocking(move || {
         store.open(&release, remote.as_ref()).map_err(|cause| {
             format!(
@@ -134,11 +137,9 @@ pub(crate) async fn receive<E: std::error::Error>(
     app: &App,
     body: impl Stream<Item = Result<Bytes, E>>,
 ) -> ApiResult<TempDir> {
-    let (staging, mut body, mut size) = (
-        store(app).staging().map_err(rejected)?,
-        std::pin::pin!(body),
-        0,
-    );
+    let staging = store(app).staging().map_err(rejected)?;
+    let mut body = std::pin::pin!(body);
+    let mut size = 0;
     let mut file = tokio::fs::File::create(staging.path().join(PACKAGE_FILE))
         .await
         .map_err(ApiError::internal)?;
@@ -148,6 +149,7 @@ pub(crate) async fn receive<E: std::error::Error>(
             format!("the package did not arrive: {cause}"),
         )
     };
+
     while let Some(chunk) = timeout(IDLE_TIMEOUT, body.next())
         .await
         .map_err(|error| incomplete(&error))?
@@ -160,8 +162,10 @@ pub(crate) async fn receive<E: std::error::Error>(
                 "the package exceeds 1 GiB",
             ));
         }
+
         file.write_all(&chunk).await.map_err(ApiError::internal)?;
     }
+
     file.flush()
         .await
         .map_err(ApiError::internal)
@@ -175,12 +179,14 @@ pub(crate) async fn check_standards(
     options: SourceOptions,
     mut subjects: Vec<Subject>,
 ) -> ApiResult<Vec<Finding>> {
-    let (files, has_application) = (metadata.0.clone(), !subjects.is_empty());
+    let files = metadata.0.clone();
+    let has_application = !subjects.is_empty();
     let own = blocking(move || Ok(subjects_of_files(&files, &options))).await?;
     subjects.extend(
         own.into_iter()
             .filter(|subject| !has_application || subject.kind != "Application"),
     );
+
     let mut findings = evaluate(rulebook(app).await?, subjects).await?.findings;
     reject_blocking(findings.iter().filter(|finding| finding.is_blocking()))?;
     findings.retain(|finding| finding.reaches(Enforcement::Warn));
@@ -208,12 +214,14 @@ pub(crate) async fn create(
         ))
     })
     .await?;
+
     if tests.failed > 0 {
         return Err(rejected(format!(
             "{} tests failed; a release needs all to pass",
             tests.failed
         )));
     }
+
     let environment = app
         .require::<PipelineSpec>(pipeline)
         .await?
@@ -226,20 +234,18 @@ pub(crate) async fn create(
         environment,
         ..SourceOptions::default()
     };
+
     let findings = check_standards(app, &metadata, options, Vec::new())
         .await?
         .len();
-    let (store, remote, pipeline, created_by) = (
-        store(app),
-        remote(app).await?,
-        pipeline.to_owned(),
-        created_by.to_owned(),
-    );
+    let store = store(app);
+    let remote = remote(app).await?;
+    let pipeline = pipeline.to_owned();
+    let created_by = created_by.to_owned();
+
     blocking(move || {
-        let (staged, creator) = (
-            Layout(staging.path().join("layout")),
-            format!("{created_by} at {}", Timestamp::now()),
-        );
+        let staged = Layout(staging.path().join("layout"));
+        let creator = format!("{created_by} at {}", Timestamp::now());
         let SignedImage {
             digest,
             package_sha256,
@@ -247,6 +253,7 @@ pub(crate) async fn create(
         remote
             .iter()
             .try_for_each(|remote| registry::push(&staged, remote, &pipeline, &digest))?;
+
         let local = format!(
             "oci:{}:release",
             store.install(&staged, &digest)?.0.display()
@@ -254,6 +261,7 @@ pub(crate) async fn create(
         let reference = remote.map_or(local, |remote| {
             registry::reference(&remote, &pipeline, &digest)
         });
+
         Ok(ReleaseSpec {
             pipeline,
             number: 0,
@@ -273,11 +281,10 @@ pub(crate) async fn create(
 
 /// Gives a release the pipeline's next number. Returns its name, and the transaction that stores it.
 pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(String, Txn)> {
-    let (mut pipeline, mut txn) = (
-        app.require::<PipelineSpec>(&release.pipeline).await?,
-        Txn::new(),
-    );
+    let mut pipeline = app.require::<PipelineSpec>(&release.pipeline).await?;
+    let mut txn = Txn::new();
     release.number = pipeline.status.releases + 1;
+
     // Releases outlast a deleted pipeline of the same name while they run.
     while app
         .store()
@@ -287,6 +294,7 @@ pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(St
     {
         release.number += 1;
     }
+
     pipeline.status.releases = release.number;
     let mut object = admission::new_object(&release.to_ref().name, release);
     object
@@ -295,6 +303,7 @@ pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(St
         .insert("pipeline".to_owned(), object.spec.pipeline.clone());
     txn.save(&object)?;
     txn.save(&pipeline)?;
+
     Ok((object.metadata.name, txn))
 }
 
@@ -309,9 +318,10 @@ pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
         let is_old = |entry: &fs::DirEntry| {
             entry
                 .metadata()
-                .and_then(|it| it.modified())
+                .and_then(|metadata| metadata.modified())
                 .is_ok_and(|at| at.elapsed().is_ok_and(|age| age > ORPHAN_AGE))
         };
+
         let mut orphans = fs::read_dir(&store.dir)
             .into_iter()
             .flatten()
@@ -331,6 +341,7 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
         let (Some(release), spec) = (&application.spec.release, &application.spec) else {
             continue;
         };
+
         let read = async {
             metadata(&app, &app.require::<ReleaseSpec>(&release.name).await?.spec)
                 .await?
@@ -343,6 +354,7 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
             spec.owner.clone(),
         )
         .await?;
+
         let name = dujiang_release::release::pipeline_of(&release.name).to_owned();
         let options = SourceOptions {
             name: Some(name.clone()),
@@ -359,10 +371,13 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
             }
             Err(error) => vec![Subject::unreadable("Release", &name, error.0.detail)],
         };
+
         for subject in &mut own {
             subject.team.clone_from(&team);
         }
+
         subjects.extend(own);
     }
+
     Ok(subjects)
 }

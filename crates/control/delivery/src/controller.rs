@@ -35,12 +35,13 @@ const BATCH: usize = 32;
 
 pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     let (mut mirror, _) = Mirror::open(&app, &[PipelineSpec::PLURAL, ReleaseSpec::PLURAL]).await?;
-    let (mut pipelines, mut has_changed, mut pruned_at) = (Vec::new(), true, Instant::now());
-    let (mut recorded, mut tasks, mut polls) = (
-        BTreeSet::<OperationId>::new(),
-        JoinSet::new(),
-        BTreeMap::<String, (Instant, AbortHandle)>::new(),
-    );
+    let mut pipelines = Vec::new();
+    let mut has_changed = true;
+    let mut pruned_at = Instant::now();
+    let mut recorded = BTreeSet::<OperationId>::new();
+    let mut tasks = JoinSet::new();
+    let mut polls = BTreeMap::<String, (Instant, AbortHandle)>::new();
+
     loop {
         if has_changed {
             pipelines = app.resources.list::<PipelineSpec>().await?;
@@ -50,16 +51,21 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             }
             publish_metrics(&app, &pipelines);
         }
+
         while tasks.try_join_next().is_some() {}
         polls.retain(|name, _| pipelines.iter().any(|pipeline| pipeline.name() == name));
-        for (name, seconds) in pipelines
-            .iter()
-            .filter_map(|it| Some((it.metadata.name.clone(), it.spec.source.as_ref()?.poll_s?)))
-        {
+        for (name, seconds) in pipelines.iter().filter_map(|pipeline| {
+            Some((
+                pipeline.metadata.name.clone(),
+                pipeline.spec.source.as_ref()?.poll_s?,
+            ))
+        }) {
             if polls.get(&name).is_none_or(|(at, task)| {
                 task.is_finished() && at.elapsed().as_secs() >= seconds.into()
             }) {
-                let (app, pipeline) = (app.clone(), name.clone());
+                let app = app.clone();
+                let pipeline = name.clone();
+
                 // A failure is in the pipeline's status.
                 polls.insert(
                     name,
@@ -70,6 +76,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
                 );
             }
         }
+
         let finished = app.cache().finished.clone();
         recorded.retain(|id| finished.contains(id));
         for id in finished
@@ -85,10 +92,12 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
                 None => {}
             }
         }
+
         if pruned_at.elapsed() > PRUNE_INTERVAL {
             pruned_at = Instant::now();
             prune(&app, &pipelines).await?;
         }
+
         has_changed = tokio::time::timeout(INTERVAL, mirror.next())
             .await
             .ok()
@@ -111,26 +120,27 @@ async fn promote_automatically(
         .enumerate()
         .filter(|(_, stage)| stage.automatic)
     {
-        let (previous, state) = (
-            index
-                .checked_sub(1)
-                .map(|index| &pipeline.spec.stages[index].name),
-            pipeline
-                .status
-                .stages
-                .entry(stage.name.clone())
-                .or_default(),
-        );
-        let is_eligible = |it: &&Release| {
-            it.spec.pipeline == pipeline.metadata.name
-                && it.spec.number > state.considered
-                && previous.is_none_or(|name| it.status.is_verified(name))
+        let previous = index
+            .checked_sub(1)
+            .map(|index| &pipeline.spec.stages[index].name);
+        let state = pipeline
+            .status
+            .stages
+            .entry(stage.name.clone())
+            .or_default();
+        let is_eligible = |release: &&Release| {
+            release.spec.pipeline == pipeline.metadata.name
+                && release.spec.number > state.considered
+                && previous.is_none_or(|name| release.status.is_verified(name))
         };
+
         let mut eligible: Vec<&Release> = releases.iter().filter(is_eligible).collect();
         eligible.sort_by_key(|release| release.spec.number);
+
         let Some(newest) = eligible.pop().filter(|_| state.held_by.is_none()) else {
             continue;
         };
+
         state.considered = newest.spec.number;
         let spec = OperationSpec::new(&Promote {
             release: newest.name().to_owned(),
@@ -140,10 +150,11 @@ async fn promote_automatically(
             spec,
             &format!("promote {} to {} automatically", newest.name(), stage.name),
         ))?;
+
         for mut skipped in eligible
             .into_iter()
             .rev()
-            .filter(|it| !it.status.stages.contains_key(&stage.name))
+            .filter(|release| !release.status.stages.contains_key(&stage.name))
             .take(BATCH)
             .cloned()
         {
@@ -157,13 +168,16 @@ async fn promote_automatically(
             );
             txn.save(&skipped)?;
         }
+
         // This write triggers another pass for the later stages.
         break;
     }
+
     if !txn.writes.is_empty() {
         txn.save(&pipeline)?;
         app.commit(txn).await?;
     }
+
     Ok(())
 }
 
@@ -177,7 +191,8 @@ fn last_reason(operation: &Operation) -> &str {
 
 /// Reports a run's outcome to the Git server, and stops its runner if it was cancelled.
 async fn conclude_run(app: App, run: Operation) {
-    let (BuildProgress { host, commit, .. }, pipeline) = (result_of(&run), &run.spec.target.name);
+    let BuildProgress { host, commit, .. } = result_of(&run);
+    let pipeline = &run.spec.target.name;
     let is_failed = run.status.state == OperationState::Failed;
     if is_failed && !host.is_empty() {
         // An unreachable host's runner ends with its steps' timeouts.
@@ -190,6 +205,7 @@ async fn conclude_run(app: App, run: Operation) {
         )
         .await;
     }
+
     source::report_status(
         &app,
         pipeline,
@@ -211,15 +227,16 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
     else {
         return Ok(());
     };
-    let (pipeline, stored) = (
-        app.resources
-            .get::<PipelineSpec>(pipeline_of(&release))
-            .await?,
-        app.resources.get::<ReleaseSpec>(&release).await?,
-    );
+
+    let pipeline = app
+        .resources
+        .get::<PipelineSpec>(pipeline_of(&release))
+        .await?;
+    let stored = app.resources.get::<ReleaseSpec>(&release).await?;
     let Some((mut pipeline, mut stored)) = pipeline.zip(stored) else {
         return Ok(());
     };
+
     if stored
         .status
         .stages
@@ -228,25 +245,27 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
     {
         return Ok(());
     }
+
     let outcome = if failure.reason.starts_with(SUPERSEDED) {
         StageOutcome::Superseded
     } else {
         StageOutcome::Failed
     };
-    let (exposed, mut txn) = (
-        result_of::<RolloutProgress>(operation)
-            .steps
-            .into_iter()
-            .find(|step| step.canary.requests() > 0),
-        Txn::new(),
-    );
+    let exposed = result_of::<RolloutProgress>(operation)
+        .steps
+        .into_iter()
+        .find(|step| step.canary.requests() > 0);
+
+    let mut txn = Txn::new();
     let is_last = pipeline
         .spec
         .stages
         .last()
         .is_some_and(|last| last.name == stage);
+
     if let Some(step) = exposed.filter(|_| is_last && outcome == StageOutcome::Failed) {
-        let (at, deployments) = (step.started_at, &mut pipeline.status.deployments);
+        let at = step.started_at;
+        let deployments = &mut pipeline.status.deployments;
         deployments.push(Deployment {
             release,
             at,
@@ -256,6 +275,7 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
         deployments.drain(..deployments.len().saturating_sub(DEPLOYMENTS_MAX));
         txn.save(&pipeline)?;
     }
+
     stored.status.stages.insert(
         stage,
         StageRecord {
@@ -265,6 +285,7 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
         },
     );
     txn.save(&stored)?;
+
     app.commit(txn).await.map(drop)
 }
 
@@ -275,30 +296,31 @@ fn publish_metrics(app: &App, pipelines: &[Pipeline]) {
         (
             "delivery_deployments",
             "Final rollouts to the last stage in 30 days",
-            |it| Some(it.deployments as f64),
+            |metrics| Some(metrics.deployments as f64),
         ),
         (
             "delivery_lead_time_seconds",
             "Median time from commit to final rollout",
-            |it| Some(it.lead_time_s? as f64),
+            |metrics| Some(metrics.lead_time_s? as f64),
         ),
         (
             "delivery_change_failure_ratio",
             "Share of the changes that were rolled back",
-            |it| Some(it.failure_percent? as f64 / 100.0),
+            |metrics| Some(metrics.failure_percent? as f64 / 100.0),
         ),
         (
             "delivery_recovery_seconds",
             "Median time until a failed change was rolled back",
-            |it| Some(it.recovery_s? as f64),
+            |metrics| Some(metrics.recovery_s? as f64),
         ),
     ];
+
     for (name, help, field) in gauges {
-        let sample = |it: &Pipeline| {
+        let sample = |candidate: &Pipeline| {
             Some((
-                vec![("pipeline", it.name().to_owned())],
+                vec![("pipeline", candidate.name().to_owned())],
                 field(&DeliveryMetrics::of(
-                    &it.status.deployments,
+                    &candidate.status.deployments,
                     Timestamp::now(),
                 ))?,
             ))
@@ -309,11 +331,12 @@ fn publish_metrics(app: &App, pipelines: &[Pipeline]) {
 }
 
 async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
-    let (mut needed, mut digests) = (releases_in_use(app), Vec::new());
+    let mut needed = releases_in_use(app);
+    let mut digests = Vec::new();
     needed.extend(
         pipelines
             .iter()
-            .flat_map(|it| it.status.stages.values())
+            .flat_map(|pipeline| pipeline.status.stages.values())
             .filter_map(|stage| stage.previous.clone()),
     );
     needed.extend(
@@ -322,10 +345,11 @@ async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
             .values()
             .filter_map(|operation| Some(rollout_of(&operation.spec)?.release)),
     );
+
     for release in app.resources.list::<ReleaseSpec>().await? {
-        let is_recent = pipelines.iter().any(|it| {
-            it.name() == release.spec.pipeline
-                && it.status.releases < release.spec.number + RETAINED
+        let is_recent = pipelines.iter().any(|pipeline| {
+            pipeline.name() == release.spec.pipeline
+                && pipeline.status.releases < release.spec.number + RETAINED
         });
         if is_recent || needed.contains(&release.metadata.name) {
             digests.push(release.spec.digest);
@@ -338,5 +362,6 @@ async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
             .await?;
         }
     }
+
     artifacts::retain(app, digests).await
 }

@@ -62,19 +62,19 @@ async fn receive_webhook(
     if app.leader.term().is_none() {
         return proxy::anonymously_to_leader(&app, request).await;
     }
+
     let (parts, content) = request.into_parts();
-    let (content, secret) = (
-        body::read(content).await?,
-        source::secrets(&app, &name)
-            .await
-            .ok()
-            .and_then(|mut all| all.remove(WEBHOOK_SECRET)),
-    );
+    let content = body::read(content).await?;
+    let secret = source::secrets(&app, &name)
+        .await
+        .ok()
+        .and_then(|mut all| all.remove(WEBHOOK_SECRET));
     let signature = parts.headers.get(SIGNATURE_HEADER).and_then(|value| {
         HEXLOWER_PERMISSIVE
             .decode(value.as_bytes().strip_prefix(b"sha256=")?)
             .ok()
     });
+
     let key = secret
         .filter(|secret| !secret.0.is_empty())
         .map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes()));
@@ -89,6 +89,7 @@ async fn receive_webhook(
             ),
         ));
     }
+
     let _permit = WEBHOOKS.try_acquire().map_err(|_| busy())?;
     Ok(Json(json!({"run": source::poll(&app, &name).await?})).into_response())
 }
@@ -118,6 +119,7 @@ async fn upload_release(
         let (name, txn) = artifacts::number(&app, release.clone()).await?;
         app.commit(txn).await.map(|_| name)
     });
+
     Ok((
         StatusCode::CREATED,
         Json(app.require::<ReleaseSpec>(&name.await?).await?),
@@ -184,16 +186,15 @@ async fn get_run_log(
     Path((name, id)): Path<(String, String)>,
     Query(range): Query<LogRange>,
 ) -> ApiResult<Json<BuildLog>> {
-    let (BuildProgress { host, .. }, offset) = (
-        result_of(&own_operation(&app, &name, &id).await?),
-        range.offset.unwrap_or_default(),
-    );
+    let BuildProgress { host, .. } = result_of(&own_operation(&app, &name, &id).await?);
+    let offset = range.offset.unwrap_or_default();
     if host.is_empty() {
         return Ok(Json(BuildLog {
             text: String::new(),
             next: offset,
         }));
     }
+
     let log = source::call(
         &app,
         &host,
@@ -202,6 +203,7 @@ async fn get_run_log(
         None,
     )
     .await;
+
     log.map(Json).map_err(|cause| {
         ApiError::new(
             Code::EngineFailed,
@@ -245,6 +247,7 @@ async fn control_operation(
         transition(&mut operation, &caller.name, Timestamp::now())?;
         app.save(operation).await
     });
+
     updated.await.map(Json)
 }
 

@@ -78,6 +78,7 @@ impl Grants<'_> {
                         .any(|outer| prefix.starts_with(outer))
                 };
                 let route = new.routes.iter().find(|route| !is_granted(&route.prefix))?;
+
                 Some(format!("{} in `privileges.shared_prefixes`", route.prefix))
             }
         }

@@ -33,7 +33,7 @@ pub(crate) async fn secrets(app: &App, pipeline: &str) -> ApiResult<BTreeMap<Str
         .resources
         .get::<PipelineSecretSpec>(pipeline)
         .await?
-        .map(|it| it.spec)
+        .map(|secret| secret.spec)
         .unwrap_or_default();
     Ok(pipeline_key(app, pipeline)?.decrypt_all(&stored.secrets))
 }
@@ -46,11 +46,13 @@ pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repo
             "{name} has no source; use `dujiang release create`"
         ))
     })?;
+
     if !has_isolation() && !pipeline.spec.allow_unisolated {
         return Err(rejected(format!(
             "the agents are not root, so the steps of {name} would run as the platform's user; an operator can set `allow_unisolated: true`"
         )));
     }
+
     Ok(Repository {
         pipeline: name.to_owned(),
         source,
@@ -61,18 +63,20 @@ pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repo
 /// A reporting host for a pipeline's runs, and the same one each time, which has its cache. Hosts with the label
 /// `zone=dev-test` are the only ones used if there are any.
 pub(crate) fn build_host(app: &App, pipeline: &str) -> ApiResult<HostId> {
-    let (cache, is_reserved) = (app.cache(), |host: &Host| {
+    let cache = app.cache();
+    let is_reserved = |host: &Host| {
         host.metadata
             .labels
             .get("zone")
             .is_some_and(|zone| zone == DEV_TEST)
-    });
+    };
     let has_reserved = cache.hosts.values().any(is_reserved);
     let hosts = cache.hosts.iter().filter(|(id, host)| {
         is_reserved(host) == has_reserved
             && host.status.phase.accepts_clients()
             && app.is_reporting(id)
     });
+
     let rank = |id: &HostId| {
         ring::digest::digest(&ring::digest::SHA256, format!("{pipeline}/{id}").as_bytes())
             .as_ref()
@@ -123,10 +127,8 @@ pub(crate) async fn call<T: DeserializeOwned>(
 
 /// The commit at the head of the pipeline's branch.
 pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String> {
-    let (repository, host) = (
-        json!(repository(app, pipeline).await?),
-        build_host(app, pipeline.name())?,
-    );
+    let repository = json!(repository(app, pipeline).await?);
+    let host = build_host(app, pipeline.name())?;
     call(
         app,
         host.as_str(),
@@ -144,7 +146,9 @@ pub(crate) fn check_queue(app: &App, pipeline: &str) -> ApiResult<()> {
         .cache()
         .operations
         .values()
-        .filter(|it| it.spec.is::<RunPipeline>() && it.spec.target.name == pipeline)
+        .filter(|operation| {
+            operation.spec.is::<RunPipeline>() && operation.spec.target.name == pipeline
+        })
         .count();
     if queued < QUEUED_RUNS_MAX {
         Ok(())
@@ -162,10 +166,12 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
         .await
         .and_then(|commit| check_queue(app, name).map(|()| commit));
     let _lock = app.write_lock.lock().await;
-    let (mut pipeline, mut txn, mut run) =
-        (app.require::<PipelineSpec>(name).await?, Txn::new(), None);
+    let mut pipeline = app.require::<PipelineSpec>(name).await?;
+    let mut txn = Txn::new();
+    let mut run = None;
     let before = pipeline.status.clone();
     pipeline.status.poll_error = head.as_ref().err().map(|error| error.0.detail.clone());
+
     if let Some(commit) = head.as_ref().ok().filter(|commit| {
         before.commit.as_ref() != Some(commit) && pipeline.spec.source == seen.spec.source
     }) {
@@ -179,10 +185,12 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
             &format!("build the new commit {commit:.12}"),
         )))?;
     }
+
     if pipeline.status != before {
         txn.save(&pipeline)?;
         app.commit(txn).await?;
     }
+
     head.map(|_| run.map(|run| run.metadata.name))
 }
 
@@ -202,6 +210,7 @@ pub(crate) async fn report_status(
         else {
             return Ok(());
         };
+
         let builder = std::fs::read_to_string(SYSTEM_ROOTS)
             .ok()
             .and_then(|roots| anonymous_http_client(&roots).ok())
@@ -212,6 +221,7 @@ pub(crate) async fn report_status(
             .timeout(STATUS_TIMEOUT)
             .build()
             .map_err(ApiError::internal)?;
+
         let token = secrets(app, pipeline)
             .await?
             .remove(GIT_TOKEN)
@@ -221,6 +231,7 @@ pub(crate) async fn report_status(
         let request = client
             .post(format!("{}/{commit}", url.trim_end_matches('/')))
             .header(header::AUTHORIZATION, format!("token {token}"));
+
         request
             .json(&body)
             .send()

@@ -61,7 +61,8 @@ pub(crate) fn result_of<T: DeserializeOwned + Default>(operation: &Operation) ->
 
 /// Makes a step wait, and logs the reason if it is new.
 pub(crate) async fn wait(operation: &mut Operation, reason: impl Into<String>) -> Progress {
-    let (reason, events) = (reason.into(), &operation.status.events);
+    let reason = reason.into();
+    let events = &operation.status.events;
     if !reason.is_empty()
         && events.len() < WAITING_EVENTS_MAX
         && events.last().is_none_or(|last| last.reason != reason)
@@ -70,6 +71,7 @@ pub(crate) async fn wait(operation: &mut Operation, reason: impl Into<String>) -
     } else {
         tokio::time::sleep(WAIT_INTERVAL).await;
     }
+
     Progress::Waiting
 }
 
@@ -79,18 +81,25 @@ pub(crate) fn competitors(
     operation: &Operation,
     competes: impl Fn(&Operation) -> bool,
 ) -> [Option<Operation>; 2] {
-    let (cache, order) = (app.cache(), |it: &Operation| {
-        (it.metadata.created_at, it.metadata.uid.clone())
-    });
-    let others = || {
-        cache
-            .operations
-            .values()
-            .filter(|it| it.status.state != OperationState::Awaiting && competes(it))
+    let cache = app.cache();
+    let order = |operation: &Operation| {
+        (
+            operation.metadata.created_at,
+            operation.metadata.uid.clone(),
+        )
     };
-    let newer = others().find(|it| order(it) > order(operation) && it.status.abort.is_none());
+    let others = || {
+        cache.operations.values().filter(|operation| {
+            operation.status.state != OperationState::Awaiting && competes(operation)
+        })
+    };
+
+    let newer =
+        others().find(|other| order(other) > order(operation) && other.status.abort.is_none());
     [
-        others().find(|it| order(it) < order(operation)).cloned(),
+        others()
+            .find(|other| order(other) < order(operation))
+            .cloned(),
         newer.cloned(),
     ]
 }

@@ -29,6 +29,7 @@ pub(crate) const CUTOVER_STEP: &str = "cutover";
 pub(crate) async fn run(app: App) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     let mut next_pass = Instant::now();
     loop {
         let all = async {
@@ -40,6 +41,7 @@ pub(crate) async fn run(app: App) {
                 () = app.wake.notified() => {}
             }
         };
+
         let reported = tokio::select! {
             () = all => None,
             units = app.next_reported() => Some(units),
@@ -47,18 +49,22 @@ pub(crate) async fn run(app: App) {
         let Some(term) = app.leader.term() else {
             continue;
         };
-        let (cache, started) = (app.cache(), Instant::now());
+
+        let cache = app.cache();
+        let started = Instant::now();
         if let Some(units) = reported {
             for (id, unit) in units.iter().filter_map(|id| cache.units.get_key_value(id)) {
                 reconcile(&app, term, id, unit);
             }
             continue;
         }
+
         app.retain_units(&cache);
         app.observed().retain(&cache);
         for (id, unit) in &cache.units {
             reconcile(&app, term, id, unit);
         }
+
         next_pass = Instant::now() + TICK.min(started.elapsed() * PAUSE_FACTOR);
     }
 }
@@ -71,6 +77,7 @@ fn reconcile(app: &App, term: Revision, id: &UnitId, unit: &Unit) {
         // The cache lacks this server's last write; its update wakes the controller.
         return;
     }
+
     // Observe inside the cell's lock, so that the time and the reports are not older than the last lease grant.
     match cell
         .decide(|state| decide_isolated(&ObservedState::of(app, unit).view(unit, None), state))
@@ -81,7 +88,8 @@ fn reconcile(app: &App, term: Revision, id: &UnitId, unit: &Unit) {
             }
         }
         Decision::Change(change) => {
-            let (app, unit) = (app.clone(), unit.clone());
+            let app = app.clone();
+            let unit = unit.clone();
             tokio::spawn(async move {
                 commit(&app, term, &cell, unit, &change).await;
                 drop(lock);
@@ -130,6 +138,7 @@ async fn commit(app: &App, term: Revision, cell: &UnitCell, unit: Unit, change: 
                 error = chain(&error),
                 "cannot commit a transition"
             );
+
             // Back off from a store that fails immediately.
             tokio::time::sleep(TICK).await;
         }
@@ -150,6 +159,7 @@ async fn write(
         writes: modified.then_some(put).into_iter().collect(),
     };
     txn.checks.extend(leader::term_check(term));
+
     for effect in effects {
         let stored = app
             .resources
@@ -159,9 +169,11 @@ async fn write(
             tracing::warn!(operation = %effect.id, "the unit's active operation does not exist");
             continue;
         };
+
         effect.apply(&mut operation.status);
         txn.save(&operation)?;
     }
+
     app.store().transact(txn).await
 }
 
@@ -181,13 +193,15 @@ fn new_failover(effect: &Effect) -> Option<Operation> {
             ..OperationStatus::default()
         },
     );
-    (operation.metadata.uid, operation.metadata.created_at) =
-        (uuid::Uuid::new_v4().to_string(), Some(now));
+
+    operation.metadata.uid = uuid::Uuid::new_v4().to_string();
+    operation.metadata.created_at = Some(now);
     Some(operation)
 }
 
 fn log(unit: &Unit, change: &Change, revision: Revision) {
-    let (old, new) = (&unit.status, &change.status);
+    let old = &unit.status;
+    let new = &change.status;
     let reason = change
         .operations
         .last()
@@ -201,6 +215,7 @@ fn log(unit: &Unit, change: &Change, revision: Revision) {
         unit = unit.name(), from = %old.phase, to = %new.phase, epoch = %new.epoch, home = %new.home,
         operations = operations.join(","), %revision, reason, "changed"
     );
+
     let consecutive = new
         .last_failover
         .as_ref()

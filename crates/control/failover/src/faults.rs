@@ -40,6 +40,7 @@ async fn inject(
         .spec
         .parse::<Drill>()
         .filter(|drill| is_running && drill.moves.is_none());
+
     let drill =
         drill.ok_or_else(|| rejected(format!("{name} is not a running drill with a fault")))?;
     if operation
@@ -52,10 +53,12 @@ async fn inject(
             "the fault of {name} was already injected"
         )));
     }
+
     let (fault, hosts) = targets(&app, &name, &drill)
         .ok_or_else(|| rejected(format!("{} has no host", drill.object)))?;
     app.save(operation).await?;
     drop(lock);
+
     let fault = json!(fault);
     let requests = hosts
         .iter()
@@ -71,6 +74,7 @@ async fn inject(
             ))
         })?;
     }
+
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -82,6 +86,7 @@ fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, Vec<
         let host = cache.hosts.get(status.host_in(&status.home)?)?.clone();
         return Some((HostFault::KillPostmaster { unit }, vec![host]));
     }
+
     let running = cache
         .hosts
         .iter()
@@ -91,5 +96,6 @@ fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, Vec<
         operation: operation.to_owned(),
         seconds: drill.seconds,
     };
+
     (!hosts.is_empty()).then_some((fault, hosts))
 }

@@ -30,5 +30,6 @@ pub fn extensions(signing: Signing) -> Extensions {
     extensions.task("unit controller", controller::run);
     extensions.task("evidence recorder", evidence::recorder::run);
     extensions.task("evidence retention", evidence::archive::prune_periodically);
+
     extensions
 }

@@ -33,6 +33,7 @@ impl AdmissionStep for InitialPlacement {
         else {
             return Ok(());
         };
+
         let mut unit: Unit = new.typed().map_err(ApiError::internal)?;
         place(app, &mut stored_scheduler(app).await?, &mut unit);
         unit.status.timing = app.cache().timing();
@@ -63,6 +64,7 @@ fn units_to_place(app: &App) -> Vec<UnitId> {
     if waiting.peek().is_none() {
         return Vec::new();
     }
+
     let mut scheduler = cached_scheduler(app, &cache);
     let changing = waiting.filter(|(_, unit)| place(app, &mut scheduler, &mut Unit::clone(unit)));
     changing.map(|(id, _)| id.clone()).collect()
@@ -76,11 +78,13 @@ async fn place_stored(app: &App, units: &[UnitId]) -> ApiResult<()> {
         let Some(mut unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else {
             continue;
         };
+
         if place(app, &mut scheduler, &mut unit) {
             tracing::info!(unit = %id, placement = %json!(unit.status.placement), "placement changed");
             app.save(unit).await?;
         }
     }
+
     Ok(())
 }
 
@@ -103,10 +107,8 @@ pub(crate) fn cached_scheduler(app: &App, cache: &ResourceCache) -> Scheduler {
 /// A scheduler for decisions. The caller holds the write lock, so no host is cordoned or deleted meanwhile.
 async fn stored_scheduler(app: &App) -> ApiResult<Scheduler> {
     let data_centers = app.resources.list::<DataCenterSpec>().await?;
-    let (hosts, units) = (
-        app.resources.list::<HostSpec>().await?,
-        app.resources.list::<UnitSpec>().await?,
-    );
+    let hosts = app.resources.list::<HostSpec>().await?;
+    let units = app.resources.list::<UnitSpec>().await?;
     Ok(Scheduler::new(&data_centers, &hosts, &units, |host| {
         app.is_reporting(host)
     }))
@@ -124,17 +126,22 @@ fn place(app: &App, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
     if !may_place(app, unit) {
         return false;
     }
-    let (before, mut reasons) = (unit.status.clone(), Vec::new());
+
+    let before = unit.status.clone();
+    let mut reasons = Vec::new();
     for dc in unplaced(unit).cloned().collect::<Vec<_>>() {
         match scheduler.place(unit, &dc) {
             Ok(placement) => drop(unit.status.placement.insert(dc, placement)),
             Err(reason) => reasons.push(reason),
         }
     }
-    let (reason, conditions) = (reasons.join("; "), &mut unit.status.conditions);
+
+    let reason = reasons.join("; ");
+    let conditions = &mut unit.status.conditions;
     conditions.retain(|condition| condition.kind != PLACED || condition.reason == reason);
     if !reason.is_empty() && conditions.iter().all(|condition| condition.kind != PLACED) {
-        let (kind, status) = (PLACED.to_owned(), ConditionStatus::False);
+        let kind = PLACED.to_owned();
+        let status = ConditionStatus::False;
         conditions.push(Condition {
             kind,
             status,
@@ -142,6 +149,7 @@ fn place(app: &App, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
             since: Timestamp::now(),
         });
     }
+
     unit.status != before
 }
 

@@ -35,7 +35,8 @@ async fn get_readiness(State(app): State<App>) -> Json<Readiness> {
     let mut candidates = Vec::new();
     for (id, unit) in &app.cache().units {
         let observed = ObservedState::of(&app, unit);
-        let (view, lag) = (observed.view(unit, None), app.observed().progress(id));
+        let view = observed.view(unit, None);
+        let lag = app.observed().progress(id);
         candidates.extend(
             unit.spec
                 .replicas
@@ -43,6 +44,7 @@ async fn get_readiness(State(app): State<App>) -> Json<Readiness> {
                 .map(|dc| failover_readiness(id, &view, &lag, dc)),
         );
     }
+
     Json(Readiness {
         at: Timestamp::now(),
         candidates,
@@ -70,6 +72,7 @@ async fn create_preflight_check(
         dc,
         test_promotion,
     } = body.authorize_only_in(&app, scope).await?;
+
     let Some(host) = app
         .require::<UnitSpec>(unit.as_str())
         .await?
@@ -82,6 +85,7 @@ async fn create_preflight_check(
             format!("{dc} has no replica of {unit}"),
         ));
     };
+
     let check = PreflightCheck {
         id: format!("preflight-{}", Uuid::new_v4().simple()),
         unit,
@@ -92,7 +96,9 @@ async fn create_preflight_check(
         .agents
         .get(&host)
         .and_then(|agent| agent.report.preflight.clone());
-    let (mut queue, now) = (app.preflight(), Instant::now());
+
+    let mut queue = app.preflight();
+    let now = Instant::now();
     queue
         .enqueue(&host, check.clone(), latest.as_ref(), now)
         .map_err(|reason| ApiError::new(Code::Rejected, reason))?;

@@ -68,9 +68,11 @@ pub fn entries(
             .iter()
             .any(|prefix| key.starts_with(prefix))
     });
-    let (mut operation, now) = (plan.operation.clone(), plan.restored.at);
-    (operation.metadata.uid, operation.metadata.created_at) =
-        (uuid::Uuid::new_v4().to_string(), Some(now));
+
+    let mut operation = plan.operation.clone();
+    let now = plan.restored.at;
+    operation.metadata.uid = uuid::Uuid::new_v4().to_string();
+    operation.metadata.created_at = Some(now);
     for unit in &plan.excluded_units {
         retained
             .remove(&*UnitSpec::key(unit.as_str()))
@@ -81,16 +83,19 @@ pub fn entries(
             now,
         );
     }
+
     operation.status.log(
         "done",
         "the units' homes and epochs are relearned from the agents",
         now,
     );
     operation.status.set_state(OperationState::Succeeded);
+
     let mut entries = BTreeMap::new();
     for entry in retained.into_values() {
         entries.insert(entry.key.clone(), convert(entry, &plan.restored)?);
     }
+
     entries.insert(operation.key(), resources::encode(&operation)?);
     entries.insert(
         RESTORE_KEY.to_owned(),
@@ -112,6 +117,7 @@ fn convert(entry: &BackupEntry, restored: &Restored) -> dujiang_store::Result<By
         created: revision,
         lease: None,
     };
+
     let cause = format!("the store was restored to revision {}", restored.revision);
     match entry.key.split_once('/') {
         Some((UnitSpec::PLURAL, _)) => {
@@ -132,6 +138,7 @@ fn convert(entry: &BackupEntry, restored: &Restored) -> dujiang_store::Result<By
                     restored.at,
                 );
             }
+
             resources::encode(&operation)
         }
         _ => Ok(entry.value),
@@ -151,16 +158,20 @@ mod tests {
     const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 
     fn restore(excluded: &[&str]) -> Result<BTreeMap<String, Bytes>, RestoreError> {
-        let (taken_at, revision) = (Timestamp::UNIX_EPOCH, Revision(9));
+        let taken_at = Timestamp::UNIX_EPOCH;
+        let revision = Revision(9);
         let spec = OperationSpec::new(&RestoreStore { taken_at, revision }).by("ann");
         let operation = |name| dujiang_workflow::request(name, spec.clone(), "test", None, NOW);
         let mut running = operation("move-1");
         running.status.state = OperationState::Running;
+
         let spec = json!({"application": "app", "home": "a", "replicas": ["a", "b"], "slots": ["0-9"],
             "port": 5401, "durability": "synchronous"});
         let spec: UnitSpec = serde_json::from_value(spec).unwrap();
         let mut unit = Unit::new("unit-1", spec.clone(), spec.initial_status(NOW));
-        (unit.status.phase, unit.status.epoch) = (Phase::Serving, Epoch(7));
+        unit.status.phase = Phase::Serving;
+        unit.status.epoch = Epoch(7);
+
         let entry = |key, value: Value| BackupEntry {
             key,
             revision,
@@ -175,6 +186,7 @@ mod tests {
                 .iter()
                 .map(|prefix| entry(format!("{prefix}x"), json!({}))),
         );
+
         let requested_by = "ann".to_owned();
         let plan = RestorePlan {
             restored: Restored {
@@ -191,6 +203,7 @@ mod tests {
                 .map(|unit| UnitId::new(*unit).unwrap())
                 .collect(),
         };
+
         entries(&backup, &plan).map(BTreeMap::from_iter)
     }
 
@@ -203,11 +216,13 @@ mod tests {
             RESTORE_KEY,
             "units/unit-1"
         ]));
+
         let unit: Unit = serde_json::from_slice(&store["units/unit-1"]).unwrap();
         assert_eq!(
             (unit.status.epoch, unit.status.phase),
             (UNKNOWN_EPOCH, Phase::Electing)
         );
+
         let state = |key: &str| {
             serde_json::from_slice::<Operation>(&store[key])
                 .unwrap()

@@ -49,6 +49,7 @@ async fn pending(target: &Target) -> ApiResult<u64> {
     if blockers.is_empty() {
         return Ok(units.iter().map(|unit| unit.pending).sum());
     }
+
     Err(rejected(format!(
         "the export cannot express these changes, so end them first: {}",
         blockers.join("; ")
@@ -92,11 +93,13 @@ impl Workflow for FallbackWorkflow {
         .spec;
         require_no_other(ctx)?;
         Session::open(&ctx.app, &spec, &params.wave).await?;
+
         if spec.mapping.fallback.is_none() {
             return Err(rejected(
                 "the wave's mapping has no `fallback`; add one with `dujiang mainframe wave plan`",
             ));
         }
+
         Ok(Admission::new(format!(
             "return {} from {} to {}",
             spec.selector, spec.application, spec.source
@@ -122,6 +125,7 @@ impl Workflow for FallbackWorkflow {
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done);
         }
+
         let wave = app.require::<WaveSpec>(&params.wave).await?;
         let session = Session::open(app, &wave.spec, &wave.status.import).await?;
         if matches!(
@@ -133,6 +137,7 @@ impl Workflow for FallbackWorkflow {
         ) {
             require_not_paused(operation)?;
         }
+
         match step {
             FallbackStep::Start | FallbackStep::Check => {
                 // Proves that the legacy system is reachable before any request is held.
@@ -147,6 +152,7 @@ impl Workflow for FallbackWorkflow {
                 if step == FallbackStep::Drain {
                     start_pause(operation);
                 }
+
                 let state = if step == FallbackStep::Drain {
                     ImportState::Draining
                 } else {
@@ -183,6 +189,7 @@ impl Workflow for FallbackWorkflow {
                         .reconcile(&extract, Scope::Records, progress, &mut reporter)
                         .await
                 };
+
                 return run_job(app, operation, "reconciled", job).await;
             }
             FallbackStep::Switch => {
@@ -201,6 +208,7 @@ impl Workflow for FallbackWorkflow {
             FallbackStep::Unload => session.target.unload().await.map_err(failed)?,
             FallbackStep::Release => set_phase(ctx, wave, WavePhase::Returned)?,
         }
+
         Ok(Progress::Done)
     }
 

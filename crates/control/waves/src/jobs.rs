@@ -54,18 +54,21 @@ pub(crate) struct Reporter {
 impl Observer<Break> for Reporter {
     fn found(&mut self, mut found: Break) -> Result<(), Error> {
         if found.difference.is_none() && found.field != "record" {
-            (found.source, found.target) = ("(withheld)".to_owned(), "(withheld)".to_owned());
+            found.source = "(withheld)".to_owned();
+            found.target = "(withheld)".to_owned();
         }
+
         // An unexplained break displaces an explained one.
         match self
             .breaks
             .iter()
-            .position(|it| it.explanation.is_some() && found.explanation.is_none())
+            .position(|kept| kept.explanation.is_some() && found.explanation.is_none())
         {
             _ if self.breaks.len() < BREAKS_MAX => self.breaks.push(found),
             Some(index) => self.breaks[index] = found,
             None => {}
         }
+
         Ok(())
     }
 
@@ -118,12 +121,14 @@ impl Jobs {
                     state: sender.clone(),
                     breaks: Vec::new(),
                 });
-                let (jobs, work) = (self.clone(), async move {
+                let jobs = self.clone();
+                let work = async move {
                     let result = work.await;
                     sender.send_replace(JobState::Finished(Box::new(result)));
                     // The result stays available in case the step's commit fails.
                     std::future::pending::<()>().await;
-                });
+                };
+
                 tokio::spawn(async move {
                     tokio::select! {
                         () = work => {}
@@ -135,15 +140,18 @@ impl Jobs {
                     polled_at: Instant::now(),
                 }
             });
+
             job.polled_at = Instant::now();
             job.state.clone()
         };
+
         let is_lost = tokio::time::timeout(
             POLL_MAX,
-            state.wait_for(|it| matches!(it, JobState::Finished(_))),
+            state.wait_for(|state| matches!(state, JobState::Finished(_))),
         )
         .await
-        .is_ok_and(|it| it.is_err());
+        .is_ok_and(|result| result.is_err());
+
         if is_lost {
             JobState::Finished(Box::new(Err(Error(
                 "the step's task failed unexpectedly".to_owned(),

@@ -99,6 +99,7 @@ impl Kind for WaveSpec {
             "must have 1 to 32 letters, digits and '-'",
         );
         errors.check("spec.mapping", mapping.validate());
+
         let is_same = |other: &Self| (&other.source, &other.selector) == (source, selector);
         if let Some(other) = others
             .list::<Self>()
@@ -110,12 +111,14 @@ impl Kind for WaveSpec {
                 format!("the wave {} already has it", other.name()),
             );
         }
+
         if let Some(old) = old {
             errors.require(
                 is_same(&old.spec) && old.spec.application == *application,
                 "spec",
                 "only the mapping can change",
             );
+
             let is_running = matches!(
                 old.status.phase,
                 WavePhase::Migrating | WavePhase::FallingBack
@@ -151,7 +154,7 @@ impl Kind for WaveSpec {
 
 params! {
     /// Cuts a wave over to its application. It requires approval, and an unexplained break aborts it.
-    MigrateWave = "migrate-wave", |p| Target::new(WaveSpec::PLURAL, &p.wave), {
+    MigrateWave = "migrate-wave", |params| Target::new(WaveSpec::PLURAL, &params.wave), {
         /// The wave.
         pub wave: String,
         /// Its `metadata.uid`, which binds the approval to this wave and not to a later one of the same name.
@@ -160,7 +163,7 @@ params! {
         pub generation: u64,
     }
     /// Exports a wave's changes to the legacy system, and routes it back. It requires approval.
-    FallBack = "fall-back", |p| Target::new(WaveSpec::PLURAL, &p.wave), {
+    FallBack = "fall-back", |params| Target::new(WaveSpec::PLURAL, &params.wave), {
         /// The wave.
         pub wave: String,
         /// Its `metadata.uid`, which binds the approval to this wave and not to a later one of the same name.

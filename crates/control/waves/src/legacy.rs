@@ -65,6 +65,7 @@ impl Legacy {
                 since.max(1)
             )));
         }
+
         let failed = |error: std::io::Error| format!("cannot store the extract {name}: {error}");
         let dir = tempfile::tempdir().map_err(failed)?;
         for dataset in mapping.loaded_datasets() {
@@ -81,6 +82,7 @@ impl Legacy {
                 file.write_all(&bytes).map_err(failed)?;
             }
         }
+
         Ok((
             Extract {
                 mapping: mapping.clone(),

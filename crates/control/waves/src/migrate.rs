@@ -79,16 +79,19 @@ impl Workflow for MigrateWorkflow {
         .spec;
         require_no_other(ctx)?;
         Session::open(&ctx.app, &spec, &params.wave).await?;
-        let accepted = spec
-            .mapping
-            .explained
-            .iter()
-            .map(|it| format!("; accept breaks in {} {}: {}", it.kind, it.field, it.reason));
+
+        let accepted = spec.mapping.explained.iter().map(|explanation| {
+            format!(
+                "; accept breaks in {} {}: {}",
+                explanation.kind, explanation.field, explanation.reason
+            )
+        });
         let omitted = spec
             .mapping
             .omitted
             .iter()
             .map(|(kind, reason)| format!("; omit {kind}: {reason}"));
+
         let summary = format!(
             "migrate {} from {} to {}",
             spec.selector, spec.source, spec.application
@@ -108,16 +111,16 @@ impl Workflow for MigrateWorkflow {
         step: MigrateStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (app, import) = (
-            &ctx.app.clone(),
-            import_name(&params.wave, &operation.metadata.uid),
-        );
+        let app = &ctx.app.clone();
+        let import = import_name(&params.wave, &operation.metadata.uid);
         if step == MigrateStep::Start {
             let mut wave =
                 require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
-            (wave.status.import, wave.status.operation) = (import, operation.name().to_owned());
+            wave.status.import = import;
+            wave.status.operation = operation.name().to_owned();
             return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
         }
+
         let wave = app.require::<WaveSpec>(&params.wave).await?;
         let session = Session::open(app, &wave.spec, &import).await?;
         if matches!(
@@ -126,6 +129,7 @@ impl Workflow for MigrateWorkflow {
         ) {
             require_not_paused(operation)?;
         }
+
         match step {
             MigrateStep::Hold => {
                 start_pause(operation);
@@ -134,6 +138,7 @@ impl Workflow for MigrateWorkflow {
                     .set_state(ImportState::Held)
                     .await
                     .map_err(failed)?;
+
                 if session
                     .legacy
                     .set_state(LegacyState::Sealed)
@@ -143,6 +148,7 @@ impl Workflow for MigrateWorkflow {
                 {
                     return Ok(Progress::Waiting);
                 }
+
                 operation.status.log(
                     "held",
                     "the legacy system has sealed the wave",
@@ -170,14 +176,13 @@ impl Workflow for MigrateWorkflow {
                 .await;
             }
         }
+
         Ok(Progress::Done)
     }
 
     async fn undo(ctx: &mut Context, params: &MigrateWave, step: MigrateStep) -> ApiResult<()> {
-        let (wave, import) = (
-            ctx.app.require::<WaveSpec>(&params.wave).await?,
-            import_name(&params.wave, &ctx.operation_uid),
-        );
+        let wave = ctx.app.require::<WaveSpec>(&params.wave).await?;
+        let import = import_name(&params.wave, &ctx.operation_uid);
         match step {
             MigrateStep::Start if wave.status.import == import => {
                 set_phase(ctx, wave, WavePhase::Planned)
@@ -218,6 +223,7 @@ async fn transfer(
             .mapping
             .require_complete(&session.target.types().await?)?;
     }
+
     let stage = match step {
         MigrateStep::Preload | MigrateStep::Verify => "full",
         MigrateStep::CatchUp => "catch-up",
@@ -231,9 +237,11 @@ async fn transfer(
             &session.spec.mapping,
         )
         .await?;
+
     if step == MigrateStep::Preload {
         session.target.set_state(ImportState::Loading).await?;
     }
+
     if matches!(
         step,
         MigrateStep::Preload | MigrateStep::CatchUp | MigrateStep::FinalDelta
@@ -252,6 +260,7 @@ async fn transfer(
             }
             progress.loaded = report;
         }
+
         if step != MigrateStep::CatchUp {
             let summary = format!(
                 "{read} records up to position {}, of which {} were rejected",
@@ -265,6 +274,7 @@ async fn transfer(
             });
         }
     }
+
     session
         .reconcile(&extract, Scope::Takeover, progress, &mut reporter)
         .await

@@ -51,19 +51,22 @@ pub(crate) async fn require_wave(
             "the wave {name} has changed since the request; request it again"
         )));
     }
+
     if !phases.contains(&wave.status.phase) {
         return Err(rejected(format!(
             "the wave {name} is {}",
             json!(wave.status.phase).as_str().unwrap_or_default()
         )));
     }
+
     Ok(wave)
 }
 
 /// Allows one wave at a time, because transfers between two held waves would wait for each other.
 pub(crate) fn require_no_other(ctx: &Context) -> ApiResult<()> {
-    let other = ctx.active.iter().find(|it| {
-        it.spec.target.kind == WaveSpec::PLURAL && it.status.state != OperationState::Awaiting
+    let other = ctx.active.iter().find(|operation| {
+        operation.spec.target.kind == WaveSpec::PLURAL
+            && operation.status.state != OperationState::Awaiting
     });
     other.map_or(Ok(()), |other| {
         Err(rejected(format!(
@@ -103,7 +106,8 @@ pub(crate) fn start_pause(operation: &mut Operation) {
 
 /// Records the end of the hold.
 pub(crate) fn end_pause(operation: &mut Operation, server: &str) {
-    let (now, mut progress) = (Timestamp::now(), progress_of(operation));
+    let now = Timestamp::now();
+    let mut progress = progress_of(operation);
     let pause_ms = progress
         .held_at
         .map_or(0, |at| now.as_millisecond() - at.as_millisecond());
@@ -135,11 +139,10 @@ pub(crate) struct Session {
 impl Session {
     /// Sends nothing. Fails with the remedy if either side is not configured.
     pub(crate) async fn open(app: &App, spec: &WaveSpec, import: &str) -> ApiResult<Self> {
-        let (name, application) = (
-            &spec.application,
-            app.require::<ApplicationSpec>(spec.application.as_str())
-                .await?,
-        );
+        let name = &spec.application;
+        let application = app
+            .require::<ApplicationSpec>(spec.application.as_str())
+            .await?;
         let access = application
             .spec
             .hooks
@@ -150,6 +153,7 @@ impl Session {
                 "{name} has no import API; declare spec.hooks.import"
             ))
         })?;
+
         let token = match &access.token_file {
             Some(file) => read_token_file(file.as_ref()).map_err(|error| {
                 rejected(format!("spec.hooks.import.token_file: {}", chain(&error)))
@@ -160,6 +164,7 @@ impl Session {
                 &access.token.request("dujiang-migration"),
             )?,
         };
+
         let source = app.require::<ExternalSystemSpec>(&spec.source).await?.spec;
         let backend = source
             .backend
@@ -170,6 +175,7 @@ impl Session {
                 spec.source
             ))
         })?;
+
         let client = || {
             Ok::<_, ApiError>(
                 anonymous_http_client(app.trust.ca.certificate())
@@ -182,6 +188,7 @@ impl Session {
             "http://{}",
             SocketAddr::from((source.address, backend.port))
         )];
+
         let adapter = Endpoints::new(
             client()?
                 .read_timeout(LEGACY_READ_TIMEOUT)
@@ -190,12 +197,14 @@ impl Session {
             adapter,
             None,
         );
-        let (cache, mut hosts) = (app.cache(), app.hosts_nearest_first());
+        let cache = app.cache();
+        let mut hosts = app.hosts_nearest_first();
         hosts.sort_by_key(|host| {
             host.name()
                 .parse()
                 .is_ok_and(|name| !app.is_reporting(&name))
         });
+
         let gateways = hosts.iter().filter_map(|host| {
             Some(
                 host.spec
@@ -210,6 +219,7 @@ impl Session {
             gateways.collect(),
             Some(token),
         );
+
         let units = cache
             .units
             .values()
@@ -237,26 +247,25 @@ impl Session {
         let result = reconcile(extract, &self.target, scope, reporter).await?;
         for found in std::mem::take(&mut reporter.breaks) {
             // The load has already reported a record that it rejected, with the reason.
-            if !progress
-                .breaks
-                .iter()
-                .any(|it| (&it.kind, &it.key, &it.field) == (&found.kind, &found.key, &found.field))
-            {
+            if !progress.breaks.iter().any(|reported| {
+                (&reported.kind, &reported.key, &reported.field)
+                    == (&found.kind, &found.key, &found.field)
+            }) {
                 progress.breaks.push(found);
             }
         }
-        let (read, is_failure) = (
-            result.counts.values().map(|(read, _)| read).sum::<u64>(),
-            result.unexplained > 0,
-        );
+
+        let read = result.counts.values().map(|(read, _)| read).sum::<u64>();
+        let is_failure = result.unexplained > 0;
         let mut summary = format!(
             "{read} records up to position {}: {} unexplained and {} explained breaks",
             extract.position, result.unexplained, result.explained
         );
+
         if let Some(first) = progress
             .breaks
             .iter()
-            .find(|it| it.explanation.is_none())
+            .find(|reported| reported.explanation.is_none())
             .filter(|_| is_failure)
         {
             summary = format!(
@@ -264,6 +273,7 @@ impl Session {
                 first.kind, first.key, first.field, first.source, first.target
             );
         }
+
         let mut verdicts = result.verdicts();
         if extract.is_delta {
             for verdict in &mut verdicts {
@@ -272,9 +282,11 @@ impl Session {
                     .insert_str(0, &format!("delta up to {}: ", extract.position));
             }
         }
+
         if is_failure || !extract.is_delta {
             progress.reconciliation = result;
         }
+
         progress.reconciled_through = extract.position;
         Ok(Outcome {
             progress,
@@ -296,10 +308,8 @@ where
     F: Future<Output = Result<Outcome, Error>> + Send + 'static,
 {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
-    let (key, progress) = (
-        format!("{}/{step}", operation.metadata.uid),
-        progress_of(operation),
-    );
+    let key = format!("{}/{step}", operation.metadata.uid);
+    let progress = progress_of(operation);
     let Outcome {
         progress,
         summary,
@@ -319,6 +329,7 @@ where
         }
         JobState::Finished(result) => result.map_err(failed)?,
     };
+
     let status = &mut operation.status;
     status.result = Some(json!(WaveProgress {
         activity: String::new(),
@@ -328,10 +339,12 @@ where
     if let Some(event) = status.events.last_mut() {
         event.rules = verdicts;
     }
+
     // An error would discard the breaks.
     if is_failure {
         status.abort.get_or_insert(summary);
         return Ok(Progress::Waiting);
     }
+
     Ok(Progress::Done)
 }

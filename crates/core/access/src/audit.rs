@@ -144,6 +144,7 @@ impl Head {
             approval,
             result,
         } = event;
+
         let mut entry = Entry {
             seq: self.seq + 1,
             at,
@@ -159,6 +160,7 @@ impl Head {
             previous: self.digest.clone(),
             digest: String::new(),
         };
+
         entry.digest = entry.compute_digest();
         entry
     }
@@ -168,6 +170,7 @@ impl Head {
         if entry.digest != entry.compute_digest() {
             return Err(ChainError::Changed(entry.seq));
         }
+
         let first = self.seq == 0;
         if !first && entry.seq != self.seq + 1 {
             return Err(ChainError::Gap {
@@ -175,9 +178,11 @@ impl Head {
                 found: entry.seq,
             });
         }
+
         if (!first || entry.seq == 1) && entry.previous != self.digest {
             return Err(ChainError::Replaced(entry.seq));
         }
+
         *self = entry.head();
         Ok(())
     }
@@ -209,6 +214,7 @@ pub fn difference(before: Option<Value>, after: Option<Value>) -> (Option<Value>
     else {
         return (before.map(redact), after.map(redact));
     };
+
     let same: Vec<String> = old
         .iter()
         .filter(|(name, value)| new.get(*name) == Some(value))
@@ -218,6 +224,7 @@ pub fn difference(before: Option<Value>, after: Option<Value>) -> (Option<Value>
         old.remove(&name);
         new.remove(&name);
     }
+
     (
         Some(redact(Value::Object(old))),
         Some(redact(Value::Object(new))),
@@ -265,13 +272,14 @@ fn mask_urls(text: &str) -> String {
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let end = part
-            .find(|c: char| c.is_whitespace() || "\"'<>".contains(c))
+            .find(|character: char| character.is_whitespace() || "\"'<>".contains(character))
             .unwrap_or(part.len());
         let (url, rest) = part.split_at(end);
         let (authority, path) = url.split_at(url.find(['/', '?', '#']).unwrap_or(url.len()));
         let (user, host) = authority
             .rsplit_once('@')
             .map_or(("", authority), |(_, host)| ("***@", host));
+
         // A non-numeric port is the start of a password that contains a slash.
         let is_port =
             |port: &str| port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
@@ -285,9 +293,11 @@ fn mask_urls(text: &str) -> String {
         } else {
             path.to_owned()
         };
+
         // Writing to a string cannot fail.
         let _ = write!(out, "://{user}{host}{path}{rest}");
     }
+
     out
 }
 
@@ -324,6 +334,7 @@ fn canonical(value: &Value, out: &mut String) {
                 let _ = write!(out, "{comma}{}:", Value::from(name.as_str()));
                 canonical(value, out);
             }
+
             out.push('}');
         }
         Value::Array(items) => {
@@ -367,6 +378,7 @@ mod tests {
             head = entry.head();
             entries.push(entry);
         }
+
         entries
     }
 
@@ -404,15 +416,19 @@ mod tests {
         let mut entries = valid.clone();
         entries[2].user = "somebody else".to_owned();
         assert_eq!(check(&entries), Err(ChainError::Changed(3)));
+
         // An attacker can recompute the digest.
         entries[2].digest = entries[2].compute_digest();
         assert_eq!(check(&entries), Err(ChainError::Replaced(4)));
+
         let mut entries = valid.clone();
         entries.remove(2);
         assert_eq!(check(&entries), Err(ChainError::Gap { after: 2, found: 4 }));
+
         let mut entries = valid.clone();
         entries.swap(1, 2);
         assert_eq!(check(&entries), Err(ChainError::Gap { after: 1, found: 3 }));
+
         let mut first = valid[0].clone();
         first.previous = "sha256:00".to_owned();
         first.digest = first.compute_digest();
@@ -429,6 +445,7 @@ mod tests {
         let (before, after) = difference(Some(record(1, "old")), Some(record(2, "new")));
         assert_eq!(before, Some(json!({"spec": {"port": 1}, "password": MASK})));
         assert_eq!(after, Some(json!({"spec": {"port": 2}, "password": MASK})));
+
         let (before, after) = difference(
             None,
             Some(json!({"env": [{"API_TOKEN": "x", "LANG": "C"}]})),
@@ -440,6 +457,7 @@ mod tests {
                 Some(json!({"env": [{"API_TOKEN": MASK, "LANG": "C"}]}))
             )
         );
+
         let (_, long) = difference(None, Some(Value::from("x".repeat(DOCUMENT_BYTES_MAX))));
         assert_eq!(long.unwrap()["bytes"], DOCUMENT_BYTES_MAX + 2);
     }

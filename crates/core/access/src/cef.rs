@@ -24,6 +24,7 @@ pub fn line(entry: &Entry, host: &str, version: &str) -> String {
         digest,
         ..
     } = entry;
+
     let mut extension = String::new();
     let mut add = |key: &str, value: &str| {
         let _ = write!(extension, " {key}={}", escaped(value, &['\\', '=']));
@@ -38,8 +39,10 @@ pub fn line(entry: &Entry, host: &str, version: &str) -> String {
         add("cs1Label", "requestedBy");
         add("cs1", approval);
     }
+
     add("cs2Label", "digest");
     add("cs2", digest);
+
     let name = escaped(action, &['\\', '|']);
     format!(
         "<{}>1 {at:.3} {host} dujiang - {name} - CEF:0|Dujiang|Dujiang|{version}|{name}|{name}|{severity}|rt={}{extension}",
@@ -61,6 +64,7 @@ fn escaped(value: &str, special: &[char]) -> String {
             c => out.push(c),
         }
     }
+
     out
 }
 

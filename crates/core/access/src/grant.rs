@@ -76,6 +76,7 @@ impl FromStr for Grant {
         let Some((role, scope)) = text.split_once('@') else {
             return text.parse().map(Role::into);
         };
+
         let role: Role = role.parse()?;
         if !SCOPED_ROLES.contains(&role) {
             let which = SCOPED_ROLES.map(Role::as_str).join(", ");
@@ -83,6 +84,7 @@ impl FromStr for Grant {
                 "{role} is a global role; only {which} can be scoped"
             ));
         }
+
         check_name(scope).map_err(|error| error.to_string())?;
         let grant = Self {
             role,
@@ -152,6 +154,7 @@ mod tests {
                 "{role}"
             );
         }
+
         assert!(reason("root@chengdu-1").contains("is not a role"));
         assert!(reason("member@emei-loans-dev-web").contains("not the name of a tenant"));
         assert!(reason("operator@").contains("is not a valid name"));

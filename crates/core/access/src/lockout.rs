@@ -66,10 +66,12 @@ mod tests {
             waits.push(until.duration_since(now).as_secs());
             now = until;
         }
+
         assert_eq!(
             waits,
             [0, 0, 0, 0, 15, 30, 60, 120, 240, 480, 900, 900, 900]
         );
+
         let tomorrow = now + RESET_AFTER;
         assert!(failures.is_expired(tomorrow));
         assert_eq!(failures.with_failure(tomorrow).count, 1);

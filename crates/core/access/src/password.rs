@@ -42,6 +42,7 @@ pub fn validate(user: &str, password: &str) -> Result<(), PasswordError> {
     if password.len() > BYTES_MAX {
         return Err(PasswordError::Long);
     }
+
     let lowercase = password.to_lowercase();
     let mut distinct: Vec<char> = lowercase.chars().collect();
     distinct.sort_unstable();
@@ -49,16 +50,20 @@ pub fn validate(user: &str, password: &str) -> Result<(), PasswordError> {
     if distinct.len() < DISTINCT_MIN {
         return Err(PasswordError::Repetitive);
     }
+
     if BLOCKLIST.lines().any(|blocked| {
-        lowercase.trim_end_matches(|c: char| c.is_ascii_digit() || c == '!') == blocked
+        lowercase.trim_end_matches(|character: char| character.is_ascii_digit() || character == '!')
+            == blocked
             || lowercase == blocked
     }) {
         return Err(PasswordError::Common);
     }
+
     // A short name is part of many words.
     if user.len() >= DISTINCT_MIN && lowercase.contains(user) {
         return Err(PasswordError::Name);
     }
+
     Ok(())
 }
 
@@ -81,6 +86,7 @@ mod tests {
         ] {
             assert_eq!(validate("zhangwei", password), expected, "{password}");
         }
+
         assert_eq!(validate("li", "a little of everything"), Ok(()));
         assert_eq!(
             validate("li", &"abcdefgh".repeat(40)),

@@ -101,6 +101,7 @@ impl Policies {
             let mut all = BUILT_IN.clone();
             all.merge(&custom, false)
                 .map_err(|error| PolicyError::without_position(&error))?;
+
             Self::new(all)
         })
     }
@@ -115,6 +116,7 @@ impl Policies {
         let remaining = PolicySet::from_policies(BUILT_IN.policies().filter(remains).cloned());
         let remaining = Self::new(remaining.expect("policy IDs are unique"))
             .expect("built-in policies are valid");
+
         Self {
             load_error: Some(reason),
             ..remaining
@@ -147,6 +149,7 @@ impl Policies {
         let response =
             context.and_then(|context| with_large_stack(|| context.evaluate(&self.exact, action)));
         let response = response.map_err(indeterminate)?;
+
         match response.diagnostics().errors().next() {
             Some(error) => Err(indeterminate(error.to_string())),
             None => self.to_result(&response, grants, action),
@@ -185,6 +188,7 @@ impl Policies {
         for context in contexts {
             let response = context.evaluate(&self.any_scope, action);
             let response = response.map_err(|reason| Denial::Indeterminate { action, reason })?;
+
             // A `forbid` that applies to every object is listed as a reason.
             let depends_on_object =
                 response.diagnostics().reason().next().is_none() && self.may_permit(&response);
@@ -193,6 +197,7 @@ impl Policies {
                 _ => return Ok(()),
             }
         }
+
         Err(denial)
     }
 
@@ -219,6 +224,7 @@ impl Policies {
         if let Some(reason) = self.load_error.clone() {
             return Err(Denial::Indeterminate { action, reason });
         }
+
         Err(match response.diagnostics().reason().next() {
             Some(policy) => Denial::Forbidden {
                 action,
@@ -246,6 +252,7 @@ fn any_scope_contexts(
             schema::unknown_object(kind)?,
         )
     };
+
     role_combinations(grants).into_iter().map(context).collect()
 }
 
@@ -271,6 +278,7 @@ fn effective_roles(grants: &BTreeSet<Grant>, object: &Object) -> BTreeSet<Role> 
             .iter()
             .all(|dc| holds(grant.role, Some(dc.to_string()))),
     };
+
     grants
         .iter()
         .filter(applies)
@@ -286,6 +294,7 @@ fn role_combinations(grants: &BTreeSet<Grant>) -> Vec<BTreeSet<Role>> {
         .filter(|grant| grant.scope.is_some() && !global.contains(&grant.role));
     let scoped: BTreeSet<Role> = scoped.map(|grant| grant.role).collect();
     let mut sets = vec![global.clone()];
+
     for role in scoped {
         let with: Vec<_> = sets
             .iter()
@@ -293,6 +302,7 @@ fn role_combinations(grants: &BTreeSet<Grant>) -> Vec<BTreeSet<Role>> {
             .collect();
         sets.extend(with);
     }
+
     sets
 }
 

@@ -58,6 +58,7 @@ impl AuditQuota {
         {
             return true;
         }
+
         let denial = format!("{} {} {}", event.user, event.action, event.result);
         let is_known = self.suppressed.contains_key(&denial) || self.suppressed.len() < COUNTED_MAX;
         *self
@@ -65,6 +66,7 @@ impl AuditQuota {
             .entry(if is_known { denial } else { OTHERS.to_owned() })
             .or_default() += 1;
         self.last = Some(event.clone());
+
         false
     }
 
@@ -73,6 +75,7 @@ impl AuditQuota {
         if self.last.is_none() || !self.limiter.try_acquire(AUDIT_ENTRIES, since_epoch(now)) {
             return None;
         }
+
         let after = json!({"denials": mem::take(&mut self.suppressed)});
         self.last.take().map(|last| AuditEvent {
             at: now,
@@ -112,11 +115,14 @@ mod tests {
     #[test]
     fn denial_flood_is_summarized() {
         let mut quota = AuditQuota::default();
-        let (mut individual, mut summaries, mut summary) = (0, 0, 0);
+        let mut individual = 0;
+        let mut summaries = 0;
+        let mut summary = 0;
         let mut summarize = |quota: &mut AuditQuota, now: Timestamp| {
             let Some(event) = quota.take_summary(now) else {
                 return;
             };
+
             summaries += 1;
             summary += event.after["denials"]
                 .as_object()
@@ -125,6 +131,7 @@ mod tests {
                 .filter_map(Value::as_u64)
                 .sum::<u64>();
         };
+
         let seconds = 24 * 60 * 60;
         for second in 0..seconds {
             let now = Timestamp::from_second(second).unwrap();
@@ -135,6 +142,7 @@ mod tests {
                 summarize(&mut quota, now);
             }
         }
+
         summarize(&mut quota, Timestamp::from_second(seconds + 60).unwrap());
         assert_eq!(
             individual + summary,
@@ -149,16 +157,19 @@ mod tests {
 
     #[test]
     fn throttles_changes_and_refunds() {
-        let (mut quota, now) = (AuditQuota::default(), Timestamp::UNIX_EPOCH);
+        let mut quota = AuditQuota::default();
+        let now = Timestamp::UNIX_EPOCH;
         let taken = (0..1_000)
             .filter(|_| quota.try_acquire(now).is_ok())
             .count();
         assert_eq!(taken, 500);
         assert_eq!(quota.try_acquire(now), Err(SignedDuration::from_mins(1)));
+
         quota.refund();
         assert_eq!(quota.try_acquire(now), Ok(()));
         assert!(!quota.record_denial(&denial("li", Action::AuditRead, now)));
         assert!(quota.take_summary(now).is_none() && !quota.is_idle(now));
+
         let later = now + SignedDuration::from_mins(1);
         assert_eq!(
             quota.take_summary(later).unwrap().after,
@@ -174,16 +185,18 @@ mod tests {
 
     #[test]
     fn failed_logins_share_one_quota() {
-        let (mut quota, now) = (AuditQuota::default(), Timestamp::UNIX_EPOCH);
-        let failed = |n: u32| denial(&format!("name-{n}"), Action::SessionsCreate, now);
+        let mut quota = AuditQuota::default();
+        let now = Timestamp::UNIX_EPOCH;
+        let failed = |index: u32| denial(&format!("name-{index}"), Action::SessionsCreate, now);
         assert_eq!(quota_key(&failed(1)), quota_key(&failed(2)));
         assert_eq!(quota_key(&denial("li", Action::AuditRead, now)), "li");
         assert_eq!(
             (0..10_000)
-                .filter(|n| quota.record_denial(&failed(*n)))
+                .filter(|index| quota.record_denial(&failed(*index)))
                 .count(),
             500
         );
+
         let summary = quota
             .take_summary(now + SignedDuration::from_mins(1))
             .unwrap();

@@ -41,7 +41,10 @@ impl Secret {
 
     /// Returns the code's period if the code is current and newer than period `last`, which prevents replay.
     pub fn verify(&self, code: &str, now: Timestamp, last: u64) -> Option<u64> {
-        let code: String = code.chars().filter(|c| !c.is_whitespace()).collect();
+        let code: String = code
+            .chars()
+            .filter(|character| !character.is_whitespace())
+            .collect();
         let now = u64::try_from(now.as_second().div_euclid(PERIOD_S)).ok()?;
         let mut window = now.saturating_sub(SKEW)..=now + SKEW;
         window.find(|period| *period > last && self.code(*period) == code)
@@ -51,6 +54,7 @@ impl Secret {
     pub fn code(&self, period: u64) -> String {
         let mut mac = Hmac::<Sha1>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
         mac.update(&period.to_be_bytes());
+
         let hash = mac.finalize().into_bytes();
         let at = usize::from(hash[hash.len() - 1] & 0xF);
         let number =
@@ -130,6 +134,7 @@ mod tests {
                 "{second} {last}"
             );
         }
+
         assert_eq!(secret.verify("", at(3_000), 0), None);
     }
 
@@ -143,6 +148,7 @@ mod tests {
             ),
             "{uri}"
         );
+
         let json = serde_json::to_string(&secret).unwrap();
         assert_eq!(serde_json::from_str::<Secret>(&json).unwrap(), secret);
         assert!(serde_json::from_str::<Secret>("\"GEZDGNBV\"").is_err());

@@ -36,17 +36,19 @@ impl ReportsSpec {
     pub fn validate(&self) -> Vec<String> {
         let is_word = |text: &str| {
             !text.is_empty()
-                && text
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
+                && text.chars().all(|character| {
+                    character.is_ascii_alphanumeric() || matches!(character, '-' | '_')
+                })
         };
         let mut errors = self.token.validate();
+
         for (index, ReportSpec { name, path, .. }) in self.items.iter().enumerate() {
             if !is_word(name) || self.items[..index].iter().any(|other| other.name == *name) {
                 errors.push(format!(
                     "items[{index}].name: {name:?} must be unique and consist of letters, digits, - and _"
                 ));
             }
+
             // The path is appended to a gateway's URL, so it must not be able to change the host or the query.
             if !path
                 .strip_prefix('/')
@@ -57,6 +59,7 @@ impl ReportsSpec {
                 ));
             }
         }
+
         errors
     }
 }
@@ -174,8 +177,10 @@ mod tests {
             .validate()
             .len()
         };
+
         assert_eq!(errors(&["/v1/reports/a"]), 0);
         assert_eq!(errors(&["/a", "/b"]), 1);
+
         for path in ["@other.example/a", "/a?b", "/a/../b", ""] {
             assert_eq!(errors(&[path]), 1, "{path}");
         }

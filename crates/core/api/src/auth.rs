@@ -56,9 +56,11 @@ impl AuthSpec {
                 self.issuer
             ));
         }
+
         if self.audience.is_empty() {
             errors.push("audience: must not be empty".to_owned());
         }
+
         for (field, file) in [
             ("ca_file", &self.ca_file),
             ("report_token_file", &self.report_token_file),
@@ -68,6 +70,7 @@ impl AuthSpec {
                 errors.push(format!("{field}: {file:?} must be an absolute path"));
             }
         }
+
         errors
     }
 }
@@ -125,9 +128,11 @@ impl AppTokenRequest {
                 "claims: subject, scopes and claims exceed {CLAIM_BYTES_MAX} bytes"
             ));
         }
+
         if self.subject.is_empty() {
             return Err("subject: must not be empty".to_owned());
         }
+
         let is_scope =
             |scope: &str| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
         if let Some(scope) = self.scopes.iter().find(|scope| !is_scope(scope)) {
@@ -135,18 +140,21 @@ impl AppTokenRequest {
                 "scopes: {scope:?} must be printable ASCII without spaces"
             ));
         }
+
         if let Some(name) = RESERVED_CLAIMS
             .iter()
             .find(|name| self.claims.contains_key(**name))
         {
             return Err(format!("claims: {name} is set by the issuer; remove it"));
         }
+
         if !(1..=TOKEN_TTL_S_MAX).contains(&self.ttl_s) {
             return Err(format!(
                 "ttl_s: {} is not between 1 and {TOKEN_TTL_S_MAX}",
                 self.ttl_s
             ));
         }
+
         Ok(())
     }
 }

@@ -32,6 +32,7 @@ impl BackendSpec {
     pub fn validate(&self, address: IpAddr, others: &ResourceSet, errors: &mut FieldErrors) {
         let field = "spec.backend.prefixes";
         errors.range("spec.backend.port", self.port, 1..=65_535);
+
         // A prefix would expose a legacy system's migration and message endpoints to clients.
         errors.length(
             field,
@@ -42,6 +43,7 @@ impl BackendSpec {
                 1..=16
             },
         );
+
         if let Some(application) = &self.legacy_of {
             let exists = others
                 .get::<ApplicationSpec>(application.as_str())
@@ -52,8 +54,10 @@ impl BackendSpec {
                 format!("there is no application {application}"),
             );
         }
+
         let hosts = others.list::<HostSpec>();
         let is_host = hosts.iter().any(|host| host.spec.address == address);
+
         // A platform on one machine has all its addresses on the loopback interface.
         let is_neighbor = self.legacy_of.is_some()
             && address != Ipv4Addr::LOCALHOST
@@ -63,6 +67,7 @@ impl BackendSpec {
             "spec.address",
             "a backend must not be a host of the platform",
         );
+
         for prefix in &self.prefixes {
             errors.require(
                 prefix.starts_with('/') && prefix != "/",
@@ -75,9 +80,9 @@ impl BackendSpec {
                     .routes
                     .iter()
                     .map(|rule| &rule.prefix)
-                    .filter(|it| *it != "/");
+                    .filter(|prefix| *prefix != "/");
                 if let Some(owned) =
-                    owned.find(|it| it.starts_with(prefix) || prefix.starts_with(*it))
+                    owned.find(|owned| owned.starts_with(prefix) || prefix.starts_with(*owned))
                 {
                     errors.add(
                         field,

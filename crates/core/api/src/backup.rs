@@ -120,7 +120,7 @@ impl Kind for BackupRepositorySpec {
             ] {
                 let is_valid = text
                     .bytes()
-                    .all(|it| it.is_ascii_alphanumeric() || b".-:".contains(&it));
+                    .all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte));
                 let message = "must consist of letters, digits, '.', '-' and ':'";
                 errors.require(
                     is_valid && !text.is_empty(),
@@ -129,6 +129,7 @@ impl Kind for BackupRepositorySpec {
                 );
             }
         }
+
         // The upper bounds keep a working schedule within the thresholds of the backup alerts.
         errors.range("spec.schedule.full_hours", schedule.full_hours, 1..=31 * 24);
         errors.range(

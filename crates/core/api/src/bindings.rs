@@ -148,6 +148,7 @@ impl Ports {
             ("OTEL_PROPAGATORS", "tracecontext,baggage".to_owned()),
             ("OTEL_TRACES_SAMPLER", "parentbased_always_off".to_owned()),
         ];
+
         let urls = services.iter().map(|service| {
             let variable = format!(
                 "SERVICE_{}_URL",
@@ -158,6 +159,7 @@ impl Ports {
                 format!("http://127.0.0.1:{port}/{token}/{service}"),
             )
         });
+
         variables
             .map(|(name, value)| (name.to_owned(), value))
             .into_iter()

@@ -115,6 +115,7 @@ impl TrackSample {
             let count = latency_ms.entry(*bound).or_default();
             *count = count.checked_sub(*before)?;
         }
+
         Some(Self {
             errors: self.errors.checked_sub(earlier.errors)?,
             latency_ms,

@@ -61,6 +61,7 @@ impl OidcConfig {
                 format!("{:?} must start with https://", self.issuer),
             );
         }
+
         errors.check("console_url", check_url(&self.console_url));
         errors.0
     }

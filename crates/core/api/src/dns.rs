@@ -80,6 +80,7 @@ impl DnsSpec {
             !self.names.is_empty(),
             "names: must not be empty".to_owned(),
         );
+
         for name in &self.names {
             let server = name.starts_with("ns-");
             require(
@@ -91,6 +92,7 @@ impl DnsSpec {
                 format!("names: {name:?}: the prefix ns- is reserved for name servers"),
             );
         }
+
         require(
             (1..=TTL_S_MAX).contains(&self.ttl_s),
             format!("ttl_s: {} is not between 1 and {TTL_S_MAX}", self.ttl_s),
@@ -101,7 +103,7 @@ impl DnsSpec {
 }
 
 fn is_label(text: &str) -> bool {
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     !text.is_empty()
         && text.len() <= 63
         && text.bytes().all(inner)
@@ -144,7 +146,7 @@ impl DnsTable {
             .spec
             .regions
             .iter()
-            .flat_map(|(region, ranges)| ranges.iter().map(move |r| (region, *r)));
+            .flat_map(|(region, ranges)| ranges.iter().map(move |range| (region, *range)));
         let local = ranges.filter(|(_, range)| range.contains(address));
         local
             .max_by_key(|(_, range)| range.prefix())
@@ -178,6 +180,7 @@ impl DnsTable {
             .filter(|(host, ..)| !unreachable.contains(*host))
             .copied()
             .collect();
+
         let reachable = if reachable.is_empty() {
             eligible
         } else {
@@ -188,6 +191,7 @@ impl DnsTable {
             .filter(|(_, endpoint, _)| Some(&endpoint.region) == region)
             .copied()
             .collect();
+
         if local.is_empty() { reachable } else { local }
     }
 
@@ -206,12 +210,14 @@ impl DnsTable {
                 .1
                 .push((host, endpoint));
         }
+
         let total = data_centers
             .values()
             .map(|(weight, _)| weight)
             .sum::<u64>()
             .max(1);
         let mut remaining = draw % total;
+
         for (weight, gateways) in data_centers.into_values() {
             match remaining.checked_sub(weight) {
                 Some(rest) => remaining = rest,
@@ -222,6 +228,7 @@ impl DnsTable {
                 }
             }
         }
+
         None
     }
 }
@@ -252,8 +259,10 @@ mod tests {
                 health: SocketAddr::new(address, 7201),
                 drained: false,
             };
+
             (name.parse().unwrap(), endpoint)
         };
+
         let ranges = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
         DnsTable {
             spec: DnsSpec {
@@ -356,6 +365,7 @@ mod tests {
             &'a [&'a str],
             &'a str,
         );
+
         let cases: &[Case] = &[
             ("same region", Some("north"), &[], &[], "a b"),
             ("second region", Some("south"), &[], &[], "c"),
@@ -385,11 +395,13 @@ mod tests {
                 "a b",
             ),
         ];
+
         for (case, from, unreachable, drained, expected) in cases {
             let mut table = table();
             for name in *drained {
                 table.gateways.get_mut(&host(name)).unwrap().drained = true;
             }
+
             let unreachable = unreachable.iter().map(|name| host(name)).collect();
             let from = from.map(region);
             let selected = table.candidates(from.as_ref(), &unreachable);
@@ -408,8 +420,10 @@ mod tests {
             selected.filter(|(dc, _)| dc.as_str() == name).count()
         };
         assert_eq!((count(&table, "a"), count(&table, "b")), (300, 100));
+
         table.spec.weights.insert(dc("a"), 0);
         assert_eq!((count(&table, "a"), count(&table, "b")), (0, 400));
+
         table.gateways.clear();
         assert_eq!(table.pick(None, &BTreeSet::new(), 1), None);
     }

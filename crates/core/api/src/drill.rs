@@ -104,6 +104,7 @@ impl fmt::Display for Drill {
             (DrillTarget::DataCenter, None) => write!(f, "power off {object} for {seconds} s"),
             (DrillTarget::Unit, None) => write!(f, "kill the primary of {object}"),
         }?;
+
         write!(f, " at {rate} requests/s")
     }
 }

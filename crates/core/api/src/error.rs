@@ -226,6 +226,7 @@ pub fn chain(error: &dyn std::error::Error) -> String {
             text = format!("{text}: {cause}");
         }
     }
+
     text
 }
 
@@ -250,6 +251,7 @@ mod tests {
                     .map(|cause| cause as &dyn std::error::Error)
             }
         }
+
         let rejected = Link("connection refused", None);
         let connect = Link(
             "cannot connect: connection refused",
@@ -264,9 +266,13 @@ mod tests {
 
     #[test]
     fn codes_are_unique_error_statuses() {
-        let texts: BTreeSet<_> = Code::ALL.iter().map(|c| c.as_str()).collect();
+        let texts: BTreeSet<_> = Code::ALL.iter().map(|code| code.as_str()).collect();
         assert_eq!(texts.len(), Code::ALL.len());
-        assert!(Code::ALL.iter().all(|c| (400..600).contains(&c.status())));
+        assert!(
+            Code::ALL
+                .iter()
+                .all(|code| (400..600).contains(&code.status()))
+        );
     }
 
     #[test]
@@ -278,8 +284,10 @@ mod tests {
                 ("order.out_of_stock", 422, "The item is out of stock")
             }
         }
+
         let problem = Problem::new(OutOfStock, "0 items left");
         assert_eq!(problem.platform_code(), None);
+
         let json = serde_json::to_value(&problem).unwrap();
         assert_eq!(json["type"], "/problems/order.out_of_stock");
         assert_eq!(json["code"], "order.out_of_stock");

@@ -65,9 +65,10 @@ impl HooksSpec {
         errors.extend(
             self.import
                 .iter()
-                .flat_map(|it| it.token.validate())
+                .flat_map(|import| import.token.validate())
                 .map(|error| format!("import.{error}")),
         );
+
         for (field, command) in [
             ("workload", &self.workload),
             ("checker", &self.checker),
@@ -80,10 +81,11 @@ impl HooksSpec {
                 ));
             }
         }
+
         for (field, name) in self
             .split
             .iter()
-            .flat_map(|it| [("prepare", &it.prepare), ("cleanup", &it.cleanup)])
+            .flat_map(|split| [("prepare", &split.prepare), ("cleanup", &split.cleanup)])
         {
             if name.is_empty()
                 || !name
@@ -95,9 +97,11 @@ impl HooksSpec {
                 ));
             }
         }
+
         if !self.workload.is_empty() && self.checker.is_empty() {
             errors.push("checker: is required to verify the workload".to_owned());
         }
+
         errors
     }
 }

@@ -213,10 +213,10 @@ pub fn instance_addresses(
             .map(|number| host.spec.instance_address(spec, number))
             .collect();
     }
-    let pods = status
-        .endpoints
-        .iter()
-        .filter(|it| it.host.as_str() == host.name() && it.revision == set.revision);
+
+    let pods = status.endpoints.iter().filter(|endpoint| {
+        endpoint.host.as_str() == host.name() && endpoint.revision == set.revision
+    });
     pods.map(|pod| pod.address).collect()
 }
 

@@ -29,7 +29,8 @@ pub fn check_name(value: &str) -> Result<(), NameError> {
         && bytes[bytes.len() - 1] != b'-'
         && bytes
             .iter()
-            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-');
+            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || *byte == b'-');
+
     if ok {
         Ok(())
     } else {
@@ -248,14 +249,16 @@ impl FromStr for SlotRange {
             format!("{s:?} is not a slot range: write first-last with 0 <= first <= last <= 16383")
         };
         let (first, last) = s.split_once('-').unwrap_or((s, s));
-        let parse = |t: &str| {
-            t.trim()
+        let parse = |text: &str| {
+            text.trim()
                 .parse::<u16>()
                 .ok()
                 .and_then(Slot::new)
                 .ok_or_else(invalid)
         };
-        let (first, last) = (parse(first)?, parse(last)?);
+
+        let first = parse(first)?;
+        let last = parse(last)?;
         if first <= last {
             Ok(Self { first, last })
         } else {

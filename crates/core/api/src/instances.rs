@@ -153,8 +153,8 @@ impl ApplicationStatus {
 
     /// The canary's instances in a data center.
     pub fn canary_in(&self, dc: &DcId) -> Option<InstanceSet> {
-        let (revision, DataCenterInstances { serving, idle }) =
-            (self.canary.as_ref()?.revision, self.instances_in(dc));
+        let revision = self.canary.as_ref()?.revision;
+        let DataCenterInstances { serving, idle } = self.instances_in(dc);
         idle.into_iter()
             .chain([serving])
             .find(|set| set.revision == revision)
@@ -164,7 +164,7 @@ impl ApplicationStatus {
     pub fn template(&self, revision: u64) -> Option<&InstanceTemplate> {
         self.revisions
             .iter()
-            .find(|it| it.number == revision)
-            .map(|it| &it.template)
+            .find(|kept| kept.number == revision)
+            .map(|kept| &kept.template)
     }
 }

@@ -140,8 +140,9 @@ impl<K: Kind> Resource<K, K::Status> {
 
     /// Erases the type.
     pub fn to_document(&self) -> Document {
-        let (api_version, kind, metadata) =
-            (API_VERSION.into(), K::KIND.into(), self.metadata.clone());
+        let api_version = API_VERSION.into();
+        let kind = K::KIND.into();
+        let metadata = self.metadata.clone();
         Resource {
             api_version,
             kind,
@@ -174,6 +175,7 @@ impl<K: Kind> PartialSchema for Resource<K, K::Status> {
                 .enum_values(Some([value]));
             object = object.property(field, constant).required(field);
         }
+
         for (field, name) in [
             ("metadata", ObjectMeta::name()),
             ("spec", K::name()),
@@ -183,6 +185,7 @@ impl<K: Kind> PartialSchema for Resource<K, K::Status> {
                 .property(field, Ref::from_schema_name(name))
                 .required(field);
         }
+
         object.into()
     }
 }
@@ -263,10 +266,12 @@ impl FromIterator<Document> for ResourceSet {
 pub fn json_schema(name: &str, collect: fn(&mut Schemas)) -> serde_json::Value {
     let mut schemas = Schemas::new();
     collect(&mut schemas);
+
     let mut schemas = BTreeMap::from_iter(schemas);
     let mut root = json!(schemas.remove(name));
     root["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
     root["$defs"] = json!(schemas);
+
     let text = root
         .to_string()
         .replace("#/components/schemas/", "#/$defs/");

@@ -75,7 +75,8 @@ impl Kind for MigrationSetSpec {
         _: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let (migrations, mut previous) = (&new.spec.migrations, 0);
+        let migrations = &new.spec.migrations;
+        let mut previous = 0;
         for (index, Migration { version, sql }) in migrations.iter().enumerate() {
             let field = format!("spec.migrations[{index}]");
             errors.require(
@@ -90,6 +91,7 @@ impl Kind for MigrationSetSpec {
             );
             previous = *version;
         }
+
         let bytes: usize = migrations.iter().map(|migration| migration.sql.len()).sum();
         let message = format!(
             "has {bytes} bytes of SQL, and the limit is {SQL_BYTES_MAX}; omit the oldest migrations"

@@ -231,7 +231,8 @@ impl OperationStatus {
             .last()
             .map(|event| event.epoch)
             .unwrap_or_default();
-        let (name, reason) = (name.to_owned(), reason.into());
+        let name = name.to_owned();
+        let reason = reason.into();
         self.events.push(OperationEvent {
             name,
             at,
@@ -245,7 +246,8 @@ impl OperationStatus {
     pub fn set_state(&mut self, state: OperationState) {
         self.state = state;
         if state.is_finished() {
-            (self.step, self.paused) = (None, false);
+            self.step = None;
+            self.paused = false;
         }
     }
 
@@ -374,70 +376,70 @@ macro_rules! params {
 
 params! {
     /// Moves a unit's primary to another data center without losing a request.
-    Move = "move", |p| Target::unit(&p.unit, Some(&p.to)), {
+    Move = "move", |params| Target::unit(&params.unit, Some(&params.to)), {
         /// The unit.
         pub unit: UnitId,
         /// Its new home.
         pub to: DcId,
     }
     /// Replaces a lost primary. Only the controller starts it.
-    Failover = "failover", |p| Target::unit(&p.unit, None), {
+    Failover = "failover", |params| Target::unit(&params.unit, None), {
         /// The unit.
         pub unit: UnitId,
         /// Its former home.
         pub from: DcId,
     }
     /// Promotes a replica that is not proven to hold every acknowledged commit. Requires approval.
-    ForcePromote = "force-promote", |p| Target::unit(&p.unit, Some(&p.to)), {
+    ForcePromote = "force-promote", |params| Target::unit(&params.unit, Some(&params.to)), {
         /// The unit.
         pub unit: UnitId,
         /// The replica's data center.
         pub to: DcId,
     }
     /// Suspends synchronous replication until a standby returns. Requires approval.
-    SuspendSync = "suspend-sync", |p| Target::unit(&p.unit, None), {
+    SuspendSync = "suspend-sync", |params| Target::unit(&params.unit, None), {
         /// The unit.
         pub unit: UnitId,
     }
     /// Resets a unit's flap counter, which re-enables automatic failover.
-    AllowFailover = "allow-failover", |p| Target::unit(&p.unit, None), {
+    AllowFailover = "allow-failover", |params| Target::unit(&params.unit, None), {
         /// The unit.
         pub unit: UnitId,
     }
     /// Instructs an agent to replace its standby by a copy of the primary. The replica's health shows the outcome.
-    RequestRebuild = "request-rebuild", |p| Target::unit(&p.unit, Some(&p.dc)), {
+    RequestRebuild = "request-rebuild", |params| Target::unit(&params.unit, Some(&params.dc)), {
         /// The unit.
         pub unit: UnitId,
         /// The standby's data center.
         pub dc: DcId,
     }
     /// Stops directing new clients to a data center. Open connections are still served.
-    Drain = "drain", |p| Target::new(DataCenterSpec::PLURAL, p.dc.as_str()), {
+    Drain = "drain", |params| Target::new(DataCenterSpec::PLURAL, params.dc.as_str()), {
         /// The data center.
         pub dc: DcId,
     }
     /// Stops placing replicas on a host.
-    CordonHost = "cordon-host", |p| Target::new(HostSpec::PLURAL, p.host.as_str()), {
+    CordonHost = "cordon-host", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
         /// The host.
         pub host: HostId,
     }
     /// Returns a cordoned or drained host to service.
-    UncordonHost = "uncordon-host", |p| Target::new(HostSpec::PLURAL, p.host.as_str()), {
+    UncordonHost = "uncordon-host", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
         /// The host.
         pub host: HostId,
     }
     /// Moves a host's replicas to other hosts without failing a request.
-    DrainHost = "drain-host", |p| Target::new(HostSpec::PLURAL, p.host.as_str()), {
+    DrainHost = "drain-host", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
         /// The host.
         pub host: HostId,
     }
     /// Directs clients to a drained data center again.
-    Undrain = "undrain", |p| Target::new(DataCenterSpec::PLURAL, p.dc.as_str()), {
+    Undrain = "undrain", |params| Target::new(DataCenterSpec::PLURAL, params.dc.as_str()), {
         /// The data center.
         pub dc: DcId,
     }
     /// Restores the control store from a backup.
-    RestoreStore = "restore-store", |p| Target::new("store", &p.revision.to_string()), {
+    RestoreStore = "restore-store", |params| Target::new("store", &params.revision.to_string()), {
         /// When the backup was taken.
         #[schema(value_type = String, format = DateTime)]
         pub taken_at: Timestamp,
@@ -445,21 +447,21 @@ params! {
         pub revision: Revision,
     }
     /// Rebuilds the control store from its last surviving member. Requires approval.
-    RecoverStore = "recover-store", |p| Target::new("store", p.from.as_str()), {
+    RecoverStore = "recover-store", |params| Target::new("store", params.from.as_str()), {
         /// That member's data center.
         pub from: DcId,
         /// The requester's justification.
         pub reason: String,
     }
     /// Creates, updates, resets or deletes a user after approval.
-    ChangeUser = "change-user", |p| Target::new("users", &p.user), {
+    ChangeUser = "change-user", |params| Target::new("users", &params.user), {
         /// The user name.
         pub user: String,
         /// The change.
         pub change: UserChange,
     }
     /// Creates or updates a resource after approval.
-    Apply = "apply", |p| Target::new(&p.kind, &p.object), {
+    Apply = "apply", |params| Target::new(&params.kind, &params.object), {
         /// The plural of its kind.
         pub kind: String,
         /// Its name.
@@ -472,14 +474,14 @@ params! {
         pub base: Option<String>,
     }
     /// Deletes a resource after approval.
-    Delete = "delete", |p| Target::new(&p.kind, &p.object), {
+    Delete = "delete", |params| Target::new(&params.kind, &params.object), {
         /// The plural of its kind.
         pub kind: String,
         /// Its name.
         pub object: String,
     }
     /// Activates a join token after approval.
-    Join = "join", |p| Target::new(HostSpec::PLURAL, p.host.as_str()), {
+    Join = "join", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
         /// The host.
         pub host: HostId,
         /// The token's id.

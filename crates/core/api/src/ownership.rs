@@ -51,7 +51,7 @@ pub struct Handover {
 pub fn multirange(slots: &[SlotRange]) -> String {
     let ranges: Vec<_> = slots
         .iter()
-        .map(|it| format!("[{},{}]", it.first.get(), it.last.get()))
+        .map(|slot| format!("[{},{}]", slot.first.get(), slot.last.get()))
         .collect();
     format!("{{{}}}", ranges.join(","))
 }

@@ -74,7 +74,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
 
 /// Checks one parameter.
 pub fn check(name: &str, value: &str) -> Result<(), String> {
-    let within = |number: Option<u64>, min, max| number.is_some_and(|it| (min..=max).contains(&it));
+    let within =
+        |number: Option<u64>, min, max| number.is_some_and(|number| (min..=max).contains(&number));
     let (is_valid, expected) = match domain(name)? {
         Domain::Boolean => (["on", "off"].contains(&value), "`on` or `off`".to_owned()),
         Domain::Integer(min, max) => (
@@ -82,8 +83,12 @@ pub fn check(name: &str, value: &str) -> Result<(), String> {
             format!("an integer from {min} to {max}"),
         ),
         Domain::Real(min, max) => {
-            let is_decimal = value.bytes().all(|it| it.is_ascii_digit() || it == b'.');
-            let is_within = value.parse().is_ok_and(|it: f64| (min..=max).contains(&it));
+            let is_decimal = value
+                .bytes()
+                .all(|byte| byte.is_ascii_digit() || byte == b'.');
+            let is_within = value
+                .parse()
+                .is_ok_and(|number: f64| (min..=max).contains(&number));
             (
                 is_decimal && is_within,
                 format!("a number from {min} to {max}"),
@@ -113,6 +118,7 @@ pub fn check(name: &str, value: &str) -> Result<(), String> {
             )
         }
     };
+
     if is_valid {
         Ok(())
     } else {

@@ -384,6 +384,7 @@ mod tests {
         let all: Network = "127.0.0.0/8".parse().unwrap();
         assert!(!a.overlaps(b) && a.overlaps(all) && all.overlaps(b));
         assert_eq!(a.host(1).to_string(), "127.0.11.1");
+
         for bad in [
             "127.0.0.1",
             "127.0.0.1/24",

@@ -36,13 +36,17 @@ impl FromStr for Lsn {
     fn from_str(s: &str) -> Result<Self, String> {
         let invalid = || format!("{s:?} is not a WAL position such as 0/3000148");
         let (high, low) = s.split_once('/').ok_or_else(invalid)?;
-        let part = |t: &str| {
-            if t.is_empty() || t.len() > 8 || !t.bytes().all(|b| b.is_ascii_hexdigit()) {
+        let part = |text: &str| {
+            if text.is_empty()
+                || text.len() > 8
+                || !text.bytes().all(|byte| byte.is_ascii_hexdigit())
+            {
                 Err(invalid())
             } else {
-                u64::from_str_radix(t, 16).map_err(|_| invalid())
+                u64::from_str_radix(text, 16).map_err(|_| invalid())
             }
         };
+
         Ok(Self(part(high)? << 32 | part(low)?))
     }
 }

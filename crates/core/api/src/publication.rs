@@ -86,23 +86,26 @@ pub(crate) fn check_hostname(
     let has_domain = hostname
         .rsplit_once('.')
         .is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
+
     if !(has_domain && hostname.len() <= 253 && hostname.split('.').all(is_label)) {
         return Err(format!(
             "{hostname:?} is not a lowercase DNS name, such as shop.example"
         ));
     }
+
     let applications = others.list::<ApplicationSpec>();
     let has_it = |spec: &ApplicationSpec| spec.dns_names().iter().any(|name| name == hostname);
     let application = applications
         .iter()
-        .find(|it| it.name() != owner && has_it(&it.spec));
+        .find(|application| application.name() != owner && has_it(&application.spec));
     let apis = others.list::<ApiSpec>();
-    let api = apis.iter().find(|it| {
-        it.spec.application.as_str() != owner && it.spec.hostname.as_deref() == Some(hostname)
+    let api = apis.iter().find(|api| {
+        api.spec.application.as_str() != owner && api.spec.hostname.as_deref() == Some(hostname)
     });
+
     match application
         .map(Resource::name)
-        .or(api.map(|it| it.spec.application.as_str()))
+        .or(api.map(|api| api.spec.application.as_str()))
     {
         Some(other) => Err(format!("{hostname} belongs to {other}")),
         None => Ok(()),
@@ -145,17 +148,20 @@ impl Kind for ApiSpec {
         errors.length("spec.description", spec.description.len(), 0..=1_024);
         errors.length("spec.prefixes", spec.prefixes.len(), 1..=32);
         errors.require(
-            spec.prefixes.iter().all(|it| it.starts_with('/')),
+            spec.prefixes.iter().all(|prefix| prefix.starts_with('/')),
             "spec.prefixes",
             "must start with '/'",
         );
+
         if let Some(hostname) = &spec.hostname {
             errors.check(
                 "spec.hostname",
                 check_hostname(hostname, spec.application.as_str(), others),
             );
+
             let application = others.get::<ApplicationSpec>(spec.application.as_str());
-            let is_public = application.is_some_and(|it| it.spec.dns_names().contains(hostname));
+            let is_public = application
+                .is_some_and(|application| application.spec.dns_names().contains(hostname));
             errors.require(
                 !is_public,
                 "spec.hostname",
@@ -167,6 +173,7 @@ impl Kind for ApiSpec {
                 "requires `zone: dmz`",
             );
         }
+
         if let Some(openapi) = &spec.openapi {
             let is_document = openapi["openapi"].is_string() && openapi["paths"].is_object();
             errors.require(
@@ -233,9 +240,11 @@ impl Kind for SubscriptionSpec {
             "spec",
             "needs either application or key_sha256",
         );
+
         let Some(api) = others.get::<ApiSpec>(&spec.api) else {
             return;
         };
+
         errors.require(
             old.is_some() || api.spec.sunset.is_none(),
             "spec.api",
@@ -245,7 +254,7 @@ impl Kind for SubscriptionSpec {
             let is_digest = digest.len() == 64
                 && digest
                     .bytes()
-                    .all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+                    .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
             errors.require(
                 is_digest,
                 "spec.key_sha256",
@@ -256,6 +265,7 @@ impl Kind for SubscriptionSpec {
                 "spec.api",
                 "is not published to the DMZ under a hostname",
             );
+
             // The name is the caller's identity.
             let is_taken = others.document(ApplicationSpec::KIND, new.name()).is_some();
             errors.require(!is_taken, "metadata.name", "is the name of an application");
@@ -263,11 +273,10 @@ impl Kind for SubscriptionSpec {
     }
 
     fn references(subscription: &Object<Self>) -> Vec<Reference> {
-        let consumer = subscription
-            .spec
-            .application
-            .iter()
-            .map(|it| Reference::to::<ApplicationSpec>("spec.application", it));
+        let consumer =
+            subscription.spec.application.iter().map(|application| {
+                Reference::to::<ApplicationSpec>("spec.application", application)
+            });
         consumer
             .chain([Reference::to::<ApiSpec>("spec.api", &subscription.spec.api)])
             .collect()
@@ -278,7 +287,7 @@ impl Kind for SubscriptionSpec {
             .spec
             .application
             .as_ref()
-            .map(|it| scope_of(it.as_str()))
+            .map(|application| scope_of(application.as_str()))
             .unwrap_or_default()
     }
 }

@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn allows_burst_then_sustained_rate() {
         let ms = Duration::from_millis;
-        let (rate, mut limiter) = (Rate::new(200, ms(50)), RateLimiter::default());
+        let rate = Rate::new(200, ms(50));
+        let mut limiter = RateLimiter::default();
         let allowed = |limiter: &mut RateLimiter, at| {
             (0..1_000)
                 .filter(|_| limiter.try_acquire(rate, ms(at)))
@@ -77,6 +78,7 @@ mod tests {
         assert_eq!(limiter.retry_after(rate, ms(1_049)), Some(ms(1)));
         assert_eq!(allowed(&mut limiter, 2_000), 20);
         assert!(!limiter.is_idle(ms(11_999)) && limiter.is_idle(ms(12_000)));
+
         limiter.refund(rate);
         assert_eq!(allowed(&mut limiter, 2_000), 1);
         assert_eq!(allowed(&mut limiter, 60_000), 200);

@@ -151,6 +151,7 @@ impl DynKind {
             spec,
             ..
         } = decode("", input)?;
+
         for (field, actual, expected) in [
             ("apiVersion", api_version, API_VERSION),
             ("kind", kind, self.info.kind.as_str()),
@@ -167,13 +168,17 @@ impl DynKind {
                 ));
             }
         }
+
         let mut new = (self.create)(&spec, now)?;
         if let Some(old) = old {
-            (new.metadata, new.status) = (old.metadata.clone(), old.status.clone());
+            new.metadata = old.metadata.clone();
+            new.status = old.status.clone();
             new.metadata.generation += u64::from(new.spec != old.spec);
         } else {
-            (new.metadata.name, new.metadata.created_at) = (name.to_owned(), Some(now));
+            new.metadata.name = name.to_owned();
+            new.metadata.created_at = Some(now);
         }
+
         let is_set = |field| input["metadata"].get(field).is_some();
         if is_set("labels") {
             new.metadata.labels = metadata.labels;
@@ -184,6 +189,7 @@ impl DynKind {
         if is_set("finalizers") {
             new.metadata.finalizers = metadata.finalizers;
         }
+
         Ok(new)
     }
 
@@ -258,9 +264,11 @@ impl Registry {
                 errors.add(field, format!("{kind} {name} does not exist{hint}"));
             }
         }
+
         if let Err(error) = (kind.validate)(new, old, others, &mut errors) {
             errors.add("", format!("the stored resource is corrupt: {error}"));
         }
+
         if errors.0.is_empty() {
             Ok(())
         } else {
@@ -288,6 +296,7 @@ impl Registry {
             finalizers.len(),
             0..=METADATA_ITEMS_MAX,
         );
+
         let is_short = |text: &String| text.len() <= METADATA_LEN_MAX;
         let too_long = format!("an entry exceeds {METADATA_LEN_MAX} bytes");
         errors.require(
@@ -300,6 +309,7 @@ impl Registry {
             "metadata.finalizers",
             &too_long,
         );
+
         for (index, owner) in owners.iter().enumerate().take(METADATA_ITEMS_MAX) {
             let field = format!("metadata.owners[{index}]");
             if self
@@ -351,9 +361,11 @@ impl Registry {
                 }
             }
         }
+
         if dependents.is_empty() {
             return Ok(());
         }
+
         Err(format!(
             "{} is in use by {}; change or delete those first",
             target.name(),
@@ -381,6 +393,7 @@ impl Registry {
                 format!("{word:?} cannot be applied; use one of {writable}"),
             )]);
         };
+
         let name = input["metadata"]["name"].as_str().unwrap_or_default();
         let old = set.remove(&kind.info.kind, name);
         match kind.decode(name, input, old.as_ref(), now) {

@@ -238,6 +238,7 @@ impl GatewayReport {
                 *sum = sum.saturating_add(*count);
             }
         }
+
         for (unit, totals) in &other.requests {
             let sum = self.requests.entry(unit.clone()).or_default();
             sum.total = sum.total.saturating_add(totals.total);

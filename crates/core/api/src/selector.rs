@@ -46,11 +46,13 @@ impl FromStr for Selector {
                 None => (term, term.strip_prefix('!'), None),
             };
             let key = negated_key.unwrap_or(key).trim();
+
             if key.is_empty() || key.contains(['!', '=', ' ', '(', ')']) {
                 return Err(format!(
                     "{term:?} is not one of key=value, key!=value, key or !key"
                 ));
             }
+
             Ok(Term {
                 key: key.to_owned(),
                 value,
@@ -87,6 +89,7 @@ mod tests {
         ] {
             assert_eq!(matches(text), Ok(true), "{text}");
         }
+
         for text in ["zone", "!tier", "tier=tin", "tier!=gold", "tier=gold,zone"] {
             assert_eq!(matches(text), Ok(false), "{text}");
         }

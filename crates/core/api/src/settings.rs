@@ -78,7 +78,7 @@ pub fn validate(field: &str, values: &BTreeMap<String, String>, errors: &mut Fie
         !key.is_empty()
             && key
                 .bytes()
-                .all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
+                .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     };
     errors.require(
         values.keys().all(is_key),

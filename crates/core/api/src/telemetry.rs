@@ -164,6 +164,7 @@ impl FromStr for Ratio {
         {
             return Err(invalid());
         }
+
         format!("{whole}{part:0<4}")
             .parse()
             .map(Self)
@@ -173,7 +174,8 @@ impl FromStr for Ratio {
 
 impl fmt::Display for Ratio {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (whole, part) = (self.0 / 10_000, format!("{:04}", self.0 % 10_000));
+        let whole = self.0 / 10_000;
+        let part = format!("{:04}", self.0 % 10_000);
         match part.trim_end_matches('0') {
             "" => write!(f, "{whole}%"),
             part => write!(f, "{whole}.{part}%"),
@@ -203,6 +205,7 @@ mod tests {
         for text in ["99.9%", "99%", "99.9999%", "0.05%", "50%"] {
             assert_eq!(text.parse::<Ratio>().unwrap().to_string(), text);
         }
+
         for invalid in [
             "",
             "99",
@@ -216,6 +219,7 @@ mod tests {
         ] {
             assert!(invalid.parse::<Ratio>().is_err(), "{invalid}");
         }
+
         assert!(("99.95%".parse::<Ratio>().unwrap().as_f64() - 0.9995).abs() < 1e-9);
     }
 

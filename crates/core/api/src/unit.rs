@@ -250,6 +250,7 @@ impl fmt::Display for UnverifiedInterval {
         if let Some(until) = self.until {
             write!(f, " until {until:.0}")?;
         }
+
         write!(f, " are not proven to be replicated: {}", self.reason)
     }
 }
@@ -404,7 +405,7 @@ impl UnitStatus {
     pub fn desired_set(&self) -> Option<&SyncSet> {
         self.claims
             .last()
-            .filter(|c| c.epoch == self.epoch)
-            .map(|c| &c.set)
+            .filter(|claim| claim.epoch == self.epoch)
+            .map(|claim| &claim.set)
     }
 }

@@ -35,6 +35,7 @@ impl FieldError {
         let hint = unknown
             .map(|name| suggestion(name, quoted))
             .unwrap_or_default();
+
         Self::new(
             format!("{path}.{}", error.path()).trim_matches('.'),
             cause + &hint,
@@ -74,7 +75,9 @@ impl FieldErrors {
 
     /// Checks a number.
     pub fn range(&mut self, field: &str, value: impl Into<u64>, range: RangeInclusive<u64>) {
-        let (value, min, max) = (value.into(), range.start(), range.end());
+        let value = value.into();
+        let min = range.start();
+        let max = range.end();
         self.require(
             range.contains(&value),
             field,

@@ -54,6 +54,7 @@ impl JobSpec {
                 self.schedule
             )
         };
+
         let schedule: Schedule = format!("{second}{}", self.schedule)
             .parse()
             .map_err(|_| invalid())?;

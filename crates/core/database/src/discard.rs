@@ -52,14 +52,18 @@ impl DiscardReport {
     /// The records of `replaced` that `kept` lacks. If either list is truncated, the counts are upper bounds.
     pub fn new(replaced: &Activity, kept: &Activity) -> Self {
         let kept: BTreeSet<_> = kept.records.iter().collect();
-        let (common, lost): (Vec<_>, Vec<_>) =
-            replaced.records.iter().partition(|it| kept.contains(it));
+        let (common, lost): (Vec<_>, Vec<_>) = replaced
+            .records
+            .iter()
+            .partition(|record| kept.contains(record));
         let mut counts = replaced.counts.clone();
+
         for record in common {
             counts
                 .entry(record.kind)
                 .and_modify(|count| *count = count.saturating_sub(1));
         }
+
         let messages = lost
             .into_iter()
             .filter(|record| record.kind != RecordKind::Request);
@@ -104,6 +108,7 @@ mod tests {
                 })
                 .collect(),
         };
+
         let replaced = activity(
             &[(Request, 9), (Sent, 2)],
             &[(Request, "a"), (Sent, "a"), (Sent, "b")],
@@ -113,6 +118,7 @@ mod tests {
             &activity(&[], &[(Sent, "a"), (Request, "other")]),
         );
         assert_eq!(report.messages, replaced.records[2..]);
+
         let text =
             "requests: 9, messages sent to other units: 1, messages received from them: unknown";
         assert_eq!(report.to_string(), text);

@@ -22,7 +22,7 @@ fn target(unit: &UnitId) -> Target {
 
 params! {
     /// Backs up a unit's database, and waits until the backup's WAL is archived.
-    BackupDatabase = "backup", |p| target(&p.database), {
+    BackupDatabase = "backup", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// Takes a full backup even if a differential one is possible.
@@ -30,12 +30,12 @@ params! {
         pub full: bool,
     }
     /// Restores a unit's newest backup and all later WAL into a temporary copy, and runs the application's check on it.
-    VerifyBackup = "verify-backup", |p| target(&p.database), {
+    VerifyBackup = "verify-backup", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
     }
     /// Restores a unit's database into a new read-only copy. The unit is not affected.
-    RestoreDatabase = "restore", |p| target(&p.database), {
+    RestoreDatabase = "restore", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// The copy's name.
@@ -51,7 +51,7 @@ params! {
         pub dc: Option<DcId>,
     }
     /// Makes a copy the unit's database, which discards all later commits. Requires approval.
-    ActivateCopy = "activate-copy", |p| target(&p.database), {
+    ActivateCopy = "activate-copy", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// The copy's name.
@@ -63,14 +63,14 @@ params! {
         pub as_of: Timestamp,
     }
     /// Deletes a copy from every host that has it.
-    DeleteCopy = "delete-copy", |p| target(&p.database), {
+    DeleteCopy = "delete-copy", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// The copy's name.
         pub copy: String,
     }
     /// Cancels the statement of a session on a unit's primary.
-    CancelSession = "cancel-session", |p| target(&p.database), {
+    CancelSession = "cancel-session", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// The server process.
@@ -80,7 +80,7 @@ params! {
         pub terminate: bool,
     }
     /// Changes a unit's PostgreSQL parameters or minor version, and restarts the replicas that need it: standbys first.
-    UpdateDatabase = "update-database", |p| target(&p.database), {
+    UpdateDatabase = "update-database", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// The change. An empty one only performs pending restarts.
@@ -89,7 +89,7 @@ params! {
     }
     /// Replaces a unit by a new one with a later major version of PostgreSQL. Until the upgrade is finalized, the old unit
     /// follows the new one.
-    UpgradeDatabase = "upgrade-database", |p| target(&p.database), {
+    UpgradeDatabase = "upgrade-database", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// The release, such as `18.6`.
@@ -99,17 +99,17 @@ params! {
         pub into: Option<UnitId>,
     }
     /// Returns the slots of an upgraded unit to the old one, with all commits since the upgrade.
-    RollBackUpgrade = "roll-back-upgrade", |p| target(&p.database), {
+    RollBackUpgrade = "roll-back-upgrade", |params| target(&params.database), {
         /// Either unit of the upgrade.
         pub database: UnitId,
     }
     /// Ends an upgrade or its rollback, and deletes the unit that has no slots. Its files and backups are kept.
-    FinalizeUpgrade = "finalize-upgrade", |p| target(&p.database), {
+    FinalizeUpgrade = "finalize-upgrade", |params| target(&params.database), {
         /// Either unit of the upgrade.
         pub database: UnitId,
     }
     /// Moves some of a unit's slots, with their data, to a new unit.
-    SplitUnit = "split-unit", |p| target(&p.database), {
+    SplitUnit = "split-unit", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// The new unit's name. Default: the next free number after the unit's prefix.
@@ -123,26 +123,26 @@ params! {
         pub home: Option<DcId>,
     }
     /// Applies the pending migrations of the application's `MigrationSet` to a unit.
-    MigrateDatabase = "migrate", |p| target(&p.database), {
+    MigrateDatabase = "migrate", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// What to apply.
         pub plan: MigrationPlan,
     }
     /// Replaces the passwords of the application's role and of the DBA role in a unit. Open sessions continue.
-    RotateCredentials = "rotate-credentials", |p| target(&p.database), {
+    RotateCredentials = "rotate-credentials", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
     }
     /// Allows the requester to write to a unit with psql for one hour. Requires approval.
-    GrantWriteAccess = "grant-write-access", |p| target(&p.database), {
+    GrantWriteAccess = "grant-write-access", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// What the access is for.
         pub reason: String,
     }
     /// Runs a job on many units in waves. The first wave is one canary unit, and a failure stops all later waves.
-    FleetOperation = "fleet", |p| Target::new("fleet", p.job.name()), {
+    FleetOperation = "fleet", |params| Target::new("fleet", params.job.name()), {
         /// A label selector; empty for all units.
         #[serde(default)]
         pub selector: String,
@@ -194,6 +194,7 @@ impl fmt::Display for DatabaseChange {
             .chain(set)
             .chain(self.reset.iter().map(|name| format!("reset {name}")))
             .collect();
+
         f.write_str(&if parts.is_empty() {
             "perform pending restarts".to_owned()
         } else {
@@ -300,6 +301,7 @@ impl FleetProgress {
         };
         let members: Vec<_> = units.into_iter().map(member).collect();
         let (canary, others) = members.split_at(members.len().min(1));
+
         Self {
             waves: canary
                 .chunks(1)

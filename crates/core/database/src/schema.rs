@@ -57,6 +57,7 @@ impl SchemaDrift {
                 Some(_) => {}
             }
         }
+
         drift
     }
 
@@ -80,6 +81,7 @@ pub fn differences(expected: &SchemaObjects, actual: &SchemaObjects) -> Vec<Stri
             (expected != actual).then(|| format!("{name} has another definition"))
         }
     };
+
     names.into_iter().filter_map(describe).collect()
 }
 
@@ -95,6 +97,7 @@ pub fn drift(
             None => counts.push((state, 1)),
         }
     }
+
     let entry = |state: &Result<SchemaState, String>| match state {
         Err(error) => SchemaDrift {
             error: Some(error.clone()),
@@ -108,12 +111,14 @@ pub fn drift(
             let reference = peers
                 .max_by_key(|(_, count)| *count)
                 .map_or(state, |(other, _)| other);
+
             SchemaDrift {
                 differences: differences(&reference.objects, &state.objects),
                 ..SchemaDrift::of(state, desired)
             }
         }
     };
+
     units
         .iter()
         .map(|(unit, state)| (unit.clone(), entry(state)))
@@ -133,15 +138,17 @@ mod tests {
         let state = |versions: usize, objects: &[(&str, &str)]| SchemaState {
             applied: desired[..versions]
                 .iter()
-                .map(|it| (it.version, checksum(it)))
+                .map(|migration| (migration.version, checksum(migration)))
                 .collect(),
             objects: objects
                 .iter()
                 .map(|(name, text)| ((*name).to_owned(), (*text).to_owned()))
                 .collect(),
         };
+
         let mut edited = state(2, &[]);
         edited.applied.insert(1, "00".to_owned());
+
         let common = state(2, &[("column a", "text"), ("index i", "")]);
         let states = [
             Ok(state(2, &[("column a", "integer"), ("column b", "text")])),
@@ -151,6 +158,7 @@ mod tests {
             Ok(edited),
             Err("unreachable".to_owned()),
         ];
+
         let units = (1..)
             .map(|number| UnitId::new(format!("u{number}")).unwrap())
             .zip(states)
@@ -160,6 +168,7 @@ mod tests {
             report.iter().map(SchemaDrift::is_clean).collect::<Vec<_>>(),
             [false, true, true, false, false, false]
         );
+
         let manual = [
             "column a has another definition",
             "column b is unexpected",

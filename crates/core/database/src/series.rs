@@ -123,10 +123,8 @@ impl Series {
     /// primary knows. Without it, and before a gap, WAL is certain to exist only up to the last backup.
     pub fn windows(&self, archived_until: Option<Timestamp>) -> Vec<RecoveryWindow> {
         let window = |run: &[Backup]| {
-            let (first, last) = (
-                run.iter().find(|backup| !backup.has_checksum_errors)?,
-                run.last()?,
-            );
+            let first = run.iter().find(|backup| !backup.has_checksum_errors)?;
+            let last = run.last()?;
             let until = archived_until
                 .filter(|_| last.later_gaps == 0)
                 .max(Some(last.started_at))?;
@@ -150,6 +148,7 @@ impl Series {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
+
         let mut intact = self
             .backups
             .iter()
@@ -168,6 +167,7 @@ impl Series {
                 intact.find(|backup| is_covered && backup.finished_at <= *time)
             }
         };
+
         backup.ok_or_else(|| {
             format!("no backup can be restored to {target}; see `dujiang db backups`")
         })
@@ -179,10 +179,13 @@ impl Series {
             now.duration_since(backup.started_at) < SignedDuration::from_hours(hours.into())
         };
         let usable = || self.backups.iter().filter(|backup| backup.later_gaps == 0);
-        if !usable().any(|it| it.kind == BackupType::Full && is_recent(it, schedule.full_hours)) {
+        if !usable()
+            .any(|backup| backup.kind == BackupType::Full && is_recent(backup, schedule.full_hours))
+        {
             return Some(BackupType::Full);
         }
-        (!usable().any(|it| is_recent(it, schedule.differential_hours)))
+
+        (!usable().any(|backup| is_recent(backup, schedule.differential_hours)))
             .then_some(BackupType::Differential)
     }
 }
@@ -226,11 +229,12 @@ mod tests {
             [window(11, 20), window(31, 50)]
         );
         assert_eq!(series.windows(None), [window(11, 20), window(31, 40)]);
+
         let base = |hour| {
             series
                 .base_backup(&RecoveryTarget::Time(at(hour)))
                 .ok()
-                .map(|it| it.label.as_str())
+                .map(|backup| backup.label.as_str())
         };
         let expected = [
             None,
@@ -241,6 +245,7 @@ mod tests {
             Some("30"),
             Some("40"),
         ];
+
         assert_eq!([5, 11, 20, 25, 31, 40, 41].map(base), expected);
         assert!(
             series
@@ -256,6 +261,7 @@ mod tests {
                 .base_backup(&RecoveryTarget::Latest)
                 .is_err()
         );
+
         let gaps = [Lsn(10)..Lsn(20), Lsn(40)..Lsn(50)];
         let count = |(start, end)| later_gaps(&(Lsn(start)..Lsn(end)), &gaps);
         let expected = [Some(2), None, None, Some(1), Some(0)];
@@ -273,6 +279,7 @@ mod tests {
             series.base_backup(&RecoveryTarget::Latest).unwrap().label,
             "0"
         );
+
         series.backups.remove(0);
         assert_eq!(series.windows(Some(at(20))), []);
     }

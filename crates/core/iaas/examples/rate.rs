@@ -37,10 +37,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         )]
         .into(),
     );
-    let (start, length) = (
-        month.seconds().start,
-        (month.seconds().end - month.seconds().start) / INTERVALS,
-    );
+    let start = month.seconds().start;
+    let length = (month.seconds().end - month.seconds().start) / INTERVALS;
     let mut stored = Vec::new();
     for (machine, part) in
         (0..MACHINES).flat_map(|machine| (0..INTERVALS).map(move |part| (machine, part)))
@@ -53,10 +51,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             (Meter::Storage, 40),
         ]
         .into();
-        let (resource, start) = (
-            format!("machines/{scope}-m{machine}"),
-            start + part * length,
-        );
+        let resource = format!("machines/{scope}-m{machine}");
+        let start = start + part * length;
         stored.push(serde_json::to_vec(&Interval {
             payer,
             resource,

@@ -73,6 +73,7 @@ pub fn admit(
         new_uid,
     };
     let document = plan.add(new.clone(), old)?;
+
     // A unit counts toward the quota of every tenant that shares its application.
     let scopes: Vec<&str> = match &*new.kind {
         UnitSpec::KIND => {
@@ -80,9 +81,10 @@ pub fn admit(
                 .as_str()
                 .and_then(|name| inventory.applications.get(name));
             let own = application
-                .and_then(|it| it.spec.environment.as_deref())
+                .and_then(|application| application.spec.environment.as_deref())
                 .into_iter()
                 .flat_map(tenancy::scopes);
+
             inventory
                 .tenants
                 .keys()
@@ -97,6 +99,7 @@ pub fn admit(
             .collect(),
         _ => tenancy::scopes(new.name()).collect(),
     };
+
     for scope in scopes {
         if let Some(violation) = plan
             .inventory
@@ -111,6 +114,7 @@ pub fn admit(
             ));
         }
     }
+
     let needs_approval = needs_approval(&plan.inventory, &document, old);
     Ok(Admitted {
         document,
@@ -125,16 +129,14 @@ pub fn admit_deletion(
     old: &Document,
     now: Timestamp,
 ) -> Result<Option<bool>, Problem> {
-    let (name, approval) = (
-        old.name(),
-        inventory
-            .zone_of(old.name())
-            .is_none_or(|zone| zone.spec.approval),
-    );
+    let name = old.name();
+    let approval = inventory
+        .zone_of(old.name())
+        .is_none_or(|zone| zone.spec.approval);
     let dependents: Vec<&str> = match &*old.kind {
         NetworkSpec::KIND => {
             let live = within(&inventory.machines, tenancy::tenant(name))
-                .filter(|it| inventory.is_live(&it.metadata));
+                .filter(|machine| inventory.is_live(&machine.metadata));
             live.filter(|machine| network_of(machine) == name)
                 .map(Resource::name)
                 .collect()
@@ -146,15 +148,15 @@ pub fn admit_deletion(
         EnvironmentSpec::KIND if approval => inventory
             .contents(name)
             .into_iter()
-            .filter(|it| it.deleted_at.is_none())
-            .map(|it| it.name.as_str())
+            .filter(|metadata| metadata.deleted_at.is_none())
+            .map(|metadata| metadata.name.as_str())
             .collect(),
         PoolSpec::KIND => {
             let networks = inventory
                 .networks
                 .values()
-                .filter(|it| it.status.pool == name)
-                .map(|it| it.name());
+                .filter(|network| network.status.pool == name)
+                .map(|network| network.name());
             networks
                 .chain(
                     inventory
@@ -168,7 +170,7 @@ pub fn admit_deletion(
             if inventory
                 .price_lists
                 .get(name)
-                .is_some_and(|it| it.spec.effective_from <= now) =>
+                .is_some_and(|price_list| price_list.spec.effective_from <= now) =>
         {
             return Err(rejected(format!(
                 "{name} has taken effect; add a later price list to change prices"
@@ -176,12 +178,14 @@ pub fn admit_deletion(
         }
         _ => Vec::new(),
     };
+
     if !dependents.is_empty() {
         return Err(rejected(format!(
             "{name} is in use by {}; delete those first",
             join(dependents.iter().take(10))
         )));
     }
+
     Ok(match &*old.kind {
         // Closing a flow is always safe.
         FlowRuleSpec::KIND | ProjectSpec::KIND => Some(false),
@@ -207,52 +211,55 @@ pub fn undelete(
             .is_some_and(|(it, _)| it.deleted_at.is_none())
     };
     let found = match plural {
-        EnvironmentSpec::PLURAL => inventory.environments.get(name).map(|it| {
+        EnvironmentSpec::PLURAL => inventory.environments.get(name).map(|environment| {
             let spec = EnvironmentSpec {
                 expires_at: None,
-                ..it.spec.clone()
+                ..environment.spec.clone()
             };
             (
                 Resource {
                     spec,
-                    ..(**it).clone()
+                    ..(**environment).clone()
                 }
                 .to_document(),
                 None,
             )
         }),
-        VolumeSpec::PLURAL => inventory.volumes.get(name).map(|it| {
+        VolumeSpec::PLURAL => inventory.volumes.get(name).map(|volume| {
             let spec = VolumeSpec {
                 attachment: None,
-                ..it.spec
+                ..volume.spec
             };
             (
                 Resource {
                     spec,
-                    ..(**it).clone()
+                    ..(**volume).clone()
                 }
                 .to_document(),
                 None,
             )
         }),
-        MachineSpec::PLURAL => inventory.machines.get(name).map(|it| {
+        MachineSpec::PLURAL => inventory.machines.get(name).map(|machine| {
             let has_network = inventory
                 .networks
-                .get(&network_of(it))
-                .is_some_and(|it| it.metadata.deleted_at.is_none());
-            (it.to_document(), (!has_network).then(|| network_of(it)))
-        }),
-        SnapshotSpec::PLURAL => inventory.snapshots.get(name).map(|it| {
-            let (plural, source) = it.spec.source();
+                .get(&network_of(machine))
+                .is_some_and(|network| network.metadata.deleted_at.is_none());
             (
-                it.to_document(),
+                machine.to_document(),
+                (!has_network).then(|| network_of(machine)),
+            )
+        }),
+        SnapshotSpec::PLURAL => inventory.snapshots.get(name).map(|snapshot| {
+            let (plural, source) = snapshot.spec.source();
+            (
+                snapshot.to_document(),
                 (!is_live(plural, source)).then(|| source.to_owned()),
             )
         }),
         NetworkSpec::PLURAL => inventory
             .networks
             .get(name)
-            .map(|it| (it.to_document(), None)),
+            .map(|network| (network.to_document(), None)),
         _ => {
             return Err(invalid(
                 "params.kind",
@@ -260,14 +267,19 @@ pub fn undelete(
             ));
         }
     };
+
     let (mut document, dependency) = found
         .ok_or_else(|| Problem::new(Code::NotFound, format!("{plural}/{name} does not exist")))?;
-    let environment = inventory
-        .environment_of(name)
-        .filter(|it| it.name() != name && it.metadata.deleted_at.is_some());
-    if let Some(deleted) = environment.map(|it| it.name().to_owned()).or(dependency) {
+    let environment = inventory.environment_of(name).filter(|environment| {
+        environment.name() != name && environment.metadata.deleted_at.is_some()
+    });
+    if let Some(deleted) = environment
+        .map(|environment| environment.name().to_owned())
+        .or(dependency)
+    {
         return Err(rejected(format!("{deleted} is deleted; undelete it first")));
     }
+
     match inventory.purge_at(&document.metadata) {
         None => Err(rejected(format!("{name} is not deleted"))),
         Some(at) if at <= now + UNDELETE_MARGIN => Err(rejected(format!(
@@ -295,6 +307,7 @@ fn needs_approval(inventory: &Inventory, new: &Document, old: Option<&Document>)
     if old.is_some_and(|old| without_power(old) == without_power(new)) {
         return false;
     }
+
     match (&*new.kind, inventory.flow_rules.get(new.name())) {
         (FlowRuleSpec::KIND, Some(rule)) => {
             let FlowRuleSpec { from, to, .. } = &rule.spec;
@@ -337,6 +350,7 @@ impl<'a> Plan<'a> {
                 _ => new,
             };
         }
+
         self.inventory.insert(&new);
         Ok(new)
     }
@@ -358,6 +372,7 @@ impl<'a> Plan<'a> {
             old.map(Document::typed).transpose().map_err(corrupt)?,
         );
         rule(self, &mut typed, old.as_ref())?;
+
         Ok(typed.to_document())
     }
 
@@ -365,9 +380,12 @@ impl<'a> Plan<'a> {
     fn create<K: Kind>(&mut self, name: String, spec: K) -> Result<(), Problem> {
         dujiang_api::ids::check_name(&name)
             .map_err(|error| invalid("metadata.name", error.to_string()))?;
+
         let status = spec.initial_status(self.now);
         let mut resource = Resource::new(name, spec, status);
-        (resource.metadata.uid, resource.metadata.created_at) = ((self.new_uid)(), Some(self.now));
+        resource.metadata.uid = (self.new_uid)();
+        resource.metadata.created_at = Some(self.now);
+
         let document = self.add(resource.to_document(), None)?;
         self.created.push(document);
         Ok(())
@@ -385,35 +403,42 @@ impl<'a> Plan<'a> {
         } else if is_scope || is_content {
             new.metadata.finalizers.clear();
         }
+
         if !is_scope && !is_content {
             return Ok(());
         }
+
         if !self.inventory.is_live(&new.metadata) {
             let remedy = "restore it with `dujiang undelete`, or wait until it is purged";
             return Err(rejected(format!(
                 "{name} or its environment is deleted; {remedy}"
             )));
         }
+
         let tenant = tenancy::tenant(&name);
         let counts = [
             self.inventory.contents(tenant).len(),
             within(&self.inventory.environments, tenant).count(),
             within(&self.inventory.projects, tenant).count(),
         ];
+
         if old.is_none() && counts.iter().any(|count| *count >= PER_TENANT_MAX) {
             return Err(Problem::new(
                 Code::QuotaExceeded,
                 format!("{tenant} has {PER_TENANT_MAX} resources; delete some"),
             ));
         }
+
         // An owner reference could keep an administrator from deleting a catalog entry.
         new.metadata.owners.clear();
+
         let zone = self
             .inventory
             .environment_of(&name)
-            .map(|it| it.spec.zone.as_str())
+            .map(|environment| environment.spec.zone.as_str())
             .or(new.spec["zone"].as_str());
         let mut scopes = tenancy::scopes(&name);
+
         for (label, value) in [
             ("tenant", scopes.next()),
             ("project", scopes.next()),
@@ -428,6 +453,7 @@ impl<'a> Plan<'a> {
                 None => new.metadata.labels.remove(label),
             };
         }
+
         Ok(())
     }
 
@@ -462,6 +488,7 @@ impl<'a> Plan<'a> {
             memory_mib: requested.memory_mib.saturating_sub(before.memory_mib),
             ..Allocation::storage(requested.storage_gib.saturating_sub(before.storage_gib))
         };
+
         if allocation != Allocation::default() {
             placement::require_pool(
                 &self.inventory,
@@ -473,9 +500,11 @@ impl<'a> Plan<'a> {
                 },
             )?;
         }
+
         if status.state == ProvisionState::Failed {
             status.state = ProvisionState::Pending;
         }
+
         set_ready(
             &mut status.conditions,
             ConditionStatus::False,
@@ -490,7 +519,8 @@ impl<'a> Plan<'a> {
         new: &mut Object<MachineSpec>,
         old: Option<&Object<MachineSpec>>,
     ) -> Result<(), Problem> {
-        let (zone, spec) = (self.zone(new.name()), new.spec.clone());
+        let zone = self.zone(new.name());
+        let spec = new.spec.clone();
         let catalog = self
             .inventory
             .zones
@@ -501,6 +531,7 @@ impl<'a> Plan<'a> {
             .unwrap_or_default();
         let is_offered =
             flavors.contains(&spec.flavor) || old.is_some_and(|old| old.spec.flavor == spec.flavor);
+
         let flavor = self
             .inventory
             .flavors
@@ -515,6 +546,7 @@ impl<'a> Plan<'a> {
                 ),
             )
         };
+
         let requested = flavor
             .ok_or_else(|| not_offered("spec.flavor", &spec.flavor, &flavors))?
             .spec
@@ -526,9 +558,11 @@ impl<'a> Plan<'a> {
             );
             return Err(invalid("spec.flavor", message));
         }
+
         if old.is_some() {
             return self.reserve(&mut new.status, requested, None);
         }
+
         if let Some(name) = &spec.image {
             let image = self
                 .inventory
@@ -547,6 +581,7 @@ impl<'a> Plan<'a> {
                 ));
             }
         }
+
         let name = network_of(new);
         if spec.network.is_none() && !self.inventory.networks.contains_key(&name) {
             let needs = Needs {
@@ -562,6 +597,7 @@ impl<'a> Plan<'a> {
             );
             self.create(name.clone(), NetworkSpec { data_center })?;
         }
+
         let network = self
             .inventory
             .networks
@@ -577,6 +613,7 @@ impl<'a> Plan<'a> {
         new.status.address = Some(placement::free_address(&self.inventory, network)?);
         self.reserve(&mut new.status, requested, Some(&spec))?;
         new.status.member = placement::exclusive_member(&self.inventory, new)?;
+
         Ok(())
     }
 
@@ -585,15 +622,14 @@ impl<'a> Plan<'a> {
         new: &mut Object<VolumeSpec>,
         old: Option<&Object<VolumeSpec>>,
     ) -> Result<(), Problem> {
-        let (field, allocation) = (
-            "spec.attachment.machine",
-            Allocation::storage(new.spec.size_gib),
-        );
+        let field = "spec.attachment.machine";
+        let allocation = Allocation::storage(new.spec.size_gib);
         let machine = new
             .spec
             .machine()
             .map(|name| self.live(field, MachineSpec::PLURAL, name))
             .transpose()?;
+
         match (machine, old) {
             (Some(machine), None) => new.status.pool = machine.pool,
             (Some(machine), Some(_)) if machine.pool != new.status.pool => {
@@ -623,6 +659,7 @@ impl<'a> Plan<'a> {
             }
             (_, Some(_)) => {}
         }
+
         if let Some(attachment) = &new.spec.attachment {
             let mut others = self
                 .inventory
@@ -637,6 +674,7 @@ impl<'a> Plan<'a> {
                 ));
             }
         }
+
         self.reserve(&mut new.status, allocation, None)
     }
 
@@ -652,6 +690,7 @@ impl<'a> Plan<'a> {
                 "{name} has not been created yet; wait until it is ready"
             )));
         }
+
         new.status.pool = source.pool;
         self.reserve(
             &mut new.status,
@@ -672,6 +711,7 @@ impl<'a> Plan<'a> {
                 format!("{environment} has {NETWORKS_MAX} networks; delete one"),
             ));
         }
+
         let needs = Needs {
             data_center: new.spec.data_center.as_ref(),
             ..Needs::default()
@@ -679,6 +719,7 @@ impl<'a> Plan<'a> {
         let pool = placement::choose_pool(&self.inventory, &self.zone(environment), &needs)?;
         new.status.address = Some(placement::free_subnet(&self.inventory, pool)?.to_string());
         pool.name().clone_into(&mut new.status.pool);
+
         self.reserve(&mut new.status, Allocation::default(), None)
     }
 
@@ -697,18 +738,19 @@ impl<'a> Plan<'a> {
                 )
             })
         };
-        let (from, to) = (
-            environment("spec.from", &new.spec.from)?,
-            environment("spec.to", &new.spec.to)?,
-        );
+
+        let from = environment("spec.from", &new.spec.from)?;
+        let to = environment("spec.to", &new.spec.to)?;
         if from.name() == to.name() {
             return Err(invalid(
                 "spec.from",
                 "traffic within an environment needs no rule".to_owned(),
             ));
         }
+
         new.status.from_uid.clone_from(&from.metadata.uid);
-        (new.status.from_zone, new.status.to_zone) = (from.spec.zone.clone(), to.spec.zone.clone());
+        new.status.from_zone = from.spec.zone.clone();
+        new.status.to_zone = to.spec.zone.clone();
         Ok(())
     }
 
@@ -739,9 +781,11 @@ impl<'a> Plan<'a> {
         if new.spec.expires_at.is_some_and(|expiry| expiry <= self.now) {
             return Err(invalid("spec.expires_at", "is in the past".to_owned()));
         }
+
         let Some(name) = new.spec.template.as_ref().filter(|_| old.is_none()) else {
             return Ok(());
         };
+
         let unknown = || {
             invalid(
                 "spec.template",
@@ -755,12 +799,15 @@ impl<'a> Plan<'a> {
             .ok_or_else(unknown)?
             .spec
             .clone();
+
         if new.spec.quota == Quota::default() {
             new.spec.quota = template.quota;
         }
+
         self.inventory.insert(&new.to_document());
         for (suffix, machine) in template.machines {
-            let (flavor, user_data) = (machine.flavor, machine.user_data);
+            let flavor = machine.flavor;
+            let user_data = machine.user_data;
             let kind = self
                 .inventory
                 .images
@@ -774,8 +821,10 @@ impl<'a> Plan<'a> {
                 user_data,
                 ..MachineSpec::default()
             };
+
             self.create(format!("{}-{suffix}", new.name()), spec)?;
         }
+
         Ok(())
     }
 
@@ -792,8 +841,9 @@ impl<'a> Plan<'a> {
                 .filter(|other| other.name() != new.name());
             let taken: u64 = others
                 .filter_map(|other| other.spec.shares.get(application))
-                .map(|it| u64::from(*it))
+                .map(|share| u64::from(*share))
                 .sum();
+
             if taken + u64::from(*percent) > 100 {
                 return Err(invalid(
                     &format!("spec.shares.{application}"),

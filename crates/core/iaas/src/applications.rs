@@ -29,27 +29,31 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
             "an environment with applications cannot expire",
         );
     }
+
     let Some(name) = new.spec["environment"]
         .as_str()
         .filter(|_| new.kind == ApplicationSpec::KIND)
     else {
         return Ok(());
     };
+
     let environment = inventory
         .environments
         .get(name)
-        .filter(|it| it.metadata.deleted_at.is_none());
+        .filter(|environment| environment.metadata.deleted_at.is_none());
     require(
         environment.is_some(),
         "spec.environment",
         "does not exist; see `dujiang get environments`",
     )?;
-    let expires = environment.is_some_and(|it| it.spec.expires_at.is_some());
+
+    let expires = environment.is_some_and(|environment| environment.spec.expires_at.is_some());
     require(
         !expires,
         "spec.environment",
         "expires; applications need a permanent environment",
     )?;
+
     let is_dev_test = environment.is_some_and(|environment| environment.spec.zone == DEV_TEST);
     let is_shared = new
         .typed::<ApplicationSpec>()
@@ -59,6 +63,7 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
         "spec.hostnames",
         "an application in dev/test cannot share the hostnames of production; use its own instead of `*` or `sdk`",
     )?;
+
     for field in ["memory_mib", "cpu_millis"] {
         require(
             !new.spec[field].is_null(),
@@ -66,8 +71,9 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
             "is required for the environment's quota",
         )?;
     }
+
     let values = tenancy::scopes(name)
-        .chain(environment.map(|it| it.spec.zone.as_str()))
+        .chain(environment.map(|environment| environment.spec.zone.as_str()))
         .map(str::to_owned);
     new.metadata.labels.extend(
         ["tenant", "project", "environment", "zone"]
@@ -75,6 +81,7 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
             .into_iter()
             .zip(values),
     );
+
     Ok(())
 }
 
@@ -88,7 +95,7 @@ pub fn admit_api_use(
         inventory
             .applications
             .get(name)
-            .is_some_and(|it| inventory.application_zone(&it.spec) == DEV_TEST)
+            .is_some_and(|application| inventory.application_zone(&application.spec) == DEV_TEST)
     };
     let provider_is_dev_test = is_dev_test(api.application.as_str());
     require(
@@ -96,6 +103,7 @@ pub fn admit_api_use(
         "spec.zone",
         "an application in dev/test cannot publish an API",
     )?;
+
     if let Some(consumer) = consumer {
         require(
             is_dev_test(consumer) == provider_is_dev_test,
@@ -108,5 +116,6 @@ pub fn admit_api_use(
             "is not published; see `dujiang api publish`",
         )?;
     }
+
     Ok(api.zone.is_some())
 }

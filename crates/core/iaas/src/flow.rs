@@ -69,18 +69,20 @@ pub fn gateway(subnet: Ipv4Net) -> Ipv4Addr {
 pub fn resolve(inventory: &Inventory, name: &str) -> Option<Vec<Ipv4Net>> {
     let environment = inventory
         .environment_of(name)
-        .filter(|it| it.metadata.deleted_at.is_none())?
+        .filter(|environment| environment.metadata.deleted_at.is_none())?
         .name();
     let is_environment = environment == name;
     let external = within(&inventory.external_systems, environment)
-        .filter(|it| is_environment || it.name() == name);
-    let mut addresses: Vec<Ipv4Net> = external.map(|it| it.spec.address.into()).collect();
+        .filter(|system| is_environment || system.name() == name);
+    let mut addresses: Vec<Ipv4Net> = external.map(|system| system.spec.address.into()).collect();
+
     if is_environment {
         addresses.extend(
             within(&inventory.networks, name).filter_map(|network| address_of(&network.status)),
         );
         return Some(addresses);
     }
+
     let machine = inventory
         .machines
         .get(name)
@@ -104,13 +106,12 @@ fn active_rules(inventory: &Inventory) -> impl Iterator<Item = &Object<FlowRuleS
 
 /// Compiles the ACL of a network.
 pub fn acl(inventory: &Inventory, network: &Object<NetworkSpec>) -> BTreeSet<AclRule> {
-    let (mut rules, environment) = (
-        BTreeSet::new(),
-        tenancy::environment(network.name()).unwrap_or_default(),
-    );
+    let mut rules = BTreeSet::new();
+    let environment = tenancy::environment(network.name()).unwrap_or_default();
     let Some(subnet) = address_of(&network.status) else {
         return rules;
     };
+
     let mut allow = |from: &str, to: &str, service: Option<(Protocol, BTreeSet<u16>)>| {
         let [sources, destinations] =
             [from, to].map(|name| resolve(inventory, name).unwrap_or_default());
@@ -133,6 +134,7 @@ pub fn acl(inventory: &Inventory, network: &Object<NetworkSpec>) -> BTreeSet<Acl
             }
         }
     };
+
     allow(environment, environment, None);
     for FlowRuleSpec {
         from,
@@ -149,6 +151,7 @@ pub fn acl(inventory: &Inventory, network: &Object<NetworkSpec>) -> BTreeSet<Acl
             allow(from, to, Some((*protocol, ports.clone())));
         }
     }
+
     rules
 }
 
@@ -179,9 +182,11 @@ pub fn check(
         environment
             .ok_or_else(|| format!("{name} is not an environment, machine or external system"))
     };
-    let (source, destination) = (environment(from)?, environment(to)?);
+    let source = environment(from)?;
+    let destination = environment(to)?;
     let matches =
         |pattern: &str, name: &str| pattern == name || tenancy::environment(name) == Some(pattern);
+
     let rule = active_rules(inventory).find(|Object::<FlowRuleSpec> { spec, .. }| {
         matches(&spec.from, from)
             && matches(&spec.to, to)
@@ -197,6 +202,7 @@ pub fn check(
             from, source.spec.zone, to, destination.spec.zone
         ),
     };
+
     let is_current = |network: &Object<NetworkSpec>| {
         is_ready(&network.status.conditions)
             && acl(inventory, network)
@@ -208,6 +214,7 @@ pub fn check(
         .into_iter()
         .flat_map(|name| networks_of(inventory, name))
         .collect();
+
     Ok(FlowVerdict {
         allowed: is_internal || rule.is_some(),
         rule: rule

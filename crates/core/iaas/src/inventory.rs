@@ -147,12 +147,18 @@ impl Inventory {
     /// The metadata and status of a machine, volume or snapshot.
     pub fn workload(&self, plural: &str, name: &str) -> Option<(&ObjectMeta, &ProvisionStatus)> {
         match plural {
-            MachineSpec::PLURAL => self.machines.get(name).map(|it| (&it.metadata, &it.status)),
-            VolumeSpec::PLURAL => self.volumes.get(name).map(|it| (&it.metadata, &it.status)),
+            MachineSpec::PLURAL => self
+                .machines
+                .get(name)
+                .map(|machine| (&machine.metadata, &machine.status)),
+            VolumeSpec::PLURAL => self
+                .volumes
+                .get(name)
+                .map(|volume| (&volume.metadata, &volume.status)),
             SnapshotSpec::PLURAL => self
                 .snapshots
                 .get(name)
-                .map(|it| (&it.metadata, &it.status)),
+                .map(|snapshot| (&snapshot.metadata, &snapshot.status)),
             _ => None,
         }
     }
@@ -160,13 +166,14 @@ impl Inventory {
     /// The metadata of everything that lies within a scope's environments.
     pub fn contents(&self, scope: &str) -> Vec<&ObjectMeta> {
         let mut all: Vec<_> = within(&self.machines, scope)
-            .map(|it| &it.metadata)
+            .map(|machine| &machine.metadata)
             .collect();
-        all.extend(within(&self.volumes, scope).map(|it| &it.metadata));
-        all.extend(within(&self.snapshots, scope).map(|it| &it.metadata));
-        all.extend(within(&self.networks, scope).map(|it| &it.metadata));
-        all.extend(within(&self.external_systems, scope).map(|it| &it.metadata));
-        all.extend(within(&self.flow_rules, scope).map(|it| &it.metadata));
+        all.extend(within(&self.volumes, scope).map(|volume| &volume.metadata));
+        all.extend(within(&self.snapshots, scope).map(|snapshot| &snapshot.metadata));
+        all.extend(within(&self.networks, scope).map(|network| &network.metadata));
+        all.extend(within(&self.external_systems, scope).map(|system| &system.metadata));
+        all.extend(within(&self.flow_rules, scope).map(|rule| &rule.metadata));
+
         all
     }
 
@@ -179,7 +186,7 @@ impl Inventory {
         self.applications
             .values()
             .map(AsRef::as_ref)
-            .filter(move |it| it.spec.environment.as_ref().is_some_and(is_inside))
+            .filter(move |application| application.spec.environment.as_ref().is_some_and(is_inside))
     }
 
     /// The hosts on which an application runs, counting at least one per data center.
@@ -210,18 +217,26 @@ impl Inventory {
             shares.is_some_and(|shares| shares.contains_key(application))
                 || self
                     .applications_in(scope)
-                    .any(|it| it.name() == application)
+                    .any(|candidate| candidate.name() == application)
         };
-        let (mut cpu_millis, mut memory_mib) = (0_u64, 0);
-        for spec in self.applications_in(scope).map(|it| &it.spec) {
-            let (hosts, instances) = (self.host_count(spec), u64::from(spec.instances));
+        let mut cpu_millis = 0_u64;
+        let mut memory_mib = 0;
+
+        for spec in self
+            .applications_in(scope)
+            .map(|application| &application.spec)
+        {
+            let hosts = self.host_count(spec);
+            let instances = u64::from(spec.instances);
             cpu_millis += hosts * instances * u64::from(spec.cpu_millis.unwrap_or_default());
+
             let cache = spec
                 .cache
                 .map_or(0_u64, |cache| u64::from(cache.memory_mib));
             memory_mib +=
                 hosts * (instances * u64::from(spec.memory_mib.unwrap_or_default()) + cache);
         }
+
         let databases = self
             .units
             .values()
@@ -232,14 +247,16 @@ impl Inventory {
                 .values()
                 .any(|unit| unit.spec.application.as_str() == name)
         };
+
         let databases = databases
             + self
                 .applications_in(scope)
-                .filter(|it| it.spec.database && !has_unit(it.name()))
+                .filter(|application| application.spec.database && !has_unit(application.name()))
                 .count() as u64;
-        let machines = within(&self.machines, scope).map(|it| it.status.requested);
-        let volumes = within(&self.volumes, scope).map(|it| it.status.requested);
-        let snapshots = within(&self.snapshots, scope).map(|it| it.status.requested);
+        let machines = within(&self.machines, scope).map(|machine| machine.status.requested);
+        let volumes = within(&self.volumes, scope).map(|volume| volume.status.requested);
+        let snapshots = within(&self.snapshots, scope).map(|snapshot| snapshot.status.requested);
+
         machines
             .chain(volumes)
             .chain(snapshots)
@@ -254,11 +271,14 @@ impl Inventory {
 
     /// The quota of a tenant, project or environment.
     pub fn quota(&self, scope: &str) -> Quota {
-        let tenant = self.tenants.get(scope).map(|it| it.spec.quota);
-        let project = self.projects.get(scope).map(|it| it.spec.quota);
+        let tenant = self.tenants.get(scope).map(|tenant| tenant.spec.quota);
+        let project = self.projects.get(scope).map(|project| project.spec.quota);
         tenant
             .or(project)
-            .or(self.environments.get(scope).map(|it| it.spec.quota))
+            .or(self
+                .environments
+                .get(scope)
+                .map(|environment| environment.spec.quota))
             .unwrap_or_default()
     }
 

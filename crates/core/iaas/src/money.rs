@@ -15,10 +15,11 @@ fn parse(text: &str, scale: usize) -> Result<i128, String> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let (integer, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
     let is_valid = |part: &str, max| {
-        (1..=max).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit())
+        (1..=max).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
     };
     let sign = &text[..text.len() - digits.len()];
     let units = format!("{sign}{integer}{fraction:0<scale$}").parse().ok();
+
     units
         .filter(|_| is_valid(integer, INTEGER_DIGITS_MAX) && is_valid(fraction, scale))
         .ok_or_else(|| {

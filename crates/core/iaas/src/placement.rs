@@ -35,10 +35,12 @@ pub(crate) fn check_pool(
     pool: &Object<PoolSpec>,
     needs: &Needs,
 ) -> Result<(), String> {
-    let (name, allocated) = (pool.name(), inventory.allocated(pool.name()));
+    let name = pool.name();
+    let allocated = inventory.allocated(pool.name());
     if !is_ready(&pool.status.conditions) {
         return Err(format!("pool {name} is not ready"));
     }
+
     if let Some(violation) =
         Quota::of_capacity(pool.status.capacity).violation(allocated, allocated + needs.allocation)
     {
@@ -47,14 +49,17 @@ pub(crate) fn check_pool(
             violation.split(':').next().unwrap_or_default()
         ));
     }
+
     let Some(machine) = needs.machine else {
         return Ok(());
     };
+
     if machine.kind == MachineType::VirtualMachine && !pool.status.virtual_machines {
         return Err(format!(
             "pool {name} cannot run virtual machines, because its hosts lack KVM or QEMU; use a container"
         ));
     }
+
     match machine
         .image
         .as_ref()
@@ -100,6 +105,7 @@ pub(crate) fn choose_pool<'a>(
                 .map_err(|reason| reasons.push(reason))
                 .is_ok()
     });
+
     let best = pools.max_by_key(|pool| {
         pool.status
             .capacity
@@ -127,7 +133,7 @@ pub(crate) fn free_subnet(
     let used: BTreeSet<Ipv4Net> = inventory
         .networks
         .values()
-        .filter_map(|it| address_of(&it.status))
+        .filter_map(|network| address_of(&network.status))
         .collect();
     let mut subnets = pool
         .spec
@@ -136,6 +142,7 @@ pub(crate) fn free_subnet(
         .subnets(SUBNET_PREFIX)
         .into_iter()
         .flatten();
+
     subnets
         .find(|subnet| !used.contains(subnet))
         .ok_or_else(|| no_capacity(format!("pool {} has no free subnet", pool.name())))
@@ -157,6 +164,7 @@ pub(crate) fn free_address(
         .into_iter()
         .flat_map(|subnet| subnet.hosts().skip(1))
         .map(|ip| ip.to_string());
+
     let full = || {
         Problem::new(
             Code::NoCapacity,
@@ -176,6 +184,7 @@ pub(crate) fn exclusive_member(
     let Some(group) = &machine.spec.anti_affinity else {
         return Ok(None);
     };
+
     let pool = inventory
         .networks
         .get(&network_of(machine))
@@ -193,6 +202,7 @@ pub(crate) fn exclusive_member(
     let mut members = pool.iter().flat_map(|pool| &pool.status.members);
     let free =
         members.find(|(name, state)| **state == MemberState::Online && !taken.contains(name));
+
     let full = || {
         no_capacity(format!(
             "every online host already has a machine of the anti-affinity group {group}"

@@ -9,26 +9,26 @@ use crate::kinds::{PoolSpec, SnapshotSpec};
 
 dujiang_api::params! {
     /// Reverts a machine's root disk or a volume to a snapshot. Later changes are lost.
-    RestoreSnapshot = "restore-snapshot", |p| Target::new(SnapshotSpec::PLURAL, &p.snapshot), {
+    RestoreSnapshot = "restore-snapshot", |params| Target::new(SnapshotSpec::PLURAL, &params.snapshot), {
         /// The snapshot.
         pub snapshot: String,
     }
     /// Cancels the deletion of an environment, machine, volume, snapshot or network within its retention period.
-    Undelete = "undelete", |p| Target::new(&p.kind, &p.object), {
+    Undelete = "undelete", |params| Target::new(&params.kind, &params.object), {
         /// The plural of its kind.
         pub kind: String,
         /// Its name.
         pub object: String,
     }
     /// Evacuates a member of a pool's Incus cluster.
-    DrainMember = "drain-member", |p| Target::new(PoolSpec::PLURAL, &p.pool), {
+    DrainMember = "drain-member", |params| Target::new(PoolSpec::PLURAL, &params.pool), {
         /// The pool.
         pub pool: String,
         /// The cluster member.
         pub member: String,
     }
     /// Returns a drained member to service, with the machines that it had.
-    UndrainMember = "undrain-member", |p| Target::new(PoolSpec::PLURAL, &p.pool), {
+    UndrainMember = "undrain-member", |params| Target::new(PoolSpec::PLURAL, &params.pool), {
         /// The pool.
         pub pool: String,
         /// The cluster member.

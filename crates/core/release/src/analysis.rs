@@ -88,6 +88,7 @@ impl AnalysisSpec {
                 "checks: at most 8 are allowed, each with min, max or max_ratio",
             ),
         ];
+
         rules
             .iter()
             .filter(|(is_valid, _)| !is_valid)
@@ -183,19 +184,20 @@ impl StepAnalysis {
         baseline: &TrackSample,
         now: Timestamp,
     ) -> Decision {
-        let (elapsed, duration) = (
-            now.duration_since(self.window_at),
-            SignedDuration::from_secs(duration_s.into()),
-        );
-        (self.stable, self.canary) = (seen.stable, seen.canary);
+        let elapsed = now.duration_since(self.window_at);
+        let duration = SignedDuration::from_secs(duration_s.into());
+        self.stable = seen.stable;
+        self.canary = seen.canary;
         if self.stable.requests() < spec.min_requests.into() {
             self.stable.add(baseline);
         }
+
         if elapsed.as_secs() / RECENT.as_secs() > self.marked {
             self.marked = elapsed.as_secs() / RECENT.as_secs();
             self.marks.push(self.canary.clone());
             self.marks.drain(..self.marks.len().saturating_sub(2));
         }
+
         let recent = self.marks.first().and_then(|mark| self.canary.since(mark));
         let checks: Vec<_> = spec
             .checks
@@ -206,10 +208,11 @@ impl StepAnalysis {
         let proven =
             |canary: &TrackSample| regression(spec, canary, &self.stable, Z_CANARY, Z_STABLE);
         let failure = proven(&self.canary).or_else(|| proven(recent.as_ref()?));
+
         let failure = seen
             .crash
             .or(failure)
-            .or_else(|| checks.iter().find_map(|it| it.clone().ok()?));
+            .or_else(|| checks.iter().find_map(|check| check.clone().ok()?));
         if let Some(reason) = failure {
             let is_confirmed =
                 now.duration_since(*self.failing_since.get_or_insert(now)) >= CONFIRMATION;
@@ -220,6 +223,7 @@ impl StepAnalysis {
                 Decision::Wait(reason)
             };
         }
+
         self.failing_since = None;
         let requests = self.canary.requests();
         let doubt = (requests < spec.min_requests.into())
@@ -232,6 +236,7 @@ impl StepAnalysis {
             .or_else(|| checks.into_iter().find_map(Result::err))
             .or_else(|| regression(spec, &self.canary, &self.stable, 0.0, 0.0));
         self.note = doubt.clone().unwrap_or_default();
+
         match doubt {
             _ if self.is_passed => Decision::Pass,
             Some(reason)
@@ -251,7 +256,7 @@ impl StepAnalysis {
 impl MetricCheck {
     /// The violated limit, if any. Fails if a value that it needs is missing or not finite.
     fn violation(&self, values: [Option<f64>; 2]) -> Result<Option<String>, String> {
-        let [canary, stable] = values.map(|value| value.filter(|it| it.is_finite()));
+        let [canary, stable] = values.map(|value| value.filter(|value| value.is_finite()));
         let missing = || {
             format!(
                 "missing data: the query of {} does not yield one number",
@@ -263,6 +268,7 @@ impl MetricCheck {
             .max_ratio
             .map(|ratio| stable.map(|stable| ratio * stable).ok_or_else(missing))
             .transpose()?;
+
         let above = self
             .max
             .into_iter()
@@ -273,6 +279,7 @@ impl MetricCheck {
             .min
             .filter(|min| canary < *min)
             .map(|min| format!("below {min}"));
+
         Ok(above
             .or(below)
             .map(|limit| format!("{} is {canary}, {limit}", self.name)))
@@ -287,7 +294,8 @@ fn regression(
     z_canary: f64,
     z_stable: f64,
 ) -> Option<String> {
-    let (total, stable_total) = (canary.requests(), stable.requests());
+    let total = canary.requests();
+    let stable_total = stable.requests();
     let exceeds = |count, stable_count, tolerance: f64| {
         wilson(count, total, -z_canary) > wilson(stable_count, stable_total, z_stable) + tolerance
     };
@@ -296,6 +304,7 @@ fn regression(
             "{count} of the canary's {total} requests {what}, and {stable_count} of the stable version's {stable_total}"
         )
     };
+
     if exceeds(
         canary.errors,
         stable.errors,
@@ -303,10 +312,12 @@ fn regression(
     ) {
         return Some(describe(canary.errors, stable.errors, "failed"));
     }
+
     let slow_ms = stable
         .p95_ms()
         .saturating_mul(spec.max_latency_ratio)
         .max(SLOW_MS_MIN);
+
     // A bucket counts only if all its requests are slow. The gateway's bounds are at most 2.5 times apart.
     let [slow, stable_slow] =
         [canary, stable].map(|sample| sample.slower_than((slow_ms / 2).saturating_mul(5) - 1));
@@ -323,7 +334,8 @@ fn wilson(count: u64, total: u64, z: f64) -> f64 {
     if total == 0 {
         return 0.0;
     }
-    let (n, p) = (total as f64, count.min(total) as f64 / total as f64);
+    let n = total as f64;
+    let p = count.min(total) as f64 / total as f64;
     (p + z * z / (2.0 * n) + z * (p * (1.0 - p) / n + z * z / (4.0 * n * n)).sqrt())
         / (1.0 + z * z / n)
 }
@@ -345,7 +357,8 @@ mod tests {
 
     /// Simulates a step of 30 seconds with 20 canary and 180 stable requests per second, and returns its first decision after `earliest`.
     fn simulate(seed: u64, earliest: i64, canary: impl Fn(i64) -> Behavior) -> (i64, Decision) {
-        let (mut random, mut seen) = (ChaCha8Rng::seed_from_u64(seed), Observation::default());
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut seen = Observation::default();
         let mut step = StepAnalysis::new(String::new(), 0, second(0));
         for now in 1.. {
             for (sample, count, (errors, latency_ms)) in [
@@ -376,6 +389,7 @@ mod tests {
                 decision => return (now, decision),
             }
         }
+
         unreachable!()
     }
 
@@ -429,6 +443,7 @@ mod tests {
             checks: vec![check],
             ..AnalysisSpec::default()
         };
+
         for (requests, values, expected) in [
             (100, [Some(2.0), Some(1.0)], ""),
             (100, [Some(3.0), Some(1.0)], "declines is 3, above 2"),
@@ -446,6 +461,7 @@ mod tests {
                 checks: vec![values],
                 ..Observation::default()
             };
+
             let mut step = StepAnalysis::new(String::new(), 0, second(0));
             match [1, 700].map(|now| {
                 step.evaluate(&spec, 0, seen.clone(), &TrackSample::default(), second(now))

@@ -41,14 +41,16 @@ impl DeliveryMetrics {
         let recent = || {
             deployments
                 .iter()
-                .filter(|it| now.duration_since(it.at) <= PERIOD)
+                .filter(|deployment| now.duration_since(deployment.at) <= PERIOD)
         };
         let sorted = |field: fn(&Deployment) -> Option<i64>| {
             let mut values: Vec<i64> = recent().filter_map(field).collect();
             values.sort_unstable();
             values
         };
-        let (lead_times, recoveries) = (sorted(|it| it.lead_time_s), sorted(|it| it.recovery_s));
+
+        let lead_times = sorted(|change| change.lead_time_s);
+        let recoveries = sorted(|change| change.recovery_s);
         let median = |values: &[i64]| values.get(values.len() / 2).copied();
         Self {
             deployments: lead_times.len(),
@@ -79,6 +81,7 @@ mod tests {
             lead_time_s,
             recovery_s,
         });
+
         let expected = DeliveryMetrics {
             deployments: 3,
             lead_time_s: Some(20),

@@ -8,9 +8,9 @@ use dujiang_api::migration::Migration;
 pub fn expand_count(migrations: &[Migration], applied: i32) -> Result<usize, String> {
     let first_contract = migrations
         .iter()
-        .position(|it| it.version > applied && it.is_contract());
+        .position(|migration| migration.version > applied && migration.is_contract());
     let (expand, rest) = migrations.split_at(first_contract.unwrap_or(migrations.len()));
-    match rest.iter().find(|it| !it.is_contract()) {
+    match rest.iter().find(|migration| !migration.is_contract()) {
         None => Ok(expand.len()),
         Some(late) => Err(format!(
             "migration {} must run before the rollout, but follows the contract migration {}; first promote a release that ends with that one",
@@ -21,10 +21,10 @@ pub fn expand_count(migrations: &[Migration], applied: i32) -> Result<usize, Str
 
 /// Fails if the databases have a contract migration that a release does not know, and which may therefore break it.
 pub fn check_compatible(release: &[Migration], stored: &[Migration]) -> Result<(), String> {
-    let known = release.last().map_or(0, |it| it.version);
+    let known = release.last().map_or(0, |migration| migration.version);
     match stored
         .iter()
-        .find(|it| it.version > known && it.is_contract())
+        .find(|migration| migration.version > known && migration.is_contract())
     {
         None => Ok(()),
         Some(contract) => Err(format!(
@@ -71,6 +71,7 @@ mod tests {
                 "{kinds}"
             );
         }
+
         assert!(check_compatible(&migrations("ec"), &migrations("ece")).is_ok());
         assert!(check_compatible(&migrations("e"), &migrations("ece")).is_err());
     }

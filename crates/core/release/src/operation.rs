@@ -18,7 +18,7 @@ fn target(pipeline: &str) -> Target {
 
 params! {
     /// Builds, tests and checks a commit, and creates a release.
-    RunPipeline = "pipeline-run", |p| target(&p.pipeline), {
+    RunPipeline = "pipeline-run", |params| target(&params.pipeline), {
         /// The pipeline.
         pub pipeline: String,
         /// The commit that a poll or a webhook found. Users always build the head of the branch.
@@ -26,14 +26,14 @@ params! {
         pub commit: Option<String>,
     }
     /// Promotes a release to a stage. Outside the dev/test zone it requires approval.
-    Promote = "rollout", |p| target(pipeline_of(&p.release)), {
+    Promote = "rollout", |params| target(pipeline_of(&params.release)), {
         /// The release.
         pub release: String,
         /// The stage.
         pub stage: String,
     }
     /// Promotes a release without approval or pauses, and despite a freeze window. Verification and analysis still apply.
-    PromoteInEmergency = "emergency-rollout", |p| target(pipeline_of(&p.release)), {
+    PromoteInEmergency = "emergency-rollout", |params| target(pipeline_of(&params.release)), {
         /// The release.
         pub release: String,
         /// The stage.
@@ -42,14 +42,14 @@ params! {
         pub reason: String,
     }
     /// Restores a stage's previous release, and suspends automatic promotion to it.
-    RollBackRelease = "rollback", |p| target(pipeline_of(&p.release)), {
+    RollBackRelease = "rollback", |params| target(pipeline_of(&params.release)), {
         /// The previous release.
         pub release: String,
         /// The stage.
         pub stage: String,
     }
     /// Resumes automatic promotion to a stage that was rolled back.
-    LiftHold = "lift-hold", |p| target(&p.pipeline), {
+    LiftHold = "lift-hold", |params| target(&params.pipeline), {
         /// The pipeline.
         pub pipeline: String,
         /// The stage.
@@ -69,6 +69,7 @@ pub fn rollout_of(spec: &OperationSpec) -> Option<Promote> {
                 .to_owned(),
         )
     };
+
     Some(Promote {
         release: text("release")?,
         stage: text("stage")?,

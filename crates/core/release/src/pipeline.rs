@@ -159,6 +159,7 @@ impl CanaryStep {
             .iter()
             .cloned()
             .chain(self.units.iter().map(ToString::to_string));
+
         if self.has_customers() {
             join(names.chain(percent))
         } else {
@@ -207,9 +208,10 @@ impl PipelineSpec {
         let index = index.ok_or_else(|| {
             format!(
                 "there is no stage {name}; use one of {}",
-                join(self.stages.iter().map(|it| &it.name))
+                join(self.stages.iter().map(|stage| &stage.name))
             )
         })?;
+
         Ok((
             &self.stages[index],
             index.checked_sub(1).map(|previous| &self.stages[previous]),
@@ -250,6 +252,7 @@ impl Kind for PipelineSpec {
         if let Some(source) = source {
             validate_source(source, errors);
         }
+
         errors.length("spec.cohorts", cohorts.len(), 0..=LIST_MAX);
         for (name, cohort) in cohorts {
             let field = format!("spec.cohorts.{name}");
@@ -266,9 +269,11 @@ impl Kind for PipelineSpec {
             );
             errors.length(&format!("{field}.values"), cohort.values.len(), 1..=256);
         }
+
         errors.length("spec.stages", stages.len(), 1..=LIST_MAX);
-        let (others, mut names, mut applications) =
-            (others.list::<Self>(), BTreeSet::new(), BTreeSet::new());
+        let others = others.list::<Self>();
+        let mut names = BTreeSet::new();
+        let mut applications = BTreeSet::new();
         for (index, stage) in stages.iter().enumerate() {
             let field = |name: &str| format!("spec.stages[{index}].{name}");
             errors.require(
@@ -276,12 +281,13 @@ impl Kind for PipelineSpec {
                 &field("name"),
                 "must be a unique name",
             );
+
             let owner = others.iter().find(|other| {
                 other
                     .spec
                     .stages
                     .iter()
-                    .any(|it| it.application == stage.application)
+                    .any(|candidate| candidate.application == stage.application)
             });
             let owner = owner
                 .map(Pipeline::name)
@@ -292,6 +298,7 @@ impl Kind for PipelineSpec {
                     Err(format!("belongs to another stage of {owner}"))
                 }),
             );
+
             let is_path = |path: &String| {
                 path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic())
             };
@@ -308,6 +315,7 @@ impl Kind for PipelineSpec {
                     "must be up to 16 URL paths",
                 );
             }
+
             errors.nested(&field("analysis"), stage.analysis.validate());
             errors.length(&field("steps"), stage.steps.len(), 0..=LIST_MAX);
             for (index, step) in stage.steps.iter().enumerate() {
@@ -319,7 +327,9 @@ impl Kind for PipelineSpec {
                     "needs cohorts, units, percent or pause",
                 );
                 errors.require(
-                    step.cohorts.iter().all(|it| cohorts.contains_key(it)),
+                    step.cohorts
+                        .iter()
+                        .all(|cohort| cohorts.contains_key(cohort)),
                     &format!("{field}.cohorts"),
                     "must be in spec.cohorts",
                 );
@@ -356,10 +366,11 @@ fn validate_source(
     let is_word = |text: &str| {
         (1..=512).contains(&text.len())
             && !text.starts_with('-')
-            && text.bytes().all(|it| it.is_ascii_graphic())
+            && text.bytes().all(|byte| byte.is_ascii_graphic())
     };
     let origin = |url: &str| url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/");
     errors.require(is_word(url), "spec.source.url", "must be a Git URL");
+
     let message = format!("must not contain credentials; store the secret {GIT_TOKEN} instead");
     errors.require(
         !(url.starts_with("http") && origin(url).contains('@')),
@@ -377,6 +388,7 @@ fn validate_source(
         "must be a relative path",
     );
     errors.range("spec.source.poll_s", poll_s.unwrap_or(1), 1..=86_400);
+
     if let Some(status_url) = status_url {
         errors.check("spec.source.status_url", check_url(status_url));
         errors.require(

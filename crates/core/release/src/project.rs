@@ -111,10 +111,11 @@ impl Project {
             (
                 error
                     .location()
-                    .and_then(|it| usize::try_from(it.line()).ok()),
+                    .and_then(|location| usize::try_from(location.line()).ok()),
                 error.to_string(),
             )
         })?;
+
         project.validate().map_err(|cause| (None, cause))?;
         Ok(project)
     }
@@ -134,11 +135,13 @@ impl Project {
             .chain(sbom)
             .chain(image_digest)
             .chain(reports);
+
         if let Some(path) = paths.find(|path| !is_inside(path)) {
             return Err(format!(
                 "{path:?} is not a relative path without `.` and `..`"
             ));
         }
+
         let mut names = BTreeSet::from(BUILT_IN_STEPS);
         if let Some(step) = steps
             .iter()
@@ -149,6 +152,7 @@ impl Project {
                 step.name
             ));
         }
+
         let seconds = steps
             .iter()
             .fold(0_u64, |sum, step| sum.saturating_add(step.timeout_s));
@@ -157,6 +161,7 @@ impl Project {
                 "pipeline.steps: at most {STEPS_MAX} are allowed, whose timeouts add up to 6 hours"
             ));
         }
+
         if self.command.is_empty() {
             Err("command: must not be empty".to_owned())
         } else {
@@ -194,6 +199,7 @@ impl Project {
             jobs,
             ..
         } = self;
+
         let mut parts = vec![
             json!(template),
             json!({"owner": owner, "sdk": sdk, "suspended": false}),
@@ -208,6 +214,7 @@ impl Project {
                 .as_ref()
                 .map(|all| json!({"data_centers": all})),
         );
+
         parts
             .iter()
             .filter_map(Value::as_object)

@@ -188,11 +188,12 @@ impl Kind for RegistrySpec {
             "metadata.name",
             format!("must be {REGISTRY_NAME}"),
         );
+
         let is_part = |part: &str| {
             !part.is_empty()
                 && part
                     .bytes()
-                    .all(|it| it.is_ascii_alphanumeric() || b".:_-".contains(&it))
+                    .all(|byte| byte.is_ascii_alphanumeric() || b".:_-".contains(&byte))
         };
         errors.require(
             new.spec.prefix.split('/').all(is_part),
@@ -223,7 +224,7 @@ impl FreezeWindowSpec {
     /// Whether it applies to a pipeline at some time.
     pub fn covers(&self, pipeline: &str, at: Timestamp) -> bool {
         (self.from..self.until).contains(&at)
-            && (self.pipelines.is_empty() || self.pipelines.iter().any(|it| it == pipeline))
+            && (self.pipelines.is_empty() || self.pipelines.iter().any(|name| name == pipeline))
     }
 }
 

@@ -27,6 +27,7 @@ pub fn authorize(grants: &[Grant], caller: Caller<'_>, path: &str) -> Result<usi
             detail: "Send the key of a subscription in X-Api-Key.",
         });
     }
+
     if is_ambiguous(path) {
         let detail = "Servers interpret this path differently. Remove dot segments, ';', and escaped or invalid delimiters.";
         return Err(Rejection {
@@ -34,6 +35,7 @@ pub fn authorize(grants: &[Grant], caller: Caller<'_>, path: &str) -> Result<usi
             detail,
         });
     }
+
     let covers = |prefix: &String| {
         path.strip_prefix(prefix.as_str())
             .is_some_and(|rest| prefix.ends_with('/') || rest.is_empty() || rest.starts_with('/'))
@@ -54,7 +56,7 @@ fn is_ambiguous(path: &str) -> bool {
             .get(..2)
             .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
         digits
-            .and_then(|it| u8::from_str_radix(it, 16).ok())
+            .and_then(|digits| u8::from_str_radix(digits, 16).ok())
             .is_none_or(|byte| b"/\\#?%.;\0".contains(&byte))
     };
     path.contains(['\\', ';', '#'])
@@ -81,6 +83,7 @@ mod tests {
                 ..grant
             },
         ];
+
         let verdict =
             |caller, path| authorize(&grants, caller, path).map_err(|rejection| rejection.code);
         let shop = Caller::Application("shop");
@@ -95,6 +98,7 @@ mod tests {
             Err(Code::Forbidden)
         );
         assert_eq!(verdict(shop, "/v1/rates-admin"), Err(Code::Forbidden));
+
         for tail in [
             "../admin",
             "..%2Fadmin",

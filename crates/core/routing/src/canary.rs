@@ -73,6 +73,7 @@ impl CompiledTable {
                 None
             }
         };
+
         let mut customer = inherited.unwrap_or_else(|| Customer {
             slot: text(HEADER_CUSTOMER)
                 .map(slot_of)
@@ -80,23 +81,29 @@ impl CompiledTable {
                 .unwrap_or_else(|| slot_of(address)),
             cohorts: Vec::new(),
         });
+
         for other in self.canaries.iter().map(|index| &self.applications[*index]) {
             let mut cohorts = other.canary.iter().flat_map(|traffic| &traffic.cohorts);
-            if !customer.cohorts.iter().any(|it| it == other.id.as_str())
-                && cohorts.any(|it| is_member(it, text))
+            if !customer
+                .cohorts
+                .iter()
+                .any(|cohort| cohort == other.id.as_str())
+                && cohorts.any(|cohort| is_member(cohort, text))
             {
                 customer.cohorts.push(other.id.to_string());
             }
         }
-        let is_selected = application.and_then(|it| Some((it, it.canary.as_ref()?))).is_some_and(
+
+        let is_selected = application.and_then(|application| Some((application, application.canary.as_ref()?))).is_some_and(
             |(application, traffic)| {
                 let position =
                     u32::from(key.unwrap_or(customer.slot).get()) * SLOT_MULTIPLIER % u32::from(SLOT_COUNT);
                 position * 100 < u32::from(traffic.percent) * u32::from(SLOT_COUNT)
                     || matches!(target, Target::Unit(unit) if traffic.units.contains(&self.units[unit].unit))
-                    || customer.cohorts.iter().any(|it| it == application.id.as_str())
+                    || customer.cohorts.iter().any(|cohort| cohort == application.id.as_str())
             },
         );
+
         (customer, is_selected)
     }
 }
@@ -115,7 +122,13 @@ fn is_member<'h>(cohort: &Cohort, header: impl Fn(&str) -> Option<&'h [u8]>) -> 
         .and_then(&header)
         .map(<[u8]>::to_vec)
         .or_else(|| claim(cohort.claim.as_deref()?));
-    value.is_some_and(|value| cohort.values.iter().any(|it| it.as_bytes() == value))
+
+    value.is_some_and(|value| {
+        cohort
+            .values
+            .iter()
+            .any(|member| member.as_bytes() == value)
+    })
 }
 
 #[cfg(test)]
@@ -166,7 +179,8 @@ mod tests {
                 .filter(|slot| select(&table, &format!("/orders/{slot:05}0"), ("", ""), None).1)
                 .collect()
         };
-        let (few, more) = (selected(10), selected(25));
+        let few = selected(10);
+        let more = selected(25);
         assert_eq!(
             [
                 selected(0).len(),
@@ -190,6 +204,7 @@ mod tests {
                 BASE64URL_NOPAD.encode(json!({"member": member}).to_string().as_bytes())
             )
         };
+
         for (path, header, expected) in [
             ("/orders/009990", ("", ""), true),
             ("/orders/010000", ("", ""), false),

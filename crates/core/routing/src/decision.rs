@@ -109,6 +109,7 @@ impl CompiledApplication {
                 let is_same_dc = table.data_centers.get(*other) == table.data_centers.get(host);
                 *other != host && !instances.is_empty() && is_same_dc == is_near
             });
+
             hosts
                 .filter_map(|(other, _)| table.mesh.get(other).copied())
                 .take(FALLBACKS_MAX)
@@ -120,7 +121,7 @@ impl CompiledApplication {
             canary_instances: route
                 .canary
                 .as_ref()
-                .and_then(|it| it.instances.get(host))
+                .and_then(|canary| canary.instances.get(host))
                 .cloned()
                 .unwrap_or_default(),
             fallbacks: others(true).chain(others(false)).collect(),
@@ -207,6 +208,7 @@ impl CompiledTable {
             .iter()
             .map(|(id, route)| CompiledApplication::new(table, host, id, route))
             .collect();
+
         for route in &table.units {
             let Some(application) = applications
                 .iter()
@@ -214,12 +216,14 @@ impl CompiledTable {
             else {
                 continue; // unreachable without its application's routes
             };
+
             let Ok(index) = u16::try_from(units.len()) else {
                 break;
             };
             if index == UNOWNED {
                 break; // more units than slots: the rest cannot own any
             }
+
             let destination = match route.mode {
                 Mode::Hold => Destination::Hold,
                 Mode::Forward if route.home == *host => Destination::Local,
@@ -231,17 +235,17 @@ impl CompiledTable {
                     None => Destination::Hold,
                 },
             };
+
             for range in &route.slots {
-                let (first, last) = (
-                    usize::from(range.first.get()),
-                    usize::from(range.last.get()),
-                );
+                let first = usize::from(range.first.get());
+                let last = usize::from(range.last.get());
                 for owner in &mut applications[application].slots[first..=last] {
                     if *owner == UNOWNED {
                         *owner = index;
                     }
                 }
             }
+
             units.push(CompiledUnit {
                 unit: route.unit.clone(),
                 epoch: route.epoch,
@@ -251,6 +255,7 @@ impl CompiledTable {
                 database: route.database.clone(),
             });
         }
+
         let mut hostnames = BTreeMap::new();
         for (index, (application, route)) in applications
             .iter_mut()
@@ -278,7 +283,9 @@ impl CompiledTable {
                     .map(|name| (name.clone(), (index, true))),
             );
         }
-        let (backends, revoked) = (table.backends.clone(), table.revoked.clone());
+
+        let backends = table.backends.clone();
+        let revoked = table.revoked.clone();
         let canaries = (0..applications.len())
             .filter(|index| applications[*index].canary.is_some())
             .collect();
@@ -310,6 +317,7 @@ impl CompiledTable {
         if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return self.hostnames.get(&name.to_ascii_lowercase()).copied();
         }
+
         self.hostnames.get(name).copied()
     }
 
@@ -320,16 +328,17 @@ impl CompiledTable {
             .units
             .iter()
             .filter(|unit| Some(unit.application) == application)
-            .map(|it| {
+            .map(|route| {
                 (
-                    it.unit.clone(),
+                    route.unit.clone(),
                     UnitAssignment {
-                        epoch: it.epoch,
-                        is_local: it.is_local,
-                        database: it.database.clone(),
+                        epoch: route.epoch,
+                        is_local: route.is_local,
+                        database: route.database.clone(),
                     },
                 )
             });
+
         UnitAssignments {
             version: self.version,
             units: units.collect(),
@@ -353,6 +362,7 @@ impl CompiledTable {
                 detail: "The path contains a \".\" or \"..\" segment. Normalize it.",
             });
         }
+
         let rule = self.rule(owner, path);
         // A backend overrides only a catch-all rule, so that it cannot take an application's requests.
         if owner.is_none_or(|owner| !self.applications[owner].is_private)
@@ -361,6 +371,7 @@ impl CompiledTable {
         {
             return Ok(Target::Backend(backend));
         }
+
         let (application, rule) = rule.ok_or(Rejection {
             code: Code::RouteUnknown,
             detail: "No application of this platform serves this hostname and path.",
@@ -387,6 +398,7 @@ impl CompiledTable {
         if let Some(owner) = owner {
             return Some((owner, self.applications[owner].rule(path)?));
         }
+
         let public = self
             .applications
             .iter()
@@ -394,6 +406,7 @@ impl CompiledTable {
             .filter(|(_, application)| !application.is_private);
         let rules =
             public.filter_map(|(index, application)| Some((index, application.rule(path)?)));
+
         rules.rev().max_by_key(|(_, rule)| rule.prefix.len())
     }
 
@@ -406,14 +419,17 @@ impl CompiledTable {
 
     /// The backend with the longest matching prefix.
     fn backend(&self, path: &str) -> Option<usize> {
-        let (mut best, mut length) = (None, 0);
+        let mut best = None;
+        let mut length = 0;
         for (index, backend) in self.backends.iter().enumerate() {
             for prefix in &backend.prefixes {
                 if prefix.len() > length && path.starts_with(prefix) {
-                    (best, length) = (Some(index), prefix.len());
+                    best = Some(index);
+                    length = prefix.len();
                 }
             }
         }
+
         best
     }
 
@@ -439,6 +455,7 @@ fn alias_range(rule: &RouteRule, path: &str) -> Option<Range<usize>> {
     else {
         return None;
     };
+
     let start = rule.prefix.len();
     let key = path[start..].split(['/', '?']).next()?;
     is_alias(key, usize::from(*length)).then_some(start..start + key.len())
@@ -452,6 +469,7 @@ fn key_slot<'h>(
     if let Some(alias) = alias_range(rule, path) {
         return Ok(Some(slot_of(path[alias].as_bytes())));
     }
+
     let (form, key) = match &rule.key {
         KeySource::None => return Ok(None),
         KeySource::Segment { form } => (*form, segment_key(&path[rule.prefix.len()..])?),
@@ -477,8 +495,10 @@ fn has_dot_segment(path: &str) -> bool {
             };
             count += 1;
         }
+
         count == 1 || count == 2
     };
+
     // Only a path with "/." or "/%" can have one; most have neither.
     path.as_bytes()
         .windows(2)
@@ -499,6 +519,7 @@ fn segment_key(rest: &str) -> Result<Cow<'_, str>, Rejection> {
     if !segment.contains('%') {
         return Ok(Cow::Borrowed(segment));
     }
+
     percent_decoded(segment).map(Cow::Owned).ok_or(Rejection {
         code: Code::RequestInvalid,
         detail: "The routing key in the path is not valid percent-encoded UTF-8.",
@@ -532,10 +553,12 @@ fn percent_decoded(text: &str) -> Option<String> {
             rest = tail;
             continue;
         }
-        let digit = |at: usize| tail.get(at).and_then(|b| char::from(*b).to_digit(16));
+
+        let digit = |at: usize| tail.get(at).and_then(|byte| char::from(*byte).to_digit(16));
         bytes.push(u8::try_from(digit(0)? * 16 + digit(1)?).ok()?);
         rest = &tail[2..];
     }
+
     String::from_utf8(bytes).ok()
 }
 

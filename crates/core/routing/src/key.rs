@@ -23,9 +23,11 @@ pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, &'static str> {
     else {
         return Ok(slot_of(key.as_bytes()));
     };
+
     if key.len() != usize::from(length) || !key.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err("The routing key is not a number of the required length.");
     }
+
     let mut digits = key.bytes().map(|byte| byte - b'0');
     let is_valid = match check_digit {
         None => true,
@@ -34,6 +36,7 @@ pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, &'static str> {
     if !is_valid {
         return Err("The check digit of the routing key is wrong. Was it mistyped?");
     }
+
     let slot = key
         .get(..SLOT_DIGITS)
         .and_then(|digits| Slot::new(digits.parse().ok()?));
@@ -84,6 +87,7 @@ pub(crate) mod tests {
             check_digit: None,
         };
         assert_eq!(slot_of_key(unchecked, "163830").unwrap().get(), 16_383);
+
         for key in [
             "", "00001", "0000001", "+00001", "00000x", "0000é", "163840", "999990",
         ] {

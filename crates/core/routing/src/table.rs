@@ -155,6 +155,7 @@ impl RoutingTable {
             backends,
             dns,
         } = next;
+
         let has_same_shape = (
             units.len(),
             mesh,
@@ -172,6 +173,7 @@ impl RoutingTable {
             &self.backends,
             &self.dns,
         );
+
         let changed = units
             .iter()
             .enumerate()

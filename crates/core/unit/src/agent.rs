@@ -209,6 +209,7 @@ pub fn next(view: &AgentView) -> Step {
     if local.busy == Some(PROMOTE) {
         return wait("promotion in progress");
     }
+
     if let Process::Primary { epoch, .. } = local.process
         && !view.leased(epoch)
     {
@@ -217,9 +218,11 @@ pub fn next(view: &AgentView) -> Step {
             format!("the lease of epoch {epoch} has expired"),
         );
     }
+
     let Some(unit) = view.current() else {
         return wait("waiting for a current unit record");
     };
+
     let status = &unit.status;
     if let Process::Primary { epoch, .. } = local.process
         && (epoch != status.epoch || status.home != *view.dc)
@@ -229,18 +232,22 @@ pub fn next(view: &AgentView) -> Step {
             format!("the home of epoch {} is {}", status.epoch, status.home),
         );
     }
+
     if let Some(work) = local.busy {
         return wait(format!("{work} in progress"));
     }
+
     if !unit.spec.replicas.contains(view.dc) {
         return match local.process {
             Process::Stopped { .. } => wait("the unit has no replica here"),
             _ => act(Action::StopNow, "this replica was removed from the unit"),
         };
     }
+
     if let Some(step) = repair(view.dc, unit, local) {
         return step;
     }
+
     let at_home = status.home == *view.dc;
     match &status.phase {
         Phase::Initializing | Phase::Promoting { .. } if at_home => become_primary(view, unit),
@@ -264,7 +271,8 @@ pub fn next(view: &AgentView) -> Step {
 /// Rebuilds the replica or resumes its replay, if either is due. A damaged replica that must be kept carries on as far as
 /// it can, so repairing its files is enough to bring it back.
 fn repair(dc: &DcId, unit: &Unit, local: &LocalState) -> Option<Step> {
-    let (health, home) = (&local.health, &unit.status.home);
+    let health = &local.health;
+    let home = &unit.status.home;
     if let Some(request) = rebuild::pending(unit, dc, health)
         && rebuild::irreplaceable(unit, dc, health).is_none()
     {
@@ -274,6 +282,7 @@ fn repair(dc: &DcId, unit: &Unit, local: &LocalState) -> Option<Step> {
         };
         return Some(act(action, "an operator requested a rebuild"));
     }
+
     if let Some(cause) = &health.damage {
         let reason = format!("damaged: {cause}");
         if rebuild::automatic_blocker(unit, dc, health).is_none() {
@@ -285,11 +294,13 @@ fn repair(dc: &DcId, unit: &Unit, local: &LocalState) -> Option<Step> {
                 reason,
             ));
         }
+
         // An init or a clone would delete these files.
         if local.data == Data::Broken && matches!(local.process, Process::Stopped { .. }) {
             return Some(wait(reason));
         }
     }
+
     let Process::Standby {
         upstream,
         streaming,
@@ -298,6 +309,7 @@ fn repair(dc: &DcId, unit: &Unit, local: &LocalState) -> Option<Step> {
     else {
         return None;
     };
+
     let steady =
         unit.status.phase == Phase::Serving && *streaming && upstream.as_ref() == Some(home);
     let held = health
@@ -318,11 +330,13 @@ fn become_primary(view: &AgentView, unit: &Unit) -> Step {
     if matches!(local.process, Process::Primary { .. }) {
         return stay_primary(unit, local);
     }
+
     if local.primary_epoch >= Some(epoch) {
         return wait(format!(
             "already promoted in epoch {epoch}; an epoch's primary runs once"
         ));
     }
+
     match (&local.process, local.data) {
         (Process::Stopped { .. }, Data::Absent | Data::Broken)
             if unit.status.phase == Phase::Initializing && unit.status.activation.is_none() =>
@@ -348,6 +362,7 @@ fn become_primary(view: &AgentView, unit: &Unit) -> Step {
             let Some(set) = unit.status.desired_set() else {
                 return wait("no sync set is recorded for this epoch");
             };
+
             let promised_ms = view.promises.remaining_ms(view.now_ms);
             if upstream.is_some() || *receiving {
                 act(Action::Detach, "WAL streaming must stop before promotion")
@@ -386,9 +401,11 @@ fn stay_primary(unit: &Unit, local: &LocalState) -> Step {
             "the primary of this epoch is not running; an epoch's primary runs once, so an election follows",
         );
     };
+
     let Some(wanted) = unit.status.desired_set() else {
         return wait("no sync set is recorded for this epoch");
     };
+
     if applied.as_ref() != Some(wanted) {
         return act(
             Action::SetSync {
@@ -397,6 +414,7 @@ fn stay_primary(unit: &Unit, local: &LocalState) -> Step {
             "the recorded sync set has changed",
         );
     }
+
     let can_acknowledge = wanted.members.len() >= usize::from(wanted.required_acks);
     if confirmed.as_ref() != Some(wanted) {
         if can_acknowledge {
@@ -407,14 +425,18 @@ fn stay_primary(unit: &Unit, local: &LocalState) -> Step {
                 "the sync set is not confirmed yet",
             );
         }
+
         if unit.status.phase == Phase::Initializing {
             return wait("waiting for the first standby");
         }
+
         return wait("the sync set has too few members; writes are blocked");
     }
+
     if !open {
         return act(Action::Open, "the sync set is confirmed");
     }
+
     wait("serving")
 }
 
@@ -497,6 +519,7 @@ pub fn renewal(view: &AgentView) -> Option<Epoch> {
     if unit.status.home != *view.dc {
         return None;
     }
+
     let epoch = unit.status.epoch;
     if view.local.busy == Some(PROMOTE) {
         return Some(epoch).filter(|_| {
@@ -506,6 +529,7 @@ pub fn renewal(view: &AgentView) -> Option<Epoch> {
             )
         });
     }
+
     match (&view.local.process, &unit.status.phase) {
         (
             Process::Primary {
@@ -533,6 +557,7 @@ pub fn required_promisers(view: &AgentView) -> Option<BTreeSet<DcId>> {
         .iter()
         .filter(|dc| *dc != view.dc)
         .cloned();
+
     let would_extend = view
         .lease
         .is_none_or(|lease| lease.until_ms <= view.now_ms + PROMISE_MS);
@@ -551,6 +576,7 @@ pub fn report(view: &AgentView, reason: &str) -> ReplicaReport {
         },
         Data::Absent | Data::Broken => DataState::Absent,
     };
+
     let (state, position, replayed) = state_of(local);
     let damaged = view.current().filter(|_| local.health.damage.is_some());
     let remedy = damaged.and_then(|unit| rebuild::automatic_blocker(unit, view.dc, &local.health));
@@ -558,6 +584,7 @@ pub fn report(view: &AgentView, reason: &str) -> ReplicaReport {
         && view
             .lease
             .is_some_and(|lease| lease.until_ms <= view.now_ms);
+
     ReplicaReport {
         revision: acted_on.map_or(Revision(0), |unit| unit.metadata.revision),
         epoch_seen: local.epoch_seen,
@@ -582,6 +609,7 @@ fn state_of(local: &LocalState) -> (ReplicaState, Option<Position>, Option<Lsn>)
     if local.busy == Some(PROMOTE) {
         return (ReplicaState::Starting, None, None);
     }
+
     if let Some(work) = local.busy {
         return (
             ReplicaState::Preparing {
@@ -591,6 +619,7 @@ fn state_of(local: &LocalState) -> (ReplicaState, Option<Position>, Option<Lsn>)
             None,
         );
     }
+
     match &local.process {
         Process::Stopped { sealed } => (ReplicaState::Stopped { sealed: *sealed }, None, None),
         Process::Starting => (ReplicaState::Starting, None, None),

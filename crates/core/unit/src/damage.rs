@@ -120,9 +120,11 @@ impl Detector {
                 return;
             }
         };
+
         if now_ms.saturating_sub(*self.responding_since_ms.get_or_insert(now_ms)) >= STABLE_MS {
             self.failures = 0;
         }
+
         let Some(end) = *position else { return };
         if end.flushed >= self.flushed.flushed {
             self.lost_wal = None;

@@ -34,15 +34,18 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
             "the unit replicates asynchronously".to_owned(),
         );
     }
+
     if let Some(interval) = status.open_unverified() {
         return (ConditionStatus::Unknown, interval.to_string());
     }
+
     let Some(set) = status.desired_set() else {
         return (
             ConditionStatus::Unknown,
             "an election is in progress".to_owned(),
         );
     };
+
     let own = status
         .claims
         .iter()
@@ -58,6 +61,7 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
             format!("{dc} is in the sync set, but shares the primary's region"),
         );
     }
+
     let missing: Vec<&str> = spec
         .replicas
         .iter()
@@ -67,6 +71,7 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
         .filter(|dc| own.clone().any(|claim| !claim.set.members.contains(*dc)))
         .map(DcId::as_str)
         .collect();
+
     if missing.is_empty() && set.required_acks > 0 {
         let replicas = match spec.failure_domain {
             FailureDomain::DataCenter => "all other replicas",
@@ -77,6 +82,7 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
             format!("{replicas} are in the sync set"),
         );
     }
+
     let effect = effect_of(set, status);
     (
         ConditionStatus::False,

@@ -58,14 +58,16 @@ fn floor(claim: &Claim, detached: &BTreeMap<DcId, Detached>) -> Result<Option<Po
     if members.count() >= quorum(claim) {
         return Ok(by_members);
     }
+
     // Without a quorum, a primary of that or a later epoch suffices. Taking the maximum makes the result
     // independent of iteration order.
     let owners = detached
         .values()
-        .filter(|d| d.primary_epoch >= Some(claim.epoch));
-    if let Some(position) = owners.map(|d| d.position).max() {
+        .filter(|replica| replica.primary_epoch >= Some(claim.epoch));
+    if let Some(position) = owners.map(|replica| replica.position).max() {
         return Ok(Some(position));
     }
+
     let present = claim
         .set
         .members
@@ -95,9 +97,11 @@ pub fn complete(
     for claim in claims {
         floors.push((claim, floor(claim, detached)?));
     }
-    let holds_all = |d: &Detached| {
+
+    let holds_all = |detached: &Detached| {
         floors.iter().all(|(claim, floor)| {
-            d.primary_epoch >= Some(claim.epoch) || floor.is_none_or(|floor| d.position >= floor)
+            detached.primary_epoch >= Some(claim.epoch)
+                || floor.is_none_or(|floor| detached.position >= floor)
         })
     };
     Ok(detached
@@ -126,6 +130,7 @@ pub fn winner(
     if candidates.contains(&home) {
         return Ok(Some(home.clone()));
     }
+
     // max_by_key takes the last of equals; reversed, the first by name.
     Ok(candidates
         .into_iter()
@@ -146,7 +151,7 @@ mod tests {
     }
 
     fn claim(epoch: u64, primary: &str, members: &[&str], need: u8) -> Claim {
-        let members = members.iter().map(|m| dc(m)).collect();
+        let members = members.iter().map(|member| dc(member)).collect();
         Claim {
             epoch: Epoch(epoch),
             primary: dc(primary),
@@ -188,7 +193,8 @@ mod tests {
     fn proves_claims_by_quorum() {
         let any_1_of_bc = claim(1, "a", &["b", "c"], 1);
         let only_c = claim(1, "a", &["c"], 1);
-        let (b, c) = (("b", at(1, 90, None)), ("c", at(1, 80, None)));
+        let b = ("b", at(1, 90, None));
+        let c = ("c", at(1, 80, None));
         let a = ("a", at(1, 99, Some(1)));
         #[rustfmt::skip]
         let cases: &[Case] = &[
@@ -209,6 +215,7 @@ mod tests {
             ("timeline first: a long old log does not win", vec![claim(2, "b", &["a", "c"], 1)],
                 vec![("a", at(1, 999, Some(1))), ("c", at(2, 50, None))], Some("c")),
         ];
+
         for (case, claims, reports, expected) in cases {
             assert_eq!(
                 names_of(complete(claims, &replicas(reports))).as_deref(),
@@ -226,7 +233,7 @@ mod tests {
             ("b", at(1, 90, None)),
             ("c", at(1, 90, None)),
         ]);
-        let reachable = |names: &[&str]| names.iter().map(|n| dc(n)).collect::<BTreeSet<_>>();
+        let reachable = |names: &[&str]| names.iter().map(|name| dc(name)).collect::<BTreeSet<_>>();
         let win = |names: &[&str]| {
             winner(&claims, &reports, &reachable(names), &dc("a"), |_| false).unwrap()
         };
@@ -249,18 +256,18 @@ mod tests {
             let all = ["p", "q", "r", "s"];
             let mut positions = flushed;
             positions[0] = 20;
-            let mut of_members: Vec<u64> = members.iter().map(|m| positions[*m]).collect();
+            let mut of_members: Vec<u64> = members.iter().map(|member| positions[*member]).collect();
             of_members.sort_unstable_by(|x, y| y.cmp(x));
             let acknowledged = match usize::from(need) {
                 0 => 20,
                 n if n > of_members.len() => 0,
                 n => of_members[n - 1],
             };
-            let member_names: Vec<&str> = members.iter().map(|m| all[*m]).collect();
+            let member_names: Vec<&str> = members.iter().map(|member| all[*member]).collect();
             let claims = [claim(1, "p", &member_names, need)];
             let reports: BTreeMap<DcId, Detached> = visible
                 .iter()
-                .map(|i| (dc(all[*i]), at(1, positions[*i], (*i == 0).then_some(1))))
+                .map(|index| (dc(all[*index]), at(1, positions[*index], (*index == 0).then_some(1))))
                 .collect();
             if let Ok(complete) = complete(&claims, &reports) {
                 for name in complete {

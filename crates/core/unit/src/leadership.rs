@@ -114,6 +114,7 @@ impl Leadership {
             None => now_ms,
         };
         self.observed = Some((record, sent_ms));
+
         record.leader == Revision(0) || now_ms.saturating_sub(sent_ms) >= ELECTION_TIMEOUT_MS
     }
 
@@ -191,6 +192,7 @@ mod tests {
         };
         let mut server = Leadership::default();
         assert!(!server.read(sent(7, 90_000), 1_000));
+
         // The store was unavailable for two seconds; this heartbeat was sent 250 ms after the previous one.
         assert!(server.read(sent(8, 90_250), 3_100));
         assert_eq!(
@@ -198,8 +200,10 @@ mod tests {
             (1_000 + 255, 1_000 + 255 + VALID_MS),
             "includes 2 % clock drift"
         );
+
         // A live leader has sent newer heartbeats.
         assert!(!server.read(sent(15, 92_000), 3_200));
+
         // A new term or a missing send time restarts the timeout.
         assert!(!server.read(
             LeaderRecord {
@@ -339,15 +343,18 @@ mod tests {
             if !holds {
                 return Response::Conflict;
             }
+
             let takes_over = matches!(request, Request::TakeOver(_));
             if takes_over || self.record.sent_ms < Some(sent_ms) {
                 self.revision += 1;
                 self.record.heartbeat = Revision(self.revision);
                 self.record.sent_ms = Some(sent_ms);
             }
+
             if takes_over {
                 self.record.leader = Revision(self.revision);
             }
+
             Response::Committed(Revision(self.revision))
         }
 
@@ -371,6 +378,7 @@ mod tests {
                         .leadership
                         .previous_leader(String::new(), call.sent_ms);
                     server.leadership.took_over(term, call.sent_ms);
+
                     let (granted_ms, colocated_ms, by) = self.last_grant;
                     // The response may arrive after later terms have begun, in which case this server does
                     // not lead.
@@ -392,6 +400,7 @@ mod tests {
                 }
                 _ => {} // lost, or another server won
             }
+
             Ok(None)
         }
 
@@ -400,6 +409,7 @@ mod tests {
             if random(10_000) == 0 {
                 self.unavailable_until_ms = now_ms + random(4_000);
             }
+
             for number in 0..self.servers.len() {
                 for index in 0..self.servers[number].calls.len() {
                     let call = self.servers[number].calls[index];
@@ -415,9 +425,11 @@ mod tests {
                     }
                 }
             }
+
             for number in 0..self.servers.len() {
                 self.run(number, now_ms, random)?;
             }
+
             let leads = self
                 .servers
                 .iter()
@@ -439,15 +451,18 @@ mod tests {
             if server.frozen_until_ms > now_ms {
                 return Ok(());
             }
+
             if random(8_000) == 0 {
                 server.frozen_until_ms = now_ms + random(6_000);
                 return Ok(());
             }
+
             if let Some(term) = server.leadership.leads(now_ms) {
                 // The leader may grant a lease at any time.
                 let colocated_ms = now_ms + server.leadership.lease_ms(LEASE_MS, now_ms);
                 self.last_grant = (now_ms, colocated_ms, term);
             }
+
             while let Some(back) = self.servers[number]
                 .calls
                 .iter()
@@ -462,6 +477,7 @@ mod tests {
                     None => {}
                 }
             }
+
             let server = &mut self.servers[number];
             let (request, limit) = match server.leadership.term {
                 None => (Request::Read, 1),
@@ -471,6 +487,7 @@ mod tests {
                 server.idle_until_ms = now_ms + if limit > 1 { HEARTBEAT_MS } else { 0 };
                 self.send(number, request, now_ms, random);
             }
+
             Ok(())
         }
 
@@ -489,7 +506,9 @@ mod tests {
                     1 + random(30)
                 }
             };
-            let (there, back) = (delay(), delay());
+            let there = delay();
+            let back = delay();
+
             let at_store_ms = if random(100) == 0 {
                 u64::MAX
             } else {
@@ -502,6 +521,7 @@ mod tests {
                 request,
                 response: None,
             };
+
             self.servers[number].calls.push(call);
         }
     }

@@ -102,6 +102,7 @@ impl Promises {
         if request.ttl_ms > PROMISE_MS {
             return reject("the TTL exceeds the duration of a promise");
         }
+
         self.until_ms = self
             .until_ms
             .max(now_ms + request.ttl_ms + PROMISE_MARGIN_MS);

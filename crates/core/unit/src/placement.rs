@@ -37,6 +37,7 @@ impl Candidate {
         let Some(limit) = self.capacity.buffers_mb else {
             return Some(databases);
         };
+
         Some(databases.max(share(
             u64::from(self.buffers_mb) + u64::from(buffers_mb),
             limit.into(),
@@ -74,8 +75,10 @@ impl Scheduler {
                 ports: BTreeSet::new(),
                 buffers_mb: 0,
             };
+
             Some((name, candidate))
         };
+
         let mut candidates: BTreeMap<HostId, Candidate> =
             hosts.into_iter().filter_map(candidate).collect();
         for unit in units {
@@ -85,6 +88,7 @@ impl Scheduler {
                 }
             }
         }
+
         Self { candidates }
     }
 
@@ -101,10 +105,8 @@ impl Scheduler {
     /// # Errors
     /// No host qualifies. The message gives the reason and the remedy.
     pub fn place(&mut self, unit: &Unit, dc: &DcId) -> Result<Placement, String> {
-        let (is_new, buffers_mb) = (
-            unit.status.phase == Phase::Initializing,
-            unit.spec.buffers_mb,
-        );
+        let is_new = unit.status.phase == Phase::Initializing;
+        let buffers_mb = unit.spec.buffers_mb;
         let local: Vec<_> = self
             .candidates
             .iter_mut()
@@ -113,11 +115,13 @@ impl Scheduler {
         if local.is_empty() {
             return Err(format!("{dc} has no active host; add or uncordon one"));
         }
+
         if unit.status.epoch == UNKNOWN_EPOCH && local.len() > 1 {
             return Err(format!(
                 "a host in {dc} may already hold this unit's data; cordon the other hosts"
             ));
         }
+
         let mut available = local
             .into_iter()
             .filter(|(_, host)| host.is_reporting || is_new && !host.has_joined)
@@ -125,6 +129,7 @@ impl Scheduler {
         if available.peek().is_none() {
             return Err(format!("no active host in {dc} is reporting"));
         }
+
         let fitting =
             available.filter_map(|(name, host)| Some((host.utilization(buffers_mb)?, name, host)));
         let full = || {
@@ -135,6 +140,7 @@ impl Scheduler {
         let (_, name, host) = fitting
             .min_by_key(|(utilization, ..)| *utilization)
             .ok_or_else(full)?;
+
         let free_port = || {
             HostSpec::PORTS_ALLOCATED
                 .into_iter()
@@ -142,6 +148,7 @@ impl Scheduler {
         };
         let port = unit.spec.port.or_else(free_port).ok_or_else(full)?;
         host.add(port, buffers_mb);
+
         Ok(Placement {
             host: name.clone(),
             port,
@@ -222,6 +229,7 @@ mod tests {
             .status
             .placement
             .insert(existing.spec.home.clone(), placement);
+
         let mut scheduler = scheduler(&hosts, &[existing], &[]);
         assert!(place(&mut scheduler, &unit(101)).contains("free capacity"));
         assert_eq!(place(&mut scheduler, &unit(100)), "one:15001");
@@ -233,17 +241,21 @@ mod tests {
             ["cordoned", "down", "pending"].map(|name| host(name, &json!({})));
         cordoned.status.phase = HostPhase::Cordoned;
         down.status.joined_at = Some(Timestamp::UNIX_EPOCH);
-        let (hosts, mut unit) = ([cordoned, down, pending], unit(64));
+
+        let hosts = [cordoned, down, pending];
+        let mut unit = unit(64);
         assert_eq!(
             place(&mut scheduler(&hosts, &[], &["cordoned"]), &unit),
             "pending:15000"
         );
+
         unit.status.phase = Phase::Serving;
         assert!(place(&mut scheduler(&hosts, &[], &["cordoned"]), &unit).contains("is reporting"));
         assert_eq!(
             place(&mut scheduler(&hosts, &[], &["down"]), &unit),
             "down:15000"
         );
+
         unit.status.epoch = UNKNOWN_EPOCH;
         assert!(place(&mut scheduler(&hosts, &[], &["down"]), &unit).contains("may already hold"));
     }

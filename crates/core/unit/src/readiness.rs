@@ -34,6 +34,7 @@ pub fn failover_readiness(
             capacity(view, to),
         ]
     };
+
     FailoverReadiness {
         unit: unit.clone(),
         dc: to.clone(),
@@ -61,6 +62,7 @@ fn unit_check(view: &View) -> Check {
         (Phase::Serving, Some(operation)) => Err(format!("{operation} is in progress")),
         (phase, _) => Err(format!("the unit is {phase}")),
     };
+
     check(Aspect::Unit, result)
 }
 
@@ -77,6 +79,7 @@ fn replica(view: &View, progress: &LagTracker, to: &DcId) -> Check {
             _ if report.note.is_empty() => return Err("not streaming".to_owned()),
             _ => return Err(format!("not streaming: {}", report.note)),
         }
+
         let standbys = view
             .home_standbys()
             .ok_or_else(|| format!("no primary is reporting from {home}"))?;
@@ -90,11 +93,13 @@ fn replica(view: &View, progress: &LagTracker, to: &DcId) -> Check {
         if let Some(reason) = crate::controller::unfit_target(view, to) {
             return Err(reason);
         }
+
         let lag_ms = progress.lag(to).map_or(0, |behind| behind.lag_ms);
         Ok(format!(
             "streaming; replication lag is {lag_bytes} bytes, {lag_ms} ms"
         ))
     };
+
     check(Aspect::Replica, result())
 }
 
@@ -128,6 +133,7 @@ fn sync_set(view: &View, to: &DcId) -> Check {
             set.members.len()
         )),
     };
+
     check(Aspect::SyncSet, result)
 }
 
@@ -139,6 +145,7 @@ fn nothing_lost(view: &View) -> Check {
         )),
         Err(missing) => Err(format!("without {home}: {missing}")),
     };
+
     check(Aspect::NoDataLoss, result)
 }
 
@@ -185,6 +192,7 @@ pub fn check_certificates(certificates: &[CertificateStatus], now: Timestamp) ->
         .iter()
         .filter_map(|identity| Some((identity.not_after?, &identity.process)))
         .min();
+
     let result = match (invalid, first) {
         (Some(invalid), _) => Err(invalid),
         (None, None) => Err("no certificate was presented".to_owned()),
@@ -196,6 +204,7 @@ pub fn check_certificates(certificates: &[CertificateStatus], now: Timestamp) ->
             ))
         }
     };
+
     check(Aspect::Certificates, result)
 }
 
@@ -205,13 +214,16 @@ fn certificate_error(identity: &CertificateStatus, now: Timestamp) -> Option<Str
     if let Some(error) = &identity.error {
         return Some(error.clone());
     }
+
     let (Some(not_after), Some(renew_at)) = (identity.not_after, identity.renew_at) else {
         return Some("no certificate was presented".to_owned());
     };
+
     let remaining = not_after.duration_since(now);
     if remaining.is_negative() || remaining.is_zero() {
         return Some(format!("the certificate expired at {not_after:.0}"));
     }
+
     (remaining < not_after.duration_since(renew_at) / 2).then(|| {
         format!("certificate renewal was due at {renew_at:.0}; it expires at {not_after:.0}")
     })
@@ -242,6 +254,7 @@ pub fn may_test_promote(unit: &Unit, dc: &DcId, process: Option<&Process>) -> Re
     if status.home == *dc {
         return Err(format!("{dc} is the unit's home"));
     }
+
     match process {
         Some(Process::Standby {
             upstream: Some(upstream),

@@ -12,18 +12,21 @@ pub const REBUILDS_PER_HOUR_MAX: usize = 3;
 /// Why the files in `dc` must not be replaced, with the remedy. `None` if the home provably holds every acknowledged
 /// commit that they hold.
 pub fn irreplaceable(unit: &Unit, dc: &DcId, health: &ReplicaHealth) -> Option<String> {
-    let (name, status) = (&unit.metadata.name, &unit.status);
+    let name = &unit.metadata.name;
+    let status = &unit.status;
     if matches!(status.phase, Phase::Electing | Phase::Sealing { .. }) {
         return Some(format!(
             "{name} has no primary, so {dc} may hold the only copy of a commit; bring the other replicas back, repair \
              the files, or accept possible loss with `dujiang unit force-promote {name} --dc DC --request`"
         ));
     }
+
     if status.home == *dc {
         return Some(format!(
             "{dc} is the primary of {name}; run `dujiang move {name} --to DC` first"
         ));
     }
+
     // The primary of an epoch writes timeline epoch + 1 (ADR 0004).
     let forced = status
         .unproven_epoch

@@ -66,6 +66,7 @@ mod tests {
             position: None,
             replayed: None,
         };
+
         for (observations, now_ms, expected) in [
             (vec![stopped(), standby(false)], 0, true),
             (vec![stopped(), standby(false)], COLD_START_GRACE_MS, false),

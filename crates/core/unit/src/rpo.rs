@@ -55,16 +55,19 @@ impl LagTracker {
             if *epoch < self.epoch {
                 return;
             }
+
             if *epoch > self.epoch {
                 *self = Self {
                     epoch: *epoch,
                     ..Self::default()
                 };
             }
+
             self.home = Some(dc.clone());
             for (standby, seen) in standbys {
                 self.advance(standby, seen.flushed.min(position.flushed));
             }
+
             self.push(Sample {
                 at_ms: now_ms,
                 flushed: position.flushed,
@@ -112,6 +115,7 @@ impl LagTracker {
                 transactions: last.writes.map(|_| 0),
             });
         }
+
         let (at_ms, writes) = self.interpolate(reached);
         let writes = self.write_counts.get(dc).copied().or(writes);
         Some(ReplicationLag {
@@ -133,6 +137,7 @@ impl LagTracker {
         let Some(next) = self.samples.get(after) else {
             return (0, None);
         };
+
         let Some(before) = after
             .checked_sub(1)
             .and_then(|before| self.samples.get(before))
@@ -140,15 +145,15 @@ impl LagTracker {
             // The position precedes all samples, so the oldest one gives a lower bound on the lag.
             return (next.at_ms, next.writes);
         };
-        let (part, whole) = (
-            position.0 - before.flushed.0,
-            next.flushed.0 - before.flushed.0,
-        );
+
+        let part = position.0 - before.flushed.0;
+        let whole = next.flushed.0 - before.flushed.0;
         let between = |from: u64, to: u64| from + proportion(to.saturating_sub(from), part, whole);
         let writes = before
             .writes
             .zip(next.writes)
             .map(|(from, to)| between(from, to));
+
         (between(before.at_ms, next.at_ms), writes)
     }
 
@@ -183,6 +188,7 @@ pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
         .iter()
         .find(|condition| condition.kind == FULLY_REPLICATED);
     let (replicated, reason) = durability(&view.unit.spec, status);
+
     // The record says what is configured; only a current report shows that it is in force.
     let unobserved = match view.fresh(&status.home) {
         Some(report) => report.error.clone(),
@@ -200,15 +206,17 @@ pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
             reason,
         },
     };
+
     let lag = progress.all_lags();
     let min_lag = lag.values().min_by_key(|lag| lag.bytes).copied();
     let synchronous = status
         .desired_set()
         .is_some_and(|set| set.required_acks > 0);
     let no_lag = ReplicationLag {
-        transactions: min_lag.and_then(|b| b.transactions.map(|_| 0)),
+        transactions: min_lag.and_then(|lag| lag.transactions.map(|_| 0)),
         ..ReplicationLag::default()
     };
+
     let at_risk = if synchronous && proven_candidate(view).is_ok() {
         Some(no_lag)
     } else {
@@ -219,6 +227,7 @@ pub fn current_rpo(view: &View, progress: &LagTracker) -> CurrentRpo {
         Ok(to) => (Some(to), String::new()),
         Err(rejection) => (None, rejection.to_string()),
     };
+
     CurrentRpo {
         durability,
         automatic: to.is_some(),
@@ -294,6 +303,7 @@ mod tests {
                 },
             )
         };
+
         let standbys = standbys.iter().map(standby).collect();
         let state = ReplicaState::Primary {
             epoch: Epoch(epoch),
@@ -301,6 +311,7 @@ mod tests {
             confirmed: None,
             standbys,
         };
+
         report(state, u32::try_from(epoch).unwrap() + 1, flushed)
     }
 
@@ -327,6 +338,7 @@ mod tests {
                 ..ReplicationLag::default()
             })
         );
+
         // c's position precedes all samples, so the oldest one is used.
         let first = ReplicationLag {
             bytes: 100,
@@ -334,12 +346,14 @@ mod tests {
             transactions: Some(0),
         };
         assert_eq!(progress.lag(&dc("c")), Some(first));
+
         progress.observe(
             &dc("a"),
             &home(1, 2_000, &[("b", 1_500)]),
             &with_writes(20),
             2_000,
         );
+
         // Halfway between two samples.
         let half = ReplicationLag {
             bytes: 500,
@@ -347,6 +361,7 @@ mod tests {
             transactions: Some(5),
         };
         assert_eq!(progress.lag(&dc("b")), Some(half));
+
         // c is disconnected: its last position remains while the primary advances.
         let away = ReplicationLag {
             bytes: 1_100,
@@ -373,6 +388,7 @@ mod tests {
             &with_writes(20),
             2_000,
         );
+
         let detached = ReplicaState::Detached { epoch: Epoch(2) };
         progress.observe(
             &dc("b"),
@@ -380,12 +396,14 @@ mod tests {
             &with_writes(17),
             3_000,
         );
+
         let own = ReplicationLag {
             bytes: 200,
             lag_ms: 200,
             transactions: Some(3),
         };
         assert_eq!(progress.lag(&dc("b")), Some(own));
+
         // Positions on another timeline are ignored.
         progress.observe(
             &dc("c"),
@@ -394,6 +412,7 @@ mod tests {
             3_000,
         );
         assert_eq!(progress.lag(&dc("c")), None);
+
         // A new epoch resets the tracker, and late reports of the old one are ignored.
         progress.observe(&dc("b"), &home(2, 1_900, &[]), &with_writes(17), 4_000);
         progress.observe(&dc("a"), &home(1, 9_000, &[]), &with_writes(90), 5_000);
@@ -410,6 +429,7 @@ mod tests {
         for n in 1..100_000 {
             progress.observe(&dc("a"), &home(1, n * 10, &[]), &with_writes(n), n * 500);
         }
+
         assert!(progress.samples.len() <= SAMPLES_MAX);
         let lag = progress.lag(&dc("b")).unwrap();
         assert_eq!((lag.lag_ms, lag.transactions), (99_999 * 500, Some(99_999)));

@@ -129,6 +129,7 @@ pub fn rejection(view: &View, to: &DcId) -> Option<Rejection> {
             format!("{operation} is in progress on the unit"),
         ));
     }
+
     if context.active_moves >= MOVES_MAX {
         let reason = format!(
             "{} units are moving; the limit is {MOVES_MAX}",
@@ -136,6 +137,7 @@ pub fn rejection(view: &View, to: &DcId) -> Option<Rejection> {
         );
         return Some(reject(Rule::MovesAtOnce, reason));
     }
+
     serving_minimum(context, to).or_else(|| capacity(view, to))
 }
 
@@ -152,6 +154,7 @@ pub(crate) fn move_verdicts(view: &View, to: &DcId, rejection: Option<&Rejection
             )
         },
     );
+
     let observation = [
         (
             Rule::TargetReady,
@@ -168,6 +171,7 @@ pub(crate) fn move_verdicts(view: &View, to: &DcId, rejection: Option<&Rejection
         (Rule::ServingMinimum, serving),
         (Rule::Capacity, describe_capacity(context, to)),
     ];
+
     let end = rejection.and_then(|rejection| {
         observation
             .iter()
@@ -180,6 +184,7 @@ pub(crate) fn move_verdicts(view: &View, to: &DcId, rejection: Option<&Rejection
         }
         _ => rule.allows(observation),
     };
+
     observation.into_iter().enumerate().map(verdict).collect()
 }
 
@@ -188,7 +193,8 @@ fn describe_capacity(context: &SafetyContext, dc: &DcId) -> String {
     context.hosts.get(dc).map_or_else(
         || format!("no host statistics from {dc}"),
         |host| {
-            let (free, load) = (host.disk_free_bytes >> 20, host.load_percent);
+            let free = host.disk_free_bytes >> 20;
+            let load = host.load_percent;
             format!("{dc} has {free} MiB of disk free and a load of {load} % per CPU")
         },
     )
@@ -208,6 +214,7 @@ pub(crate) fn serving_minimum(context: &SafetyContext, to: &DcId) -> Option<Reje
     } else {
         format!("{to} is not serving: its agent or gateway is unreachable")
     };
+
     Some(reject(Rule::ServingMinimum, reason))
 }
 
@@ -216,7 +223,9 @@ pub(crate) fn capacity(view: &View, to: &DcId) -> Option<Rejection> {
     let home = &view.unit.status.home;
     let rejected = |reason: String| Some(reject(Rule::Capacity, reason));
     let stats = |dc| context.replica_stats.get(dc).copied().unwrap_or_default();
-    let (used, target) = (stats(home).connections, stats(to));
+    let used = stats(home).connections;
+    let target = stats(to);
+
     if let (Some(needed), Some(maximum)) = (used, target.connections_max) {
         let free = maximum.saturating_sub(target.connections.unwrap_or(0));
         if needed > free {
@@ -225,14 +234,17 @@ pub(crate) fn capacity(view: &View, to: &DcId) -> Option<Rejection> {
             ));
         }
     }
+
     let host = context.hosts.get(to)?;
     let minimum = required_disk_bytes(host);
     if host.disk_free_bytes < minimum {
-        let (free, minimum) = (host.disk_free_bytes >> 20, minimum >> 20);
+        let free = host.disk_free_bytes >> 20;
+        let minimum = minimum >> 20;
         return rejected(format!(
             "{to} has {free} MiB of disk free; {minimum} MiB are required"
         ));
     }
+
     // A target about as loaded as the home is acceptable.
     let busy = context
         .hosts
@@ -244,6 +256,7 @@ pub(crate) fn capacity(view: &View, to: &DcId) -> Option<Rejection> {
             "{to} has a load of {load} % per CPU; the limit is {LOAD_PERCENT_MAX} %"
         ));
     }
+
     None
 }
 
@@ -265,12 +278,14 @@ pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Reje
         let reason = format!("{to} has only {free} MiB of disk free and could not write");
         return Err(reject(Rule::Capacity, reason));
     }
+
     let mut verdicts = vec![Rule::Capacity.allows(describe_capacity(view.context, to))];
     // Re-electing the home is not a failover.
     if view.unit.spec.failover == FailoverPolicy::Strict && *to != view.unit.status.home {
         if let Some(rejection) = capacity(view, to) {
             return Err(rejection);
         }
+
         if let Some(previous) = recent_failover(view) {
             let name = &view.unit.metadata.name;
             let reason = format!(
@@ -278,8 +293,10 @@ pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Reje
             );
             return Err(reject(Rule::Flapping, reason));
         }
+
         verdicts.push(Rule::Flapping.allows(no_recent_failover()));
     }
+
     Ok(verdicts)
 }
 
@@ -324,6 +341,7 @@ fn recent_failover(view: &View) -> Option<String> {
         .as_ref()
         .filter(|last| within_window(last, view.wall))?;
     let window_min = FLAPPING_WINDOW_S / 60;
+
     Some(format!(
         "the unit failed over from {} at {:.0}, less than {window_min} min ago",
         last.from, last.at

@@ -120,6 +120,7 @@ impl Timing {
             self.promote_ms_max > self.lease_ms + self.margin_ms,
             "a promotion may have to wait for a promise"
         );
+
         self
     }
 }

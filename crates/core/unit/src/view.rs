@@ -99,10 +99,12 @@ impl ControllerState {
             self.phase_since_ms = now_ms;
             self.not_streaming_since_ms.clear();
         }
+
         self.observed_ms = now_ms;
         if matches!(status.phase, Phase::Promoting { .. }) {
             self.promoting_ms = Some(now_ms);
         }
+
         let phase = (status.phase.clone(), status.epoch);
         if self.phase_of.as_ref() != Some(&phase) {
             if status.phase == Phase::Electing {
@@ -113,9 +115,11 @@ impl ControllerState {
                     0
                 };
             }
+
             self.phase_of = Some(phase);
             self.phase_since_ms = now_ms;
         }
+
         if let Some(report) = view.fresh(&status.home)
             && let ReplicaState::Stopped { sealed } = &report.state
         {
@@ -124,12 +128,14 @@ impl ControllerState {
         } else if view.home_standbys().is_some() {
             self.home_stalled = false;
         }
+
         let streaming = view.home_standbys().map(streaming_of).unwrap_or_default();
         // A replica that was removed from the spec has to leave the sync set too.
         let members = status
             .desired_set()
             .into_iter()
             .flat_map(|set| &set.members);
+
         for dc in view.unit.spec.replicas.iter().chain(members) {
             if streaming.contains(dc) {
                 self.not_streaming_since_ms.remove(dc);
@@ -151,6 +157,7 @@ impl ControllerState {
         } else {
             STABLE_MS
         };
+
         self.promoting_ms
             .is_some_and(|at_ms| view.now_ms.saturating_sub(at_ms) < stable_ms)
     }
@@ -265,6 +272,7 @@ impl View<'_> {
                 );
             }
         }
+
         detached
     }
 
@@ -280,6 +288,7 @@ impl View<'_> {
         else {
             return false;
         };
+
         let is_ahead = |other: &ReplicaReport| {
             let Some(at) = other.position.filter(|at| at.timeline == end.timeline) else {
                 return false;
@@ -310,6 +319,7 @@ impl View<'_> {
         {
             return Some("its agent reports it as stopped");
         }
+
         let lapse_ms = memory.granted_ms(&status.home) + self.timing.lease_ms + margin_ms;
         (self.now_ms > lapse_ms).then_some("its lease has expired")
     }

@@ -137,9 +137,11 @@ pub async fn drive<D: Driver>(
                 }
             }
             (Some(index), Some(current), _) => {
-                let (step, before) = (&steps[index], status.clone());
+                let step = &steps[index];
+                let before = status.clone();
                 let outcome = driver.run(step, operation).await;
-                let (status, now) = (&mut operation.status, driver.now());
+                let status = &mut operation.status;
+                let now = driver.now();
                 match (
                     outcome,
                     step.timeout
@@ -163,8 +165,10 @@ pub async fn drive<D: Driver>(
                 }
             }
         }
+
         driver.save(operation).await?;
     }
+
     result
 }
 
@@ -174,6 +178,7 @@ pub fn advance<S>(steps: &[Step<S>], status: &mut OperationStatus, now: Timestam
     if status.state.is_finished() || (status.abort.is_some() && !is_irreversible(status)) {
         return;
     }
+
     let next = position(steps, status).map_or(0, |index| index + 1);
     if next < steps.len() {
         enter(steps, next, status, now);

@@ -62,6 +62,7 @@ pub fn request(
     } else {
         OperationState::Pending
     };
+
     let mut status = OperationStatus {
         state,
         approval,
@@ -72,6 +73,7 @@ pub fn request(
         format!("requested by {}: {summary}", spec.requested_by),
         now,
     );
+
     Operation::new(name, spec, status)
 }
 
@@ -80,6 +82,7 @@ pub fn approve(operation: &mut Operation, by: &str, now: Timestamp) -> Result<()
     ensure_awaiting(operation)?;
     let problem = format!("was requested by {by}; another operator must approve it");
     ensure(operation.spec.requested_by != by, operation, &problem)?;
+
     let valid = operation
         .status
         .approval
@@ -98,6 +101,7 @@ pub fn approve(operation: &mut Operation, by: &str, now: Timestamp) -> Result<()
     operation
         .status
         .log("approved", format!("approved by {by}"), now);
+
     Ok(())
 }
 
@@ -112,19 +116,22 @@ pub fn reject(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(),
     operation
         .status
         .fail(event, format!("{event} by {by}; nothing was changed"), now);
+
     Ok(())
 }
 
 /// Cancels an operation before its point of no return. A running one is rolled back by its driver.
 pub fn cancel(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
     ensure_interruptible(operation)?;
-    let (status, reason) = (&mut operation.status, format!("cancelled by {by}"));
+    let status = &mut operation.status;
+    let reason = format!("cancelled by {by}");
     if status.state != OperationState::Running {
         status.fail("cancelled", format!("{reason}; nothing was changed"), now);
     } else if status.abort.is_none() {
         status.log("cancelling", &reason, now);
         status.abort = Some(reason);
     }
+
     Ok(())
 }
 
@@ -141,11 +148,13 @@ pub fn pause(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), 
         operation,
         "is rolling back",
     )?;
+
     if !std::mem::replace(&mut operation.status.paused, true) {
         operation
             .status
             .log("paused", format!("paused by {by}"), now);
     }
+
     Ok(())
 }
 
@@ -164,6 +173,7 @@ pub fn resume(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(),
             step.since = now;
         }
     }
+
     Ok(())
 }
 
@@ -183,6 +193,7 @@ pub fn expire(status: &mut OperationStatus, now: Timestamp) -> bool {
         }
         _ => return false,
     };
+
     status.fail("expired", reason, now);
     true
 }
@@ -205,6 +216,7 @@ pub fn merge(
         operation,
         "has finished",
     )?;
+
     let expired =
         expire(&mut operation.status.clone(), now) && reported.state != OperationState::Failed;
     ensure(
@@ -212,11 +224,13 @@ pub fn merge(
         operation,
         "was not started in time; request it again",
     )?;
+
     let status = &mut operation.status;
     let interrupted = status.paused || status.abort.is_some();
     if !(interrupted && is_irreversible(&reported)) {
         status.step = reported.step;
     }
+
     status.abort = status.abort.take().or(reported.abort);
     status.result = reported.result;
     for event in reported.events {
@@ -224,6 +238,7 @@ pub fn merge(
             status.events.push(event);
         }
     }
+
     status.set_state(reported.state);
     Ok(())
 }

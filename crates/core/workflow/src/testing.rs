@@ -45,6 +45,7 @@ impl<D: Driver> Driver for FaultyDriver<D> {
         {
             return Err("injected failure".to_owned());
         }
+
         let progress = self
             .inner
             .run(step, operation)
@@ -58,6 +59,7 @@ impl<D: Driver> Driver for FaultyDriver<D> {
             Some(_) => return Err("injected failure".to_owned()),
             None => {}
         }
+
         Ok(progress)
     }
 
@@ -80,6 +82,7 @@ impl<D: Driver> Driver for FaultyDriver<D> {
         if std::mem::take(&mut self.crashed) {
             return Err("injected crash".to_owned());
         }
+
         self.inner
             .save(operation)
             .await
@@ -113,6 +116,7 @@ pub async fn check_every_step<D: Driver>(
                 saved,
             };
             let mut result = Ok(());
+
             for _ in 0..ROUNDS_MAX {
                 let mut operation = driver.saved.clone();
                 if operation.status.state.is_finished() {
@@ -120,6 +124,7 @@ pub async fn check_every_step<D: Driver>(
                 }
                 result = drive(steps, &mut driver, &mut operation).await;
             }
+
             let succeeds = irreversible || fault == Fault::Crash;
             let expected = if succeeds {
                 OperationState::Succeeded
@@ -132,6 +137,7 @@ pub async fn check_every_step<D: Driver>(
                 (None, expected),
                 "{case}"
             );
+
             verify(driver.inner, driver.saved).await;
         }
     }

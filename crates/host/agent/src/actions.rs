@@ -119,6 +119,7 @@ pub(crate) async fn execute(
                     "the guard's lease does not match the timing profile yet".to_owned(),
                 ));
             }
+
             replica.promote(epoch, &set).await?;
         }
         Action::SetSync { set } => {
@@ -140,6 +141,7 @@ pub(crate) async fn execute(
         }
         Action::StopNow => replica.stop_now().await?,
     }
+
     Ok(ActionOutcome::Done)
 }
 
@@ -151,5 +153,6 @@ async fn wait_for_position(replica: &Replica) -> Result<(), PostgresError> {
             _ => return Ok(()),
         }
     }
+
     Err(PostgresError::Timeout("replay local WAL"))
 }

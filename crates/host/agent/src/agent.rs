@@ -42,11 +42,13 @@ const REVOCATION_INTERVAL: Duration = Duration::from_secs(10);
 /// If the agent is killed instead, they keep running and the next agent adopts them.
 pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
     options.create_dirs()?;
-    let (installation, keyring) = (Installation::find()?, KeyringFile::load(&options));
+    let installation = Installation::find()?;
+    let keyring = KeyringFile::load(&options);
     let local_peers = AllowedPeers::roles(&[Role::Gateway, Role::Telemetry, Role::Application])
         .within(&options.dc);
     let probe_client = mtls_client(&options.identity, local_peers)?;
-    let (mut shared, mut shutdown) = (Shared::new(options.clone())?, pin!(shutdown));
+    let mut shared = Shared::new(options.clone())?;
+    let mut shutdown = pin!(shutdown);
     tokio::select! {
         () = faults::complete_power_failure(&options, &shared.control) => {}
         () = &mut shutdown => return Ok(()),
@@ -87,11 +89,9 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         .versions
         .extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));
 
-    let (shared, report_now, stopped) = (
-        Arc::new(shared),
-        Arc::new(Notify::new()),
-        Arc::new(Notify::new()),
-    );
+    let shared = Arc::new(shared);
+    let report_now = Arc::new(Notify::new());
+    let stopped = Arc::new(Notify::new());
     let reporter = Reporter::new(shared.clone(), resources.clone());
     let reporting = lease_thread::handle().spawn(reporter.run(report_now.clone(), stopped.clone()));
     let (stop, stopping) = watch::channel(false);
@@ -102,10 +102,8 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     };
     let releases = Releases::new(shared.control.clone());
     let downloads = releases.completed.clone();
-    let (instances, tasks) = (
-        Instances::new(options, probe_client, keys, releases),
-        BTreeMap::new(),
-    );
+    let instances = Instances::new(options, probe_client, keys, releases);
+    let tasks = BTreeMap::new();
     let control = shared.control.clone();
     let mut agent = Agent {
         shared,
@@ -146,6 +144,7 @@ async fn revoked(control: &Client) {
         if let Some(error) = response.err().filter(|error| error.status() == Some(403)) {
             return tracing::warn!(%error, "the control plane rejects this host");
         }
+
         sleep(REVOCATION_INTERVAL).await;
     }
 }
@@ -232,18 +231,21 @@ impl Agent {
         {
             return;
         }
+
         let Options { host, dc, .. } = &self.shared.options;
         let lacks_version = |(name, unit): (&UnitId, &Arc<Unit>)| {
             !self.tasks.contains_key(name)
                 && unit
                     .version()
-                    .is_some_and(|it| !self.alternatives.contains_key(it))
+                    .is_some_and(|version| !self.alternatives.contains_key(version))
         };
+
         if self.tasks.values().any(JoinHandle::is_finished)
             || resources.units_on(host).any(lacks_version)
         {
             self.alternatives = self.installation.alternatives().await;
         }
+
         // The lease thread needs this lock, so it is never held while a replica's files are read.
         let handles = &self.shared.handles;
         self.tasks.retain(|unit, task| {
@@ -252,6 +254,7 @@ impl Agent {
             }
             !task.is_finished()
         });
+
         for (name, unit) in resources.units_on(host) {
             let keyring = self.keyring.get().filter(|keyring| keyring.covers(name));
             if let (Some(keyring), Some((_, address))) = (keyring, resources.replica(name, dc))
@@ -282,7 +285,7 @@ impl Agent {
         Settings {
             has_sidecars: applications
                 .get(&unit.spec.application)
-                .is_some_and(|it| !it.spec.sdk),
+                .is_some_and(|application| !application.spec.sdk),
             unit: name.clone(),
             dc: self.shared.options.dc.clone(),
             application: unit.spec.application.clone(),
@@ -309,10 +312,12 @@ impl Agent {
         for handle in self.shared.handles().values() {
             *handle.restart() = RestartState::ShuttingDown;
         }
+
         self.shared.preflight.close().await;
         self.instances.stop().await;
         self.shared.set_instances(BTreeMap::new());
         stop.send_replace(true);
+
         let tasks = std::mem::take(&mut self.tasks).into_values();
         if timeout(SHUTDOWN_TIMEOUT, futures_util::future::join_all(tasks))
             .await
@@ -322,6 +327,7 @@ impl Agent {
                 "graceful shutdown timed out; guards will stop the primaries when their leases expire"
             );
         }
+
         if let Some(serving) = self.serving.take() {
             serving.abort();
         }

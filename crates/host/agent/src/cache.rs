@@ -99,6 +99,7 @@ impl ResourceCache {
                     revision,
                 } = event.json()?;
                 tracing::info!(kind, name, %revision, "resource deleted");
+
                 match kind.as_str() {
                     UnitSpec::KIND => self.units.retain(|id, _| id.as_str() != name),
                     DataCenterSpec::KIND => self.data_centers.retain(|id, _| id.as_str() != name),
@@ -160,6 +161,7 @@ impl ResourceCache {
             // Skipping the item could make a unit look deleted, which stops its database.
             kind => return Err(Error::Stream(format!("unexpected kind {kind}"))),
         }
+
         Ok(())
     }
 }
@@ -206,6 +208,7 @@ mod tests {
         let mut cache = ResourceCache::default();
         cache.apply(&event("put", data_center("old"))).unwrap();
         assert!(!cache.synced);
+
         cache
             .apply(&event(
                 "snapshot",
@@ -213,6 +216,7 @@ mod tests {
             ))
             .unwrap();
         assert_eq!((cache.synced, names(&cache)), (true, vec!["a", "b"]));
+
         cache.apply(&event("put", data_center("c"))).unwrap();
         cache
             .apply(&event(
@@ -227,6 +231,7 @@ mod tests {
             ))
             .unwrap();
         assert_eq!(names(&cache), ["b", "c"]);
+
         let before = cache.data_centers.clone();
         for kind in ["Unit", "Unknown"] {
             let invalid = DataCenter {
@@ -243,6 +248,7 @@ mod tests {
                     .is_err()
             );
         }
+
         assert_eq!(cache.data_centers, before, "invalid events change nothing");
     }
 }

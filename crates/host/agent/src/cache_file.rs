@@ -84,6 +84,7 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
     };
     let resources =
         ResourceCache::from_resources(file.data_centers, file.hosts, file.applications, file.units);
+
     ResourceCache {
         configs: by_name(file.configs),
         secrets: by_name(file.secrets),
@@ -108,6 +109,7 @@ pub(crate) async fn persist(
                 Err(error) => tracing::warn!(%error, "cannot write the resource cache"),
             }
         }
+
         sleep(WRITE_INTERVAL).await;
     }
 }
@@ -144,19 +146,23 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("resource-cache.json");
         assert_eq!(load(&path).units.len(), 0, "no file exists yet");
+
         let (sender, receiver) = watch::channel(ResourceCache::default());
         let task = tokio::spawn(persist(path.clone(), HostId::new("a").unwrap(), receiver));
+
         // An unsynced cache is never persisted.
         sender.send_replace(ResourceCache {
             synced: false,
             ..resources()
         });
         sender.send_replace(resources());
+
         let deadline = Instant::now() + Duration::from_secs(30);
         while load(&path).units.is_empty() {
             assert!(Instant::now() < deadline, "the file was not written");
             sleep(Duration::from_millis(10)).await;
         }
+
         let loaded = load(&path);
         let names: Vec<&str> = loaded
             .units
@@ -167,6 +173,7 @@ mod tests {
             (loaded.synced, names, loaded.data_centers.len()),
             (false, vec!["here"], 1)
         );
+
         drop(sender);
         timeout(Duration::from_secs(30), task)
             .await

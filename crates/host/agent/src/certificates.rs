@@ -52,7 +52,8 @@ impl CertificateManager {
         renewals: watch::Sender<u64>,
     ) {
         // The hosts that existed when the databases last received the revocation list.
-        let (mut last_error, mut hosts) = (String::new(), None::<BTreeSet<HostId>>);
+        let mut last_error = String::new();
+        let mut hosts = None::<BTreeSet<HostId>>;
         loop {
             sleep(CHECK_INTERVAL).await;
             let current = resources.borrow().clone();
@@ -68,6 +69,7 @@ impl CertificateManager {
             if due.is_empty() {
                 continue;
             }
+
             match self.obtain(&due).await {
                 Ok(()) => {
                     last_error.clear();
@@ -104,6 +106,7 @@ impl CertificateManager {
                 .unwrap_or_default()
                 .as_secs_f64()
         };
+
         for name in self.required(resources) {
             let file = self.dir.file(&name);
             let Ok(bundle) = Bundle::read(&file) else {
@@ -112,6 +115,7 @@ impl CertificateManager {
             let (Ok(end), Ok(renewal)) = (bundle.not_after(), bundle.renew_at()) else {
                 continue;
             };
+
             let identity = file
                 .file_stem()
                 .unwrap_or_default()
@@ -120,6 +124,7 @@ impl CertificateManager {
             expiry.add(vec![("identity", identity.clone())], seconds(end));
             due.add(vec![("identity", identity)], seconds(renewal));
         }
+
         [expiry, due]
     }
 
@@ -127,12 +132,14 @@ impl CertificateManager {
         if !resources.hosts.contains_key(&self.host) {
             return BTreeSet::new();
         }
+
         let own = |role| SpiffeId::in_dc(&self.platform, &self.dc, role).on(&self.host);
         let mut required =
             BTreeSet::from([Role::Agent, Role::Gateway, Role::Telemetry, Role::Postgres].map(own));
         if self.member {
             required.insert(own(Role::Store));
         }
+
         let local = resources
             .applications
             .iter()
@@ -142,6 +149,7 @@ impl CertificateManager {
                 SpiffeId::application(&self.platform, &self.dc, app).on(&self.host)
             }),
         );
+
         required
     }
 
@@ -149,6 +157,7 @@ impl CertificateManager {
         let Ok(bundle) = Bundle::read(&self.dir.file(name)) else {
             return true;
         };
+
         // The gateway's certificate must list the applications' current DNS names.
         if name.role() == Role::Gateway && resources.synced {
             let apis = resources
@@ -161,6 +170,7 @@ impl CertificateManager {
                 .flat_map(|app| app.spec.dns_names())
                 .chain(apis)
                 .collect();
+
             if !bundle
                 .dns_names()
                 .is_ok_and(|names| required.iter().eq(&names))
@@ -168,6 +178,7 @@ impl CertificateManager {
                 return true;
             }
         }
+
         bundle.renew_at().map_or(true, |at| at <= SystemTime::now())
     }
 
@@ -176,11 +187,12 @@ impl CertificateManager {
             .iter()
             .map(|_| SigningRequest::new())
             .collect::<Result<_, _>>()
-            .map_err(|e| e.to_string())?;
+            .map_err(|error| error.to_string())?;
         let request = |(name, key): (&&SpiffeId, &SigningRequest)| CertificateRequest {
             name: name.to_string(),
             request: key.pem().to_owned(),
         };
+
         let body = CertificatesRequest {
             requests: due.iter().zip(&keys).map(request).collect(),
         };
@@ -188,6 +200,7 @@ impl CertificateManager {
         if reply.certificates.len() != due.len() {
             return Err("the response has the wrong number of certificates".to_owned());
         }
+
         for ((name, key), response) in due.iter().zip(&keys).zip(reply.certificates) {
             let bundle = Bundle::from_response(key, response.certificate, response.ca_certificate);
             let written = bundle.and_then(|bundle| {
@@ -198,6 +211,7 @@ impl CertificateManager {
             written.map_err(|error| format!("{name}: {error}"))?;
             tracing::info!(%name, "certificate renewed");
         }
+
         Ok(())
     }
 
@@ -216,6 +230,7 @@ impl CertificateManager {
                 Err(error) => last_error = chain(&error),
             }
         }
+
         Err(last_error)
     }
 }
@@ -234,12 +249,14 @@ mod tests {
         let ca = TestCa::with_lifetime(LIFETIME_S);
         let certificates = &shared(&ca, "a", dir.path(), vec![]).certificates;
         certificates.dir.create().unwrap();
+
         // The second certificate belongs to a deleted application.
         for path in ["dc/a/gateway", "dc/a/application/old"] {
             ca.bundle(path)
                 .write(&certificates.dir.file(&ca.name(path)))
                 .unwrap();
         }
+
         let resources =
             ResourceCache::from_resources(vec![data_center("a")], vec![host("a")], vec![], vec![]);
         let families = certificates.metrics(&resources);

@@ -49,6 +49,7 @@ impl Endpoint {
         if reserved {
             lock(&self.waiting_since).get_or_insert_with(Instant::now);
         }
+
         reserved
     }
 
@@ -62,6 +63,7 @@ impl Endpoint {
         let request = self
             .client
             .request(Method::POST, &format!("/v1/agents/{host}/report"));
+
         // Leases count from the send time, so a later response would grant almost nothing.
         let limit = Duration::from_millis(timing.lease_ms - timing.renew_ms);
         let result = request.timeout(limit).body(report).json().await;
@@ -73,6 +75,7 @@ impl Endpoint {
             // Even an error response shows that the server is alive.
             _ => *lock(&self.waiting_since) = others_pending.then(Instant::now),
         }
+
         result.map_err(|error| chain(&error))
     }
 
@@ -116,6 +119,7 @@ mod tests {
         let endpoint = endpoint();
         assert!(endpoint.try_reserve());
         assert!(!endpoint.check_stalled(Instant::now(), &Timing::PATIENT));
+
         let later = Instant::now() + Duration::from_millis(1_001);
         assert!(!endpoint.check_stalled(later, &Timing::PATIENT));
         assert!(endpoint.check_stalled(later, &Timing::FAST));

@@ -44,7 +44,8 @@ pub(crate) fn inject(options: &Options, fault: HostFault) -> io::Result<()> {
                 .kill()
         }
         HostFault::PowerOff { operation, seconds } => {
-            let (file, program) = (outage_file(options), options.program.clone());
+            let file = outage_file(options);
+            let program = options.program.clone();
             files::write_json(
                 &file,
                 &Outage {
@@ -53,6 +54,7 @@ pub(crate) fn inject(options: &Options, fault: HostFault) -> io::Result<()> {
                     seconds,
                 },
             )?;
+
             let restart = move || {
                 std::thread::sleep(HostFault::POWER_OFF_DELAY);
                 let error = Command::new(program)
@@ -61,6 +63,7 @@ pub(crate) fn inject(options: &Options, fault: HostFault) -> io::Result<()> {
                 tracing::error!(%error, "cannot re-execute the agent");
                 let _ = files::remove_file(&file);
             };
+
             std::thread::Builder::new().spawn(restart).map(drop)
         }
     }
@@ -77,13 +80,16 @@ pub(crate) async fn complete_power_failure(options: &Options, control: &Client) 
     else {
         return;
     };
+
     match processes::kill_all(&options.data, Some(&options.dc)) {
         Ok(killed) => tracing::warn!(operation, seconds, killed, "simulating a power failure"),
         Err(error) => tracing::error!(operation, %error, "cannot kill the host's processes"),
     }
+
     while waitpid(None, Some(WaitPidFlag::WNOHANG))
         .is_ok_and(|status| status != WaitStatus::StillAlive)
     {}
+
     let elapsed = Timestamp::now()
         .duration_since(started_at)
         .max(SignedDuration::ZERO)
@@ -101,6 +107,7 @@ pub(crate) async fn complete_power_failure(options: &Options, control: &Client) 
             }
         }
     };
+
     let _ = timeout(remaining, cancelled).await;
     if let Err(error) = files::remove_file(&file) {
         tracing::error!(%error, path = %file.display(), "cannot remove the record of the outage");

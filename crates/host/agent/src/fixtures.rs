@@ -43,6 +43,7 @@ pub(crate) fn unit(
         .iter()
         .map(|dc| (dc.parse().unwrap(), placement(dc)))
         .collect();
+
     unit
 }
 

@@ -67,13 +67,15 @@ impl ReplicaHandle {
             reason: "the agent has just started".to_owned(),
             ..Observation::default()
         });
-        let (dc, unit) = (settings.dc.clone(), settings.unit.clone());
+        let dc = settings.dc.clone();
+        let unit = settings.unit.clone();
         let persisted_epoch = State::load(&settings.dir).map(|state| state.epoch_seen);
         let persisted_epoch = persisted_epoch
             .inspect_err(
                 |error| tracing::warn!(%unit, error = error.chain(), "cannot read the replica's epoch; promises are delayed"),
             )
             .ok();
+
         let replica = OnceLock::new();
         Self {
             dc,
@@ -152,6 +154,7 @@ impl ReplicaHandle {
             None => (unknown(reason), None),
         });
         report.error.clone_from(&lock(&self.observation).error);
+
         if let Some(replica) = self.replica() {
             report.drift = replica.drift();
             report
@@ -159,6 +162,7 @@ impl ReplicaHandle {
                 .retain(|drift| Timestamp::now().duration_since(drift.at) < DRIFT_REPORTED);
             report.unverified = replica.unverified();
         }
+
         (report, renewal)
     }
 
@@ -220,6 +224,7 @@ impl ReplicaHandle {
             .as_ref()
             .map(|local| local.epoch_seen)
             .or(self.persisted_epoch);
+
         // A unit from the cache file may be stale, so it is used only if the replica's last epoch is known.
         let min_epoch = observed.or(resources.synced.then_some(Epoch(0)));
         let unit = min_epoch.and_then(|min_epoch| {
@@ -227,6 +232,7 @@ impl ReplicaHandle {
                 .unit_on(&self.unit, &self.host)
                 .filter(|unit| unit.status.epoch >= min_epoch)
         });
+
         lock(&self.promises).request(unit.map(AsRef::as_ref), request, boottime_ms())
     }
 
@@ -241,10 +247,12 @@ impl ReplicaHandle {
         let Some(mut local) = observed.local.clone() else {
             return read(None, &observed.reason);
         };
+
         local.health.restarting = self.restart().is_restarting(now_ms);
         if let Process::Primary { healthy, .. } = &mut local.process {
             *healthy = now_ms < observed.healthy_until_ms;
         }
+
         let unit = resources.unit_on(&self.unit, &self.host).map(AsRef::as_ref);
         let view = AgentView {
             dc: &self.dc,
@@ -254,6 +262,7 @@ impl ReplicaHandle {
             promises,
             now_ms,
         };
+
         read(Some(view), &observed.reason)
     }
 }

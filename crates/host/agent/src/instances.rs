@@ -101,10 +101,8 @@ impl Instances {
             )
             .await;
 
-        let (keys, platform) = (
-            self.keys.borrow().clone(),
-            self.options.identity.name().platform(),
-        );
+        let keys = self.keys.borrow().clone();
+        let platform = self.options.identity.name().platform();
         let on_sdk = resources
             .applications
             .iter()
@@ -150,14 +148,17 @@ impl Instances {
             self.processes.report(),
         ];
         let mut reports: BTreeMap<_, _> = all.into_iter().flatten().collect();
+
         for (name, report) in reports.iter_mut().filter(|(_, report)| report.ready) {
             if let Some(reason) = name
                 .rsplit_once('-')
                 .and_then(|(application, _)| self.missing_keys.get(application))
             {
-                (report.ready, report.note) = (false, reason.clone());
+                report.ready = false;
+                report.note = reason.clone();
             }
         }
+
         for (name, report) in reports
             .iter_mut()
             .filter(|(_, report)| !report.ready && report.revision > 0)
@@ -166,6 +167,7 @@ impl Instances {
                 .log_tail
                 .get_or_insert_with(|| tail(&self.options.dir().join(format!("log/{name}.log"))));
         }
+
         reports
     }
 
@@ -204,6 +206,7 @@ impl Instances {
                 .iter()
                 .map(|(dc, host)| format!("--member={dc}={host}")),
         );
+
         self.spec(
             TELEMETRY,
             args,
@@ -230,6 +233,7 @@ impl Instances {
                     .to_string(),
             ),
         ];
+
         args.extend(
             rest.into_iter()
                 .flat_map(|(name, value)| [name.to_owned(), value]),
@@ -237,6 +241,7 @@ impl Instances {
         if dc.gateway.plain_http {
             args.push("--plain-http".to_owned());
         }
+
         args.extend(
             dc.gateway
                 .certificates
@@ -272,9 +277,10 @@ impl Instances {
         });
         let generation = |unit: &_, role: &str| {
             keyring
-                .filter(|it| it.covers(unit))
-                .map(|it| it.generation(unit, role))
+                .filter(|keyring| keyring.covers(unit))
+                .map(|keyring| keyring.generation(unit, role))
         };
+
         let file = units_file::build(
             (&self.options.host, host),
             dc,
@@ -282,6 +288,7 @@ impl Instances {
             generation,
             issuers.collect(),
         );
+
         if self.units.as_ref() != Some(&file) {
             let path = self.options.dir().join("units.json");
             match files::write_json(&path, &file) {
@@ -291,6 +298,7 @@ impl Instances {
                 }
             }
         }
+
         file
     }
 }

@@ -72,6 +72,7 @@ pub async fn join(
     if token.not_after()? <= SystemTime::now() {
         return Err(JoinError::Expired(name.clone()));
     }
+
     let key = SigningRequest::new()?;
     let reply = send(
         control.to_vec(),
@@ -81,15 +82,18 @@ pub async fn join(
         },
     )
     .await?;
+
     let response = reply.certificate.clone();
     if response.ca_certificate != token.ca_certificate() {
         return Err(JoinError::WrongCa);
     }
+
     let bundle = Bundle::from_response(&key, response.certificate, response.ca_certificate)?;
     let agent = bundle.name()?;
     if agent.role() != Role::Agent || agent.host() != name.host() {
         return Err(JoinError::WrongIdentity(agent));
     }
+
     let dir = IdentityDir::of(data, &reply.host.dc);
     dir.create()
         .map_err(|source| JoinError::Write(dir.file(&agent), source))?;
@@ -137,5 +141,6 @@ async fn send(
         }
         sleep(RETRY_DELAY).await;
     }
+
     Err(JoinError::Timeout { last })
 }

@@ -101,6 +101,7 @@ impl JwksCache {
                 .unwrap_or("it is disabled in production; set spec.auth"),
             None => "not fetched yet",
         };
+
         Some(format!("no token signing keys from {issuer}: {cause}"))
     }
 
@@ -113,6 +114,7 @@ impl JwksCache {
         for (issuer, entry) in &self.0 {
             metric.add(vec![("issuer", issuer.clone())], entry.refreshed_at);
         }
+
         metric
     }
 
@@ -160,6 +162,7 @@ pub(crate) async fn refresh(
             .map(|app| (issuer_of(platform, &app.spec), app.spec.auth.clone()))
             .collect()
     };
+
     let mut retry_delay = RETRY_DELAY;
     loop {
         let current = receiver.borrow().clone();
@@ -167,7 +170,10 @@ pub(crate) async fn refresh(
         if current.synced {
             cache.send_modify(|cache| cache.0.retain(|issuer, _| issuers.contains_key(issuer)));
         }
-        let (options, control, cache) = (&options, &control, &cache);
+
+        let options = &options;
+        let control = &control;
+        let cache = &cache;
         let mut refreshes = Vec::new();
         for (issuer, auth) in &issuers {
             refreshes.push(async move {
@@ -180,11 +186,14 @@ pub(crate) async fn refresh(
                 succeeded
             });
         }
+
         let failed = join_all(refreshes).await.contains(&false);
-        let (path, snapshot) = (cache_file(options), cache.borrow().clone());
+        let path = cache_file(options);
+        let snapshot = cache.borrow().clone();
         if let Ok(Err(error)) = spawn_blocking(move || files::write_json(&path, &snapshot)).await {
             tracing::error!(%error, "cannot write the JWKS cache");
         }
+
         let due = Instant::now()
             + if failed {
                 retry_delay
@@ -196,6 +205,7 @@ pub(crate) async fn refresh(
         } else {
             RETRY_DELAY
         };
+
         let changed =
             receiver.wait_for(|new| new.synced != current.synced || issuers_in(new) != issuers);
         if let Ok(Err(_)) = timeout_at(due, changed).await {
@@ -216,6 +226,7 @@ async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, String> {
         }
         None => plain_http_client().https_only(!is_local),
     };
+
     let client = client
         .redirect(reqwest::redirect::Policy::none())
         .build()
@@ -225,12 +236,14 @@ async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, String> {
         auth.issuer.trim_end_matches('/')
     );
     let discovery = get(&client, &url).await?;
+
     if discovery["issuer"] != auth.issuer.as_str() {
         return Err(format!(
             "{url} names the issuer {}; correct spec.auth.issuer",
             discovery["issuer"]
         ));
     }
+
     let jwks_uri = discovery["jwks_uri"]
         .as_str()
         .filter(|uri| !is_local || is_loopback_url(uri));
@@ -260,6 +273,7 @@ async fn get(client: &reqwest::Client, url: &str) -> Result<Value, String> {
             return Err(format!("{url} is larger than {DOCUMENT_BYTES_MAX} bytes"));
         }
     }
+
     serde_json::from_slice(&body).map_err(|error| format!("{url} is not JSON: {error}"))
 }
 
@@ -278,12 +292,15 @@ mod tests {
 
     #[test]
     fn keeps_keys_until_rotation_or_issuer_change() {
-        let (platform, shop) = (PlatformId::new("p").unwrap(), AppId::new("shop").unwrap());
-        let (local, external) = (application(None), application(Some("https://login")));
+        let platform = PlatformId::new("p").unwrap();
+        let shop = AppId::new("shop").unwrap();
+        let local = application(None);
+        let external = application(Some("https://login"));
         let keys = |kid: &str| Jwks {
             keys: vec![json!({"kid": kid})],
         };
         let mut cache = JwksCache::default();
+
         for (result, expected) in [
             (Ok(keys("a")), "a"),
             (Err("timeout".to_owned()), "a"),
@@ -296,12 +313,14 @@ mod tests {
             );
             assert_eq!(cache.missing_keys(&platform, &local), None);
         }
+
         assert_eq!(cache.trusted(&platform, &shop, &external), None);
         cache.record("https://login", Err("timeout".to_owned()));
         assert_eq!(
             cache.trusted(&platform, &shop, &external).unwrap().jwks,
             Jwks::default()
         );
+
         let cause = cache.missing_keys(&platform, &external).unwrap();
         assert_eq!(cause, "no token signing keys from https://login: timeout");
     }
@@ -317,6 +336,7 @@ mod tests {
             fetch_from_provider(&auth(provider.url.clone())).await,
             Ok(provider.issuer.jwks())
         );
+
         let error = fetch_from_provider(&auth(format!("{}/", provider.url)))
             .await
             .unwrap_err();

@@ -56,17 +56,20 @@ impl KeyringFile {
                     let has_sidecars = resources
                         .applications
                         .get(application)
-                        .is_some_and(|it| it.spec.has_sidecars_in(dc));
+                        .is_some_and(|application| application.spec.has_sidecars_in(dc));
                     let is_local = unit.status.placement_on(host).is_some();
                     let role =
                         credential_name(application.as_str(), unit.status.password_generation);
+
                     (!is_local || keyring.covers(name))
                         && !((is_local || has_sidecars) && keyring.password(name, &role).is_empty())
                 })
         };
+
         if self.get().is_some_and(suffices) {
             return;
         }
+
         match self.fetch(control).await {
             Ok(keyring) => self.keyring = Some(keyring),
             Err(reason) if reason != self.last_error => {
@@ -87,6 +90,7 @@ impl KeyringFile {
             files::write_durably(&path, &serde_json::to_vec(&keys)?, files::MODE_SECRET)?;
             Keyring::read(&path)
         });
+
         write
             .await
             .map_err(|error| chain(&error))?

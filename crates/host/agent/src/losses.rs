@@ -32,26 +32,31 @@ pub fn loss_manifests(dir: &Path, unit: &UnitId) -> io::Result<BTreeMap<PathBuf,
             manifests.extend(files::read_json(&file)?.map(|manifest| (file, manifest)));
         }
     }
+
     Ok(manifests)
 }
 
 /// The rotated and the current response journal. Each ends with a line feed, because its last line may be truncated.
 pub(crate) async fn response_journal(dir: &Path) -> io::Result<Body> {
-    let (current, mut journals) = (dir.join("gateway").join(RESPONSES_FILE), Vec::new());
+    let current = dir.join("gateway").join(RESPONSES_FILE);
+    let mut journals = Vec::new();
     for path in [&current, &current.with_extension(ROTATED_EXTENSION)] {
         journals.extend(files::if_exists(File::open(path).await)?);
     }
+
     Ok(Body::from_stream(stream::try_unfold(
         journals,
         |mut journals| async move {
             let Some(journal) = journals.last_mut() else {
                 return io::Result::Ok(None);
             };
+
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
             if journal.read_buf(&mut chunk).await? == 0 {
                 journals.pop();
                 chunk.push(b'\n');
             }
+
             Ok(Some((Bytes::from(chunk), journals)))
         },
     )))
@@ -66,7 +71,8 @@ mod tests {
 
     #[tokio::test]
     async fn reads_complete_manifests_and_both_journals() {
-        let (dir, unit) = (tempfile::tempdir().unwrap(), UnitId::new("unit-1").unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let unit = UnitId::new("unit-1").unwrap();
         let write = |path: &str, text: &str| {
             let path = dir.path().join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -63,6 +63,7 @@ impl Member {
         let control =
             control_probe.map(|client| ProcessSupervisor::start(processes.control(), client));
         let (stop_etcd, stop) = oneshot::channel();
+
         Some(Self {
             etcd: tokio::spawn(supervise_etcd(processes, stop)),
             stop_etcd,
@@ -139,6 +140,7 @@ impl Processes {
             .iter()
             .map(|(dc, host)| format!("{dc}={}", peer_url(*host)))
             .collect();
+
         let args = [
             ("--name", self.options.dc.to_string()),
             (
@@ -159,9 +161,11 @@ impl Processes {
             ("--quota-backend-bytes", STORE_BYTES_MAX.to_string()),
             ("--log-level", "warn".to_owned()),
         ];
+
         let args = args
             .into_iter()
             .flat_map(|(name, value)| [name.to_owned(), value]);
+
         // Pre-vote keeps a partitioned member from deposing the leader.
         let args = args
             .chain(["--pre-vote".to_owned()])
@@ -187,10 +191,12 @@ impl Processes {
             "--store".to_owned(),
             store,
         ];
+
         let certificate = self.options.console_certificate.as_ref();
         let console = HostSpec::console_address(self.host, certificate.is_some());
         args.extend(console.map(|address| format!("--console={address}")));
         args.extend(certificate.map(|file| format!("--console-certificate={}", file.display())));
+
         let ready = format!("https://{listen}/readyz");
         let program = self.options.program.clone();
         self.options

@@ -28,37 +28,37 @@ const GAUGES: [UnitGauge; 7] = [
     (
         "dujiang_agent_primary",
         "1 if the local replica is the unit's primary",
-        |r| Some(matches!(r.state, ReplicaState::Primary { .. }).into()),
+        |report| Some(matches!(report.state, ReplicaState::Primary { .. }).into()),
     ),
     (
         "dujiang_agent_accepting_connections",
         "1 if the local primary accepts application connections",
-        |r| Some(matches!(r.state, ReplicaState::Primary { open: true, .. }).into()),
+        |report| Some(matches!(report.state, ReplicaState::Primary { open: true, .. }).into()),
     ),
     (
         "dujiang_agent_replica_damaged",
         "1 if a file of the replica is damaged",
-        |r| Some(r.health.damage.is_some().into()),
+        |report| Some(report.health.damage.is_some().into()),
     ),
     (
         "dujiang_agent_replica_recent_rebuilds",
         "Rebuilds completed in the last hour",
-        |r| r.health.recent_rebuilds.try_into().ok(),
+        |report| report.health.recent_rebuilds.try_into().ok(),
     ),
     (
         "dujiang_agent_replay_paused",
         "1 if WAL replay is paused or delayed",
-        |r| Some((r.health.replay?.mode != ReplayMode::Running).into()),
+        |report| Some((report.health.replay?.mode != ReplayMode::Running).into()),
     ),
     (
         "dujiang_agent_replay_lag_bytes",
         "WAL received but not replayed",
-        |r| Some(r.health.replay?.lag_bytes),
+        |report| Some(report.health.replay?.lag_bytes),
     ),
     (
         "dujiang_agent_replay_lag_seconds",
         "Time for which received WAL has awaited replay",
-        |r| Some(r.health.replay?.lag_ms / 1000),
+        |report| Some(report.health.replay?.lag_ms / 1000),
     ),
 ];
 
@@ -100,7 +100,8 @@ impl Metrics {
         handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>,
         resources: &ResourceCache,
     ) -> Vec<MetricFamily> {
-        let (gauge, counter) = (MetricFamily::gauge, MetricFamily::counter);
+        let gauge = MetricFamily::gauge;
+        let counter = MetricFamily::counter;
         let mut gauges = GAUGES.map(|(name, help, _)| gauge(name, help));
         let mut backups = BACKUP_GAUGES.map(|(name, help, _)| gauge(name, help));
         let mut failing = gauge(
@@ -111,6 +112,7 @@ impl Metrics {
             "dujiang_agent_standby_lag_bytes",
             "Replication lag of a standby",
         );
+
         let mut lease_lost = gauge(
             "dujiang_agent_lease_lost_timestamp_seconds",
             "Unix time of the last lease expiry, or 0",
@@ -123,18 +125,21 @@ impl Metrics {
             "dujiang_agent_config_drift_timestamp_seconds",
             "Unix time of the last detected override",
         );
+
         for (unit, handle) in handles {
-            let (report, replica) = (handle.report(resources).0, handle.replica());
+            let report = handle.report(resources).0;
+            let replica = handle.replica();
             let unit = || ("unit", unit.to_string());
             for (family, (_, _, value)) in gauges.iter_mut().zip(GAUGES) {
                 if let Some(value) = value(&report) {
                     family.add(vec![unit()], value as f64);
                 }
             }
+
             if let ReplicaState::Primary { standbys, .. } = report.state {
                 let status = handle
                     .maintenance()
-                    .and_then(|it| it.report()?.backups)
+                    .and_then(|maintenance| maintenance.report()?.backups)
                     .unwrap_or_default();
                 for (family, (_, _, time)) in backups.iter_mut().zip(BACKUP_GAUGES) {
                     family.add(
@@ -142,6 +147,7 @@ impl Metrics {
                         time(&status).map_or(0, Timestamp::as_second) as f64,
                     );
                 }
+
                 failing.add(vec![unit()], status.error.is_some().into());
                 for (dc, standby) in standbys {
                     lag.add(
@@ -150,10 +156,12 @@ impl Metrics {
                     );
                 }
             }
+
             let lost = replica
                 .as_ref()
-                .and_then(|r| r.lease_lost()?.duration_since(UNIX_EPOCH).ok());
+                .and_then(|replica| replica.lease_lost()?.duration_since(UNIX_EPOCH).ok());
             lease_lost.add(vec![unit()], lost.unwrap_or_default().as_secs() as f64);
+
             // One series per unit starts at zero, so that "no drift" differs from "not scraped".
             let mut settings = BTreeMap::from([("synchronous_standby_names".to_owned(), (0, 0))]);
             let detected = replica.iter().flat_map(|replica| replica.drift());
@@ -164,6 +172,7 @@ impl Metrics {
                 drift_at.add(vec![unit(), ("setting", setting)], at as f64);
             }
         }
+
         let sent = counter(
             "dujiang_agent_reports_sent",
             "Reports accepted by the control plane leader",
@@ -174,6 +183,7 @@ impl Metrics {
             "Reports sent while no leader was responding",
         )
         .with_value(self.reports_failed.get() as f64);
+
         gauges
             .into_iter()
             .chain(backups)

@@ -123,11 +123,10 @@ impl Options {
         ready: String,
         priority: Priority,
     ) -> Spec {
-        let (dir, env) = (self.dir(), self.env());
-        let (log, record) = (
-            dir.join(format!("log/{name}.log")),
-            dir.join(format!("run/{name}.json")),
-        );
+        let dir = self.dir();
+        let env = self.env();
+        let log = dir.join(format!("log/{name}.log"));
+        let record = dir.join(format!("run/{name}.json"));
         Spec {
             name: name.to_owned(),
             program,

@@ -66,6 +66,7 @@ async fn run_check(
         )
     };
     shared.preflight.set_step("checking certificates");
+
     let certificates = match (&spec, &unit) {
         (Some((host, database)), Some(unit)) => {
             check_certificates(shared, host, *database, unit).await
@@ -79,6 +80,7 @@ async fn run_check(
         }),
         (true, Some(handle)) => Some(run_test_promotion(shared, resources, handle).await),
     };
+
     Findings {
         certificates,
         test_promotion,
@@ -118,6 +120,7 @@ async fn check_certificates(
         )
         .await,
     ];
+
     let prefix = format!("{}-", unit.spec.application);
     let is_instance = |name: &str| {
         name.strip_prefix(&prefix)
@@ -138,6 +141,7 @@ async fn check_certificates(
             .await,
         );
     }
+
     certificates
 }
 
@@ -165,6 +169,7 @@ async fn check_certificate(
             }),
         Err(error) => Err(io::Error::other(error)),
     };
+
     let subject = subject.to_owned();
     match result {
         Ok(peer) => CertificateStatus {
@@ -197,6 +202,7 @@ async fn handshake(
             ));
         }
     }
+
     connector.probe(address.ip(), stream).await
 }
 
@@ -215,14 +221,17 @@ async fn run_test_promotion(
             reason: format!("unit {} was not found", handle.unit),
         };
     };
+
     if let Err(reason) = may_test_promote(&unit, &handle.dc, handle.process().as_ref()) {
         return TestPromotion::Rejected { reason };
     }
     if let Err(reason) = check_disk_space(shared, handle.settings()).await {
         return TestPromotion::Rejected { reason };
     }
+
     let cancelled = cancellation(shared, resources, &handle.unit, &unit);
     let progress = |step: &str| shared.preflight.set_step(step);
+
     // The epoch of a real failover also exercises the placeholder histories of skipped timelines.
     match test_promotion::promote_copy(
         handle.settings(),
@@ -252,12 +261,15 @@ async fn check_disk_space(shared: &Shared, settings: &Settings) -> Result<(), St
     let needed = size
         .saturating_add(PROMOTION_EXTRA_BYTES)
         .saturating_add(required_disk_bytes(&host));
+
     if host.disk_free_bytes < needed {
-        let (free, needed) = (host.disk_free_bytes >> 20, needed >> 20);
+        let free = host.disk_free_bytes >> 20;
+        let needed = needed >> 20;
         return Err(format!(
             "{free} MiB of disk are free, but the copy and the failover reserve need {needed} MiB"
         ));
     }
+
     Ok(())
 }
 
@@ -275,19 +287,23 @@ async fn cancellation(
         if *shared.preflight.closing.borrow() {
             return "the data center is shutting down".to_owned();
         }
+
         let unit = resources.borrow().units.get(name).cloned();
         match unit {
             None => return "the unit was deleted".to_owned(),
             Some(unit) => {
-                let (old, new) = (&before.status, &unit.status);
+                let old = &before.status;
+                let new = &unit.status;
                 if (&old.phase, old.epoch, &old.home) != (&new.phase, new.epoch, &new.home) {
                     return format!("the unit is {} under epoch {}", new.phase, new.epoch);
                 }
             }
         }
+
         if Instant::now() >= deadline {
             return format!("timed out after {} s", PROMOTION_TIMEOUT.as_secs());
         }
+
         if Instant::now() >= next_disk_check {
             next_disk_check = Instant::now() + DISK_POLL;
             if host_stats::read(&shared.options.data)

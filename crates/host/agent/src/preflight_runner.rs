@@ -40,6 +40,7 @@ impl PreflightRunner {
         {
             return;
         }
+
         tracing::info!(unit = %request.unit, test_promotion = request.test_promotion, id = request.id, "preflight check started");
         *latest = Some(PreflightStatus {
             id: request.id.clone(),
@@ -47,6 +48,7 @@ impl PreflightRunner {
             progress: "starting".to_owned(),
             findings: None,
         });
+
         let runner = Arc::clone(self);
         *lock(&self.task) = Some(tokio::spawn(async move {
             let findings = check.await;

@@ -85,6 +85,7 @@ impl Process {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+
         Ok(())
     }
 
@@ -111,10 +112,12 @@ pub fn find(data: &Path, dc: Option<&DcId>) -> io::Result<Vec<Process>> {
         .filter_map(|pid| Some((pid, proc::stat(pid).ok()?)))
         .collect();
     stats.retain(|_, stat| stat.is_alive());
+
     let mut ancestor = std::process::id().cast_signed();
     while let Some(stat) = stats.remove(&ancestor) {
         ancestor = stat.parent;
     }
+
     let mut pending: Vec<_> = stats
         .keys()
         .filter_map(|pid| membership(*pid, &data))
@@ -131,16 +134,19 @@ pub fn find(data: &Path, dc: Option<&DcId>) -> io::Result<Vec<Process>> {
             .filter(|pid| classify(*pid, 0) == Kind::Supervisor);
         pending.extend(supervisor.map(|pid| (pid, None)));
     }
+
     let mut processes = Vec::new();
     while let Some((pid, dc)) = pending.pop() {
         let Some(stat) = stats.remove(&pid) else {
             continue;
         };
+
         // The supervisor's children belong to different data centers and identify themselves.
         if dc.is_some() {
             let children = stats.iter().filter(|(_, child)| child.parent == pid);
             pending.extend(children.map(|(child, _)| (*child, dc.clone())));
         }
+
         processes.push(Process {
             pid,
             kind: classify(pid, stat.parent),
@@ -148,6 +154,7 @@ pub fn find(data: &Path, dc: Option<&DcId>) -> io::Result<Vec<Process>> {
             start_ticks: stat.start_ticks,
         });
     }
+
     processes.sort_by_key(|process| process.pid);
     Ok(processes)
 }
@@ -168,14 +175,17 @@ pub fn kill_all(data: &Path, dc: Option<&DcId>) -> io::Result<usize> {
             process.signal(Signal::SIGKILL)?;
             killed.insert((process.pid, process.start_ticks));
         }
+
         if Instant::now() > deadline {
             return Err(io::Error::other(format!(
                 "{} processes survived SIGKILL",
                 processes.len()
             )));
         }
+
         std::thread::sleep(POLL_INTERVAL);
     }
+
     Ok(killed.len())
 }
 
@@ -206,6 +216,7 @@ fn membership(pid: i32, data: &Path) -> Option<(i32, Option<String>)> {
             proc::env_var(pid, ENV_DC).and_then(|dc| dc.into_string().ok()),
         ));
     }
+
     let cwd = proc::cwd(pid)?;
     let dc = cwd.strip_prefix(data.join("dc")).ok()?.iter().next();
     Some((pid, dc.map(|dc| dc.to_string_lossy().into_owned())))
@@ -221,6 +232,7 @@ fn classify(pid: i32, parent: i32) -> Kind {
         "telemetry" => Some(Kind::Collector),
         _ => None,
     };
+
     let argv = proc::cmdline(pid);
     if argv
         .first()
@@ -231,6 +243,7 @@ fn classify(pid: i32, parent: i32) -> Kind {
             .find_map(subcommand)
             .unwrap_or(Kind::Application);
     }
+
     match proc::name(pid).unwrap_or_default().as_str() {
         "postgres" if proc::name(parent).as_deref() != Some("postgres") => Kind::Postmaster,
         "etcd" => Kind::Etcd,
@@ -258,7 +271,9 @@ mod tests {
     #[test]
     fn kills_one_data_center_with_descendants() {
         let dir = tempfile::tempdir().unwrap();
-        let (victim, survivor) = (DcId::new("a").unwrap(), DcId::new("b").unwrap());
+        let victim = DcId::new("a").unwrap();
+        let survivor = DcId::new("b").unwrap();
+
         // This grandchild can only be recognized by its parent.
         let mut first = child(dir.path(), Some("a"), "env -i sleep 1000 & wait");
         let mut second = child(dir.path(), Some("b"), "sleep 1000 & wait");
@@ -269,9 +284,11 @@ mod tests {
             assert!(Instant::now() < deadline);
             std::thread::sleep(POLL_INTERVAL);
         }
+
         assert_eq!(kill_all(dir.path(), Some(&victim)).unwrap(), 2);
         first.wait().unwrap();
         assert_eq!((count(Some(&victim)), count(Some(&survivor))), (0, 2));
+
         kill_all(dir.path(), None).unwrap();
         second.wait().unwrap();
         control.wait().unwrap();

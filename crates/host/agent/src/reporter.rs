@@ -85,8 +85,10 @@ impl Reporter {
     /// Reports once per renewal interval and whenever `report_now` is notified, until `stopped` is notified.
     pub(crate) async fn run(mut self, report_now: Arc<Notify>, stopped: Arc<Notify>) {
         loop {
-            let (started, mut early) = (Instant::now(), false);
+            let started = Instant::now();
+            let mut early = false;
             self.report();
+
             // Promises are short in every profile.
             let timing = if self.connected {
                 self.timing()
@@ -94,6 +96,7 @@ impl Reporter {
                 Timing::FAST
             };
             let interval = Duration::from_millis(timing.renew_ms);
+
             loop {
                 tokio::select! {
                     () = sleep_until(started + if early { REPORT_SPACING } else { interval }) => break,
@@ -121,6 +124,7 @@ impl Reporter {
         let Some((report, sent_ms)) = self.build_report() else {
             return;
         };
+
         self.skipped = false;
         let timing = self.timing();
         for server in &self.shared.servers {
@@ -146,7 +150,9 @@ impl Reporter {
         let Some((report, sent_ms)) = self.build_report() else {
             return;
         };
-        let (shared, responses) = (&self.shared, &self.responses.0);
+
+        let shared = &self.shared;
+        let responses = &self.responses.0;
         let sends = shared.servers.iter().map(|server| {
             // The final report ignores the in-flight limit.
             let _ = server.try_reserve();
@@ -160,6 +166,7 @@ impl Reporter {
                 responses.clone(),
             )
         });
+
         join_all(sends).await;
     }
 
@@ -170,13 +177,17 @@ impl Reporter {
         if self.sequence == 0 && !self.is_complete(&resources, &handles) {
             return None;
         }
-        let (mut units, mut renew, mut stats) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+
+        let mut units = BTreeMap::new();
+        let mut renew = BTreeMap::new();
+        let mut stats = BTreeMap::new();
         for handle in handles.values() {
             let (report, epoch) = handle.report(&resources);
             units.insert(handle.unit.clone(), report);
             stats.insert(handle.unit.clone(), handle.stats());
             renew.extend(epoch.map(|epoch| (handle.unit.clone(), epoch)));
         }
+
         self.sequence += 1;
         let report = AgentReport {
             dc: self.shared.options.dc.clone(),
@@ -190,6 +201,7 @@ impl Reporter {
             versions: self.shared.versions.clone(),
             preflight: self.shared.preflight.report(),
         };
+
         // Leases count from the send time, so network delay shortens only the holder's view of them.
         Some((Arc::new(report), boottime_ms()))
     }
@@ -229,10 +241,12 @@ impl Reporter {
         if !std::mem::replace(&mut self.connected, true) {
             tracing::info!("the control plane accepts reports again");
         }
+
         if let Some(request) = reply.preflight {
             let _workers = self.shared.workers.enter();
             preflight::start(self.shared.clone(), self.resources.clone(), request);
         }
+
         let handles = self.shared.handles();
         for (unit, lease) in reply.leases {
             if let Some(handle) = handles.get(&unit) {
@@ -268,8 +282,10 @@ impl Reporter {
         } else if self.leader_seen_at.is_some() {
             return;
         }
+
         if self.rounds.len() < ROUNDS_MAX {
-            let (shared, resources) = (self.shared.clone(), self.resources.borrow().clone());
+            let shared = self.shared.clone();
+            let resources = self.resources.borrow().clone();
             self.rounds.spawn(async move {
                 let handles = shared.handles();
                 join_all(
@@ -321,6 +337,7 @@ async fn extend_lease(shared: &Shared, handle: &ReplicaHandle, resources: &Resou
     let Some((epoch, peers)) = handle.promise_peers(resources) else {
         return;
     };
+
     let peers = &peers;
     let request = |ttl_ms| async move {
         let requests = peers
@@ -331,6 +348,7 @@ async fn extend_lease(shared: &Shared, handle: &ReplicaHandle, resources: &Resou
             .into_iter()
             .collect::<Result<(), String>>()
     };
+
     match collect_promises(PROMISE_MS, request).await {
         Ok(until_ms) => handle.grant(HeldLease { epoch, until_ms }).await,
         Err(reason) => {
@@ -371,6 +389,7 @@ async fn request_promise(
         dc: shared.options.dc.clone(),
         ttl_ms,
     };
+
     let response = shared
         .promises
         .post(url)
@@ -380,6 +399,7 @@ async fn request_promise(
         .await;
     let response = response.and_then(reqwest::Response::error_for_status);
     let response = response.map_err(|error| format!("{peer}: {}", chain(&error)))?;
+
     let reply: PromiseReply = response
         .json()
         .await
@@ -424,6 +444,7 @@ mod tests {
                 })
             });
             assert_eq!(until.await.is_ok(), reachable);
+
             let all: &[u64] = if reachable { &[0, 2_500] } else { &[0] };
             assert_eq!(*requested.lock().unwrap(), all);
         }
@@ -453,6 +474,7 @@ mod tests {
             .with_state(reports.clone());
         let listener = TlsListener::mutual(listener, acceptor);
         tokio::spawn(Server::new(router, Limits::DEFAULT).serve(listener, std::future::pending()));
+
         let shared = shared(ca, "chengdu-1", Path::new("/"), vec![url]);
         let resources = ResourceCache {
             synced: true,
@@ -487,21 +509,25 @@ mod tests {
 
     #[tokio::test]
     async fn trusts_only_own_control_servers() {
-        let (ca, other) = (TestCa::default(), TestCa::default());
+        let ca = TestCa::default();
+        let other = TestCa::default();
         let servers = [
             (ca.identity("control"), true),
             (ca.identity("dc/chengdu-1/gateway"), false),
             (other.identity("control"), false),
         ];
+
         for (control, trusted) in servers {
             let (mut reporter, reports) = reporter(&ca, &control).await;
             let response = report_twice(&mut reporter).await;
+
             // Checks the client's verification: a foreign server would also reject the agent.
             let rejected = response
                 .result
                 .as_ref()
                 .is_err_and(|reason| reason.contains("invalid peer certificate"));
             assert_eq!(rejected, !trusted, "{}: {response:?}", control.name());
+
             reporter.handle_response(response);
             assert_eq!(
                 reporter.leader_seen_at.is_some(),

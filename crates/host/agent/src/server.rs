@@ -64,6 +64,7 @@ pub(crate) async fn serve(
         Err(error) => return tracing::error!(%error, "cannot configure TLS for the agent"),
     };
     let router = router(App { shared, resources });
+
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => {
@@ -193,6 +194,7 @@ async fn promise(
             format!("{} is not an agent", peer.name),
         ));
     }
+
     let result = timeout(
         BODY_TIMEOUT,
         Json::<PromiseRequest>::from_request(request, &()),
@@ -213,12 +215,14 @@ async fn promise(
             ));
         }
     };
+
     if peer.name.dc() != Some(&promise.dc) {
         return problem_response(&Problem::new(
             Code::Forbidden,
             format!("{} cannot request promises for {}", peer.name, promise.dc),
         ));
     }
+
     let resources = app.resources.borrow().clone();
     if resources.synced
         && peer
@@ -231,6 +235,7 @@ async fn promise(
             format!("{} belongs to no host", peer.name),
         ));
     }
+
     match app.shared.handles().get(&promise.unit) {
         Some(handle) => Json(handle.promise(&resources, &promise)).into_response(),
         None => problem_response(&Problem::new(
@@ -245,6 +250,7 @@ async fn metrics(State(app): State<App>) -> Response {
     let handles = app.shared.handles();
     let resources = app.resources.borrow().clone();
     let mut families = app.shared.metrics.collect(&handles, &resources);
+
     // Files are read on blocking threads, so that a stalled disk cannot delay other replicas.
     let certificates = Arc::clone(&app.shared.certificates);
     let certificate_metrics = spawn_blocking(move || certificates.metrics(&resources));
@@ -254,6 +260,7 @@ async fn metrics(State(app): State<App>) -> Response {
         .values()
         .filter_map(|handle| handle.replica())
         .collect();
+
     let replicas: Vec<_> = replicas.iter().map(AsRef::as_ref).collect();
     families.extend(dujiang_postgres::collect_metrics(&replicas).await);
     families.extend(jwks_metric.await);
@@ -297,6 +304,7 @@ mod tests {
             max_age: Some(Duration::from_secs(1)),
             ..LIMITS
         };
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(
@@ -349,12 +357,14 @@ mod tests {
                 Code::Forbidden,
             );
         }
+
         let metrics = "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n";
         assert!(
             read_all(server.send_as("operator/zhang", metrics).await)
                 .await
                 .starts_with("HTTP/1.1 200 ")
         );
+
         // The handshake fails without a certificate of this platform.
         let mut plain = TcpStream::connect(server.address).await.unwrap();
         plain
@@ -362,6 +372,7 @@ mod tests {
             .await
             .unwrap();
         assert!(!read_all(plain).await.contains("HTTP"));
+
         let foreign = TestServer {
             ca: TestCa::default(),
             ..server
@@ -419,6 +430,7 @@ mod tests {
                 Code::RequestInvalid,
             );
         }
+
         let large = " ".repeat(BODY_BYTES_MAX + 1);
         assert_problem(
             &read_all(send(&at, &promise_request(&large, large.len())).await).await,
@@ -438,6 +450,7 @@ mod tests {
             read_all(send(&at, "POST /v1/promises HTTP/1.1\r\nhost:").await).await,
             ""
         );
+
         let late = read_all(send(&at, &promise_request(&BODY[1..], BODY.len())).await).await;
         assert_problem(&late, Code::RequestIncomplete);
         assert!(late.contains("too long"), "{late}");
@@ -460,6 +473,7 @@ mod tests {
         for _ in 0..5 * CONNECTIONS {
             stalled.push(send(&at, "POST").await);
         }
+
         assert_problem(
             &read_all(send(&at, &promise_request(BODY, BODY.len())).await).await,
             Code::NotFound,

@@ -43,6 +43,7 @@ impl Shared {
     pub(crate) fn new(options: Options) -> Result<Self, AgentError> {
         let client = |role| mtls_client(&options.identity, AllowedPeers::roles(&[role]));
         let control = Client::with_http(&options.control, client(Role::Control)?);
+
         // The lease thread has its own connections. The timeout of a report also bounds its handshake.
         let reports =
             http_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?.build()?;

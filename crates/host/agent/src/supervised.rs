@@ -51,6 +51,7 @@ impl ProcessSet {
                 .map(|(_, supervisor)| supervisor.stop(GRACE)),
         )
         .await;
+
         for process in desired {
             let running = self
                 .running
@@ -61,6 +62,7 @@ impl ProcessSet {
                     .can_start
                     .then(|| ProcessSupervisor::start(process.spec.clone(), self.client.clone()))
             };
+
             if let Some(supervisor) = running.or_else(start) {
                 self.running
                     .insert(process.spec.name.clone(), (process, supervisor));

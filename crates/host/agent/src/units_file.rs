@@ -19,7 +19,8 @@ pub(crate) fn build(
     password_generation: impl Fn(&UnitId, &str) -> Option<u32>,
     issuers: BTreeMap<String, TrustedIssuer>,
 ) -> UnitsFile {
-    let (mut units, mut remote_units) = (Vec::new(), Vec::new());
+    let mut units = Vec::new();
+    let mut remote_units = Vec::new();
     for (name, unit) in resources
         .units
         .iter()
@@ -51,6 +52,7 @@ pub(crate) fn build(
             });
         }
     }
+
     let mesh = format!("https://{}", host.mesh_address());
     UnitsFile {
         dc: host.dc.clone(),
@@ -80,6 +82,7 @@ mod tests {
             unit("unit-5", "shop", "c", &["b", "c"], &[]),
         ];
         let resources = ResourceCache::from_resources(Vec::new(), Vec::new(), Vec::new(), units);
+
         let file = build(
             (&"a".parse().unwrap(), &host("a").spec),
             &dc.spec,
@@ -92,6 +95,7 @@ mod tests {
             json!({"unit": name, "application": "shop", "host": "127.0.11.1", "port": 5401,
                 "database": "shop", "role": "shop", "password_generation": 0, "slots": [slots], "home": home})
         });
+
         assert_eq!(file["units"], json!(local));
         // A unit without slots is unreachable and omitted.
         let remote_units = json!([{"unit": "unit-3", "application": "shop", "slot": 200},

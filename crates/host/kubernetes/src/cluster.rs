@@ -42,6 +42,7 @@ fn collection(kind: &str, namespace: &str) -> Request {
     } else {
         format!("namespaces/{namespace}/")
     };
+
     Request::new(format!("/{group}/{scope}{plural}"))
 }
 
@@ -68,10 +69,8 @@ impl Cluster {
 
     /// Creates or updates an object with server-side apply.
     pub(crate) async fn apply(&self, object: &Value) -> Result<(), ClusterError> {
-        let (collection, params) = (
-            collection(text(object, "/kind"), text(object, "/metadata/namespace")),
-            PatchParams::apply(FIELD_MANAGER),
-        );
+        let collection = collection(text(object, "/kind"), text(object, "/metadata/namespace"));
+        let params = PatchParams::apply(FIELD_MANAGER);
         self.send(collection.patch(
             text(object, "/metadata/name"),
             &params.force(),
@@ -108,7 +107,8 @@ impl Cluster {
         container: &str,
         seconds: u64,
     ) -> Result<impl AsyncBufRead + use<>, ClusterError> {
-        let (container, since_seconds) = (Some(container.to_owned()), seconds.try_into().ok());
+        let container = Some(container.to_owned());
+        let since_seconds = seconds.try_into().ok();
         let params = LogParams {
             container,
             since_seconds,
@@ -116,6 +116,7 @@ impl Cluster {
             timestamps: true,
             ..LogParams::default()
         };
+
         self.0
             .request_stream(
                 collection("Pod", namespace)

@@ -59,11 +59,11 @@ impl Position {
                 self.since.elapsed().as_secs() + 2,
             )
             .await;
-        let (mut stream, mut line) = (pin!(stream.map_err(io::Error::other)?), Vec::new());
-        let (mut file, copied) = (
-            OpenOptions::new().create(true).append(true).open(path)?,
-            self.timestamp.clone(),
-        );
+        let mut stream = pin!(stream.map_err(io::Error::other)?);
+        let mut line = Vec::new();
+        let mut file = OpenOptions::new().create(true).append(true).open(path)?;
+        let copied = self.timestamp.clone();
+
         while (&mut stream)
             .take(LINE_BYTES_MAX)
             .read_until(b'\n', &mut line)
@@ -73,7 +73,7 @@ impl Position {
             let mut fields = line.trim_ascii_end().splitn(2, |byte| *byte == b' ');
             let timestamp = fields
                 .next()
-                .filter(|it| it.ends_with(b"Z") && *it > &copied[..]);
+                .filter(|field| field.ends_with(b"Z") && *field > &copied[..]);
             if let Some(timestamp) = timestamp {
                 file.write_all(&[fields.next().unwrap_or_default(), b"\n"].concat())?;
                 *self = Self {
@@ -82,8 +82,10 @@ impl Position {
                 };
                 rotate(path)?;
             }
+
             line.clear();
         }
+
         Ok(())
     }
 }

@@ -130,7 +130,8 @@ impl DesiredState {
 
     /// The quota is what admission has granted to the environment's applications, so every host computes the same.
     fn namespace_objects(&self, namespace: &str) -> [Value; 3] {
-        let (mut pods, mut memory_mib) = (0, Some(0));
+        let mut pods = 0;
+        let mut memory_mib = Some(0);
         for (application, hosts) in self
             .entitlements
             .iter()
@@ -142,7 +143,7 @@ impl DesiredState {
                 .status
                 .revisions
                 .iter()
-                .map(|it| it.template.memory_mib)
+                .map(|revision| revision.template.memory_mib)
                 .collect();
             let limit = limits.and_then(|limits| limits.into_iter().max());
             pods += count;
@@ -150,10 +151,12 @@ impl DesiredState {
                 .zip(limit)
                 .map(|(sum, limit)| sum + count * (u64::from(limit) + SIDECAR_MEMORY_MIB));
         }
+
         let mut hard = json!({"pods": pods.to_string()});
         if let Some(mib) = memory_mib {
             hard["limits.memory"] = format!("{mib}Mi").into();
         }
+
         let metadata = json!({"name": POLICY_NAME, "namespace": namespace});
         let hosts: Value = self
             .networks
@@ -183,6 +186,7 @@ impl DesiredState {
         let name = self.name_of(workload);
         let metadata =
             json!({"name": name, "namespace": namespace_of(application), "labels": labels});
+
         let secrets: BTreeMap<_, _> = credentials
             .iter()
             .chain(settings)
@@ -195,6 +199,7 @@ impl DesiredState {
                 .collect();
             json!({"name": volume, "secret": {"secretName": name, "items": items}})
         };
+
         // A key cannot contain a slash.
         let files = || {
             template
@@ -207,6 +212,7 @@ impl DesiredState {
             .map(|(key, (path, _))| json!({"key": key, "path": path}))
             .collect();
         let data: BTreeMap<_, _> = files().map(|(key, (_, text))| (key, text)).collect();
+
         let mut pod = json!({
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
@@ -221,6 +227,7 @@ impl DesiredState {
         if !application.spec.sdk {
             pod["initContainers"] = json!([self.sidecar(template)]);
         }
+
         [
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": secrets}),
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
@@ -237,10 +244,9 @@ impl DesiredState {
             .iter()
             .map(|(name, value)| (name.clone(), literal(value)))
             .collect();
-        let (mut command, mut mounts) = (
-            vec![literal(&template.command)],
-            vec![json!({"name": "tmp", "mountPath": "/tmp"})],
-        );
+        let mut command = vec![literal(&template.command)];
+        let mut mounts = vec![json!({"name": "tmp", "mountPath": "/tmp"})];
+
         if workload.application.spec.sdk {
             let files = [
                 ("units", UNITS_FILE),
@@ -261,12 +267,14 @@ impl DesiredState {
             ));
             mounts.extend(["settings", "files"].map(mount));
         }
+
         command.extend(
             template
                 .args
                 .iter()
                 .map(|arg| literal(&arg.replace("$(PORT)", &Ports::POD.program.to_string()))),
         );
+
         let token = json!({"name": TOKEN, "valueFrom": {"secretKeyRef": {"name": self.name_of(workload), "key": TOKEN}}});
         let mut container = container(
             "program",
@@ -282,6 +290,7 @@ impl DesiredState {
             )
             .collect();
         container["volumeMounts"] = mounts.into();
+
         // Gateways and the sidecar finish their requests first.
         container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 3}}});
         if !template.files.is_empty() {
@@ -290,11 +299,13 @@ impl DesiredState {
         if let Some(mib) = template.memory_mib {
             container["resources"]["limits"]["memory"] = format!("{mib}Mi").into();
         }
+
         if let Some(millis) = template.cpu_millis {
             container["resources"]["limits"]["cpu"] = format!("{millis}m").into();
             container["resources"]["requests"]["cpu"] =
                 format!("{}m", millis / CPU_OVERCOMMIT).into();
         }
+
         container
     }
 
@@ -311,6 +322,7 @@ impl DesiredState {
             metrics: template.metrics.clone(),
             ..InstanceTemplate::default()
         };
+
         let mut container = container(
             "sidecar",
             &self.cluster.sidecar_image,
@@ -324,6 +336,7 @@ impl DesiredState {
             json!([{"name": ENV_TEMPLATE, "value": literal(&json!(template).to_string())}]);
         container["volumeMounts"] = json!([mount("credentials")]);
         container["resources"] = json!({"limits": {"memory": format!("{SIDECAR_MEMORY_MIB}Mi")}});
+
         container
     }
 }

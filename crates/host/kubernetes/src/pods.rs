@@ -28,8 +28,9 @@ pub(crate) fn report(pod: &Value, revision: u64) -> InstanceReport {
         .max();
     let conditions = || pod["status"]["conditions"].as_array().into_iter().flatten();
     let unschedulable = conditions()
-        .find(|it| it["reason"] == "Unschedulable")
-        .map(|it| text(it, "/message"));
+        .find(|condition| condition["reason"] == "Unschedulable")
+        .map(|condition| text(condition, "/message"));
+
     InstanceReport {
         address: SocketAddr::new(address, POD_PORT),
         ready: false,
@@ -68,6 +69,7 @@ fn failure(status: &Value) -> Option<String> {
             text(exit, "/reason")
         ));
     }
+
     let reason = text(status, "/state/waiting/reason");
     let is_failure = !matches!(reason, "" | "ContainerCreating" | "PodInitializing");
     is_failure.then(|| {
@@ -92,12 +94,14 @@ mod tests {
             failure(json!({"state": {"waiting": {"reason": "ContainerCreating"}}})),
             None
         );
+
         let missing =
             json!({"state": {"waiting": {"reason": "ErrImagePull", "message": "not found"}}});
         assert_eq!(
             failure(missing).unwrap(),
             "cannot start (ErrImagePull): not found"
         );
+
         let crashing = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}},
             "lastState": {"terminated": {"exitCode": 137, "reason": "OOMKilled", "message": "loading\n"}}});
         assert_eq!(

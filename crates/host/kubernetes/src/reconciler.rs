@@ -35,8 +35,8 @@ pub struct KubernetesRuntime {
 impl KubernetesRuntime {
     /// Starts reconciling. `client` probes the readiness of Pods, and their output is copied to the directory `logs`.
     pub fn start(state: DesiredState, client: reqwest::Client, logs: PathBuf) -> Self {
-        let ((desired, states), (sender, reports)) =
-            (watch::channel(state), watch::channel(Reports::new()));
+        let (desired, states) = watch::channel(state);
+        let (sender, reports) = watch::channel(Reports::new());
         let reconciler = Reconciler {
             client,
             logs,
@@ -47,6 +47,7 @@ impl KubernetesRuntime {
             followers: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
+
         Self {
             desired,
             reports,
@@ -74,6 +75,7 @@ impl KubernetesRuntime {
             ..desired.borrow().clone()
         };
         drop(desired);
+
         let remove = async {
             task.await.ok()?;
             let cluster = Cluster::connect(&state.cluster.kubeconfig).await.ok()?;
@@ -116,6 +118,7 @@ impl Reconciler {
             {
                 tracing::warn!(%error, "cannot reconcile this host's Pods");
             }
+
             last_error = result.as_ref().err().cloned();
             reports.send_replace(result.unwrap_or_else(|error| {
                 self.cluster = None;
@@ -129,6 +132,7 @@ impl Reconciler {
                     .flat_map(|workload| names(workload).map(|name| (name, unknown(workload))))
                     .collect()
             }));
+
             if let Ok(Err(_)) = timeout(POLL_INTERVAL, states.changed()).await {
                 return;
             }
@@ -140,6 +144,7 @@ impl Reconciler {
         if let Some((_, cluster)) = self.cluster.as_ref().filter(|(loaded, _)| loaded == path) {
             return Ok(cluster.clone());
         }
+
         self.applied = None;
         Ok(self
             .cluster
@@ -149,11 +154,13 @@ impl Reconciler {
     }
 
     async fn reconcile(&mut self, state: &DesiredState) -> Result<Reports, ClusterError> {
-        let (cluster, objects) = (self.cluster(state).await?, state.objects());
+        let cluster = self.cluster(state).await?;
+        let objects = state.objects();
         let applied = self
             .applied
             .take()
             .filter(|(_, at)| at.elapsed() < RESYNC_INTERVAL);
+
         if applied
             .as_ref()
             .is_some_and(|(applied, _)| *applied == objects)
@@ -163,6 +170,7 @@ impl Reconciler {
             remove_outdated(&cluster, state).await?;
             let (known, at) = applied.unwrap_or_else(|| (Vec::new(), Instant::now()));
             self.errors.clear();
+
             // One application's invalid object must not hold up the others.
             for object in objects.iter().filter(|object| !known.contains(object)) {
                 if let Err(error) = cluster.apply(object).await {
@@ -170,8 +178,10 @@ impl Reconciler {
                         .insert(text(object, "/metadata/name").to_owned(), error);
                 }
             }
+
             self.applied = self.errors.is_empty().then_some((objects, at));
         }
+
         let mut pods = if state.workloads.is_empty() {
             Vec::new()
         } else {
@@ -184,6 +194,7 @@ impl Reconciler {
             ["/metadata/creationTimestamp", "/metadata/name"]
                 .map(|field| text(pod, field).to_owned())
         });
+
         let mut instances = Vec::new();
         for workload in &state.workloads {
             let revision = workload.set.revision.to_string();
@@ -198,6 +209,7 @@ impl Reconciler {
                     .map(|(name, pod)| (name, pod, workload)),
             );
         }
+
         self.follow_logs(&cluster, &instances);
         let mut reports = Vec::new();
         for (name, pod, workload) in instances {
@@ -214,8 +226,10 @@ impl Reconciler {
                     ToString::to_string,
                 );
             }
+
             reports.push(probe(&self.client, name, report));
         }
+
         Ok(join_all(reports).await.into_iter().collect())
     }
 
@@ -241,9 +255,11 @@ impl Reconciler {
                         self.started_at,
                     ))
                 });
+
                 self.followers.insert(source, follower);
             }
         }
+
         outdated.values().for_each(AbortHandle::abort);
         while self.tasks.try_join_next().is_some() {}
     }
@@ -292,5 +308,6 @@ async fn remove_outdated(cluster: &Cluster, state: &DesiredState) -> Result<(), 
             }
         }
     }
+
     Ok(())
 }

@@ -76,6 +76,7 @@ fn line(number: u64, rng: &mut Rng) -> Line {
         )),
         fields: std::collections::BTreeMap::new(),
     };
+
     let mut field =
         |name: &str, value: serde_json::Value| drop(line.fields.insert(name.to_owned(), value));
     if number.is_multiple_of(3) {
@@ -99,16 +100,20 @@ fn line(number: u64, rng: &mut Rng) -> Line {
             rng.below(10_000_000_000)
         );
     }
+
     if number % 1_000_000 == 999_999 {
         line.message.push_str(" divergence");
     }
+
     line
 }
 
 fn fill(dir: &Path, lines: u64, file: &Path) -> serde_json::Value {
     let logs = Logs::open(dir, LIMITS).unwrap();
     let mut out = BufWriter::new(File::create(file).unwrap());
-    let (mut rng, mut spent, mut text) = (Rng(1), Duration::ZERO, 0);
+    let mut rng = Rng(1);
+    let mut spent = Duration::ZERO;
+    let mut text = 0;
     for batch in 0..lines.div_ceil(BATCH) {
         let numbers = batch * BATCH..lines.min((batch + 1) * BATCH);
         let generated: Vec<Line> = numbers.map(|number| line(number, &mut rng)).collect();
@@ -117,10 +122,12 @@ fn fill(dir: &Path, lines: u64, file: &Path) -> serde_json::Value {
             text += json.len();
             writeln!(out, "{json}").unwrap();
         }
+
         let start = Instant::now();
         logs.append(generated).unwrap();
         spent += start.elapsed();
     }
+
     out.flush().unwrap();
     json!({"lines": lines, "seconds": spent.as_secs_f64(), "text_bytes": text, "disk_bytes": logs.counts().bytes})
 }
@@ -139,9 +146,11 @@ fn search(dir: &Path, queries: &[&str]) -> serde_json::Value {
             rounds.push(start.elapsed().as_secs_f64() * 1e3);
             matches = page.lines.len();
         }
+
         rounds.sort_by(f64::total_cmp);
         json!({"query": query, "ms": rounds[ROUNDS / 2], "worst_ms": rounds[ROUNDS - 1], "found": matches})
     };
+
     queries.iter().map(run_query).collect()
 }
 
@@ -154,10 +163,13 @@ fn follow(dir: &Path, seconds: u64) -> serde_json::Value {
     let logs = Logs::open(&dir.join("store"), LIMITS).unwrap();
     let written = dir.join("log");
     std::fs::create_dir_all(&written).unwrap();
+
     let mut file = File::create(written.join("shop-0.log")).unwrap();
     let follower = logs.clone();
     runtime.spawn(async move { follower.follow("chengdu-1".parse().unwrap(), written).await });
-    let (mut rng, mut delays) = (Rng(2), Vec::new());
+
+    let mut rng = Rng(2);
+    let mut delays = Vec::new();
     let start = Instant::now();
     for second in 0..seconds {
         let mut text = String::new();
@@ -171,8 +183,10 @@ fn follow(dir: &Path, seconds: u64) -> serde_json::Value {
             );
             text.extend([&serde_json::Value::Object(entry).to_string(), "\n"]);
         }
+
         file.write_all(text.as_bytes()).unwrap();
         let wrote = Instant::now();
+
         // The last line written is the last to be indexed.
         let last = Filter::parse(&format!("\"{} of second{second}\"", RATE - 1)).unwrap();
         while logs
@@ -183,9 +197,11 @@ fn follow(dir: &Path, seconds: u64) -> serde_json::Value {
         {
             std::thread::sleep(Duration::from_millis(5));
         }
+
         delays.push(wrote.elapsed().as_secs_f64());
         std::thread::sleep(Duration::from_secs(second + 1).saturating_sub(start.elapsed()));
     }
+
     delays.sort_by(f64::total_cmp);
     let rate = logs.counts().lines as f64 / start.elapsed().as_secs_f64();
     let worst = delays.last().copied();

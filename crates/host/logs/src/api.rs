@@ -126,7 +126,7 @@ impl IntoResponse for Rejection {
 
 fn filter(query: &LogQuery) -> Result<Filter, Rejection> {
     let mut filter = Filter::parse(query.query.as_deref().unwrap_or_default())
-        .map_err(|e| Rejection::invalid("query", &e))?;
+        .map_err(|error| Rejection::invalid("query", &error))?;
     let labels = [
         ("unit", &query.unit),
         ("dc", &query.dc),
@@ -134,11 +134,13 @@ fn filter(query: &LogQuery) -> Result<Filter, Rejection> {
         ("level", &query.level),
         ("trace", &query.trace),
     ];
+
     for (name, value) in labels {
         filter = filter
             .and(name, value.as_deref())
-            .map_err(|e| Rejection::invalid(name, &e))?;
+            .map_err(|error| Rejection::invalid(name, &error))?;
     }
+
     filter.from = time("from", query.from.as_deref())?;
     filter.to = time("to", query.to.as_deref())?;
     Ok(filter)
@@ -148,7 +150,7 @@ fn time(name: &str, text: Option<&str>) -> Result<Option<Timestamp>, Rejection> 
     let text = text.filter(|text| !text.is_empty());
     text.map(|text| {
         text.parse()
-            .map_err(|e: jiff::Error| Rejection::invalid(name, &e))
+            .map_err(|error: jiff::Error| Rejection::invalid(name, &error))
     })
     .transpose()
 }
@@ -180,22 +182,24 @@ async fn search(
             &format_args!("{limit} is not between 1 and {PAGE_MAX}"),
         ));
     }
+
     let before = before.filter(|before| !before.is_empty());
     let before = before
         .map_or(Ok(Cursor::END), |before| before.parse())
-        .map_err(|e| Rejection::invalid("before", &e))?;
+        .map_err(|error| Rejection::invalid("before", &error))?;
     let Ok(Ok(permit)) = tokio::time::timeout(WAIT_MAX, app.searches.acquire_owned()).await else {
         return Err(Rejection::new(
             Code::Overloaded,
             "too many concurrent log searches; retry later",
         ));
     };
+
     let result = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         app.logs.search(&filter, before, limit, SEARCH_TIME)
     });
-    Ok(Json(result.await.map_err(|e| {
-        Rejection::new(Code::Internal, e.to_string())
+    Ok(Json(result.await.map_err(|error| {
+        Rejection::new(Code::Internal, error.to_string())
     })??))
 }
 
@@ -215,6 +219,7 @@ async fn tail(
             "too many concurrent log tails; retry later",
         ));
     };
+
     let sse = Sse::new(events(&app.logs, filter, permit))
         .keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
     Ok(([(header::CACHE_CONTROL, "no-store")], sse))
@@ -260,7 +265,7 @@ async fn ingest(
 ) -> Result<Json<AckOffset>, Rejection> {
     let Json(batch) = batch?;
     let result = tokio::task::spawn_blocking(move || app.logs.ingest(batch)).await;
-    Ok(Json(result.map_err(|e| {
-        Rejection::new(Code::Internal, e.to_string())
+    Ok(Json(result.map_err(|error| {
+        Rejection::new(Code::Internal, error.to_string())
     })??))
 }

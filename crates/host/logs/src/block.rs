@@ -12,7 +12,8 @@ const BYTES_MAX: usize = 256 << 10;
 /// Packs lines into blocks. Returns the line IDs and compressed bytes of each.
 pub(crate) fn pack(lines: &[(i64, &Line)]) -> Vec<(Vec<i64>, Vec<u8>)> {
     let mut blocks = Vec::new();
-    let (mut ids, mut text) = (Vec::new(), String::new());
+    let mut ids = Vec::new();
+    let mut text = String::new();
     for (id, line) in lines {
         let json = serde_json::to_string(line).expect("log lines serialize");
         if ids.len() == LINES_MAX || !ids.is_empty() && text.len() + json.len() > BYTES_MAX {
@@ -21,12 +22,15 @@ pub(crate) fn pack(lines: &[(i64, &Line)]) -> Vec<(Vec<i64>, Vec<u8>)> {
                 compressed(&std::mem::take(&mut text)),
             ));
         }
+
         ids.push(*id);
         let _ = writeln!(text, "{id} {json}");
     }
+
     if !ids.is_empty() {
         blocks.push((ids, compressed(&text)));
     }
+
     blocks
 }
 

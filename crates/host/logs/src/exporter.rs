@@ -49,6 +49,7 @@ impl Receiver for Exporter {
         if batch.lines.is_empty() {
             return Ok(batch.to);
         }
+
         if let Some(body) = (self.body)(&batch.lines) {
             let response = self
                 .client
@@ -58,6 +59,7 @@ impl Receiver for Exporter {
                 .send()
                 .await?;
             let status = response.status();
+
             if status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error() {
                 response.error_for_status()?; // Retried by the caller.
             } else if !status.is_success() {
@@ -66,6 +68,7 @@ impl Receiver for Exporter {
                 tracing::warn!(%status, reason, lines = batch.lines.len(), to = self.name, "the endpoint rejected log lines");
             }
         }
+
         self.store_offset(batch.to).await;
         Ok(batch.to)
     }

@@ -63,6 +63,7 @@ impl Filter {
         while !rest.is_empty() {
             let raw;
             (raw, rest) = split_term(rest);
+
             let (negated, raw) = raw
                 .strip_prefix('-')
                 .map_or((false, raw), |raw| (true, raw));
@@ -74,6 +75,7 @@ impl Filter {
             };
             filter.push(negated, predicate)?;
         }
+
         Ok(filter)
     }
 
@@ -103,6 +105,7 @@ impl Filter {
         {
             return false;
         }
+
         // Tokenize lazily and at most once.
         let mut words = None;
         self.terms
@@ -115,6 +118,7 @@ impl Filter {
         if self.terms.is_empty() {
             return None;
         }
+
         let expected: Vec<String> = self
             .terms
             .iter()
@@ -126,12 +130,14 @@ impl Filter {
         } else {
             expected.join(" AND ")
         };
+
         for term in self.terms.iter().filter(|term| term.negated) {
             // Only terms that the index matches exactly can be negated there.
             if let Predicate::Words { words, .. } = &term.predicate {
                 query = format!("({query}) NOT {}", phrase(words));
             }
         }
+
         Some(query)
     }
 }
@@ -262,6 +268,7 @@ mod tests {
             ("path".to_owned(), "/v1/transfers/7".into()),
         ]
         .into();
+
         let matching = [
             "",
             "payment",
@@ -280,9 +287,11 @@ mod tests {
             "transfers",
             "--",
         ];
+
         for query in matching {
             assert!(Filter::parse(query).unwrap().matches(&line), "{query}");
         }
+
         let non_matching = [
             "pay",
             "\"account such\"",
@@ -296,14 +305,17 @@ mod tests {
             "nothing=here",
             "-unit-1",
         ];
+
         for query in non_matching {
             assert!(!Filter::parse(query).unwrap().matches(&line), "{query}");
         }
+
         assert!(Filter::parse("level=loud").is_err());
         assert_eq!(
             Filter::parse(&"a ".repeat(TERMS_MAX + 1)),
             Err(FilterError::TooLong)
         );
+
         let second = |time: &str| Some(time.parse().unwrap());
         assert!(
             Filter {

@@ -41,7 +41,9 @@ impl Logs {
     /// Ingests the `*.log` files in a directory until cancelled.
     pub async fn follow(&self, dc: DcId, dir: PathBuf) {
         loop {
-            let (logs, dc, dir) = (self.clone(), dc.clone(), dir.clone());
+            let logs = self.clone();
+            let dc = dc.clone();
+            let dir = dir.clone();
             let read = tokio::task::spawn_blocking(move || logs.poll_files(&dc, &dir)).await;
             let delay = match read {
                 Ok(Ok(true)) => continue,
@@ -52,6 +54,7 @@ impl Logs {
                 }
                 Err(_) => return, // The runtime is shutting down.
             };
+
             tokio::time::sleep(delay).await;
         }
     }
@@ -62,7 +65,9 @@ impl Logs {
             local: true,
             ..WriteBatch::default()
         };
-        let (mut bytes, mut more) = (0, false);
+        let mut bytes = 0;
+        let mut more = false;
+
         for (name, path) in files(dir) {
             let source = format!("file {}", path.display());
             let last = self
@@ -76,9 +81,11 @@ impl Logs {
                     continue;
                 }
             };
+
             if read.position == last {
                 continue;
             }
+
             more |= read.more;
             bytes += read.text.len();
             batch.lines.append(&mut parse::read(
@@ -86,6 +93,7 @@ impl Logs {
                 &read.text,
                 Timestamp::now(),
             ));
+
             let position = serde_json::to_string(&read.position).expect("positions serialize");
             batch.positions.insert(source, position);
             if bytes >= BATCH_BYTES {
@@ -99,6 +107,7 @@ impl Logs {
                 bytes = 0;
             }
         }
+
         self.commit(batch)?;
         Ok(more)
     }
@@ -129,6 +138,7 @@ fn read_new(path: &Path, last: &Position) -> io::Result<Chunk> {
     if is_same(&mut file, last)? {
         return read_from(file, last);
     }
+
     let mut rotated = path.as_os_str().to_owned();
     rotated.push(".1");
     if let Ok(mut file) = File::open(rotated) {
@@ -139,10 +149,12 @@ fn read_new(path: &Path, last: &Position) -> io::Result<Chunk> {
             Position::default()
         };
         let read = read_from(file, &from)?;
+
         if read.position.offset > from.offset {
             return Ok(Chunk { more: true, ..read });
         }
     }
+
     read_from(file, &Position::default())
 }
 
@@ -158,9 +170,11 @@ fn read_from(mut file: File, from: &Position) -> io::Result<Chunk> {
     let mut head = Vec::new();
     file.seek(SeekFrom::Start(0))?;
     (&file).take(HEAD_BYTES).read_to_end(&mut head)?;
+
     let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(from.offset))?;
     (&file).take(CHUNK_BYTES).read_to_end(&mut bytes)?;
+
     let full = bytes.len() as u64 == CHUNK_BYTES;
     // Leave an incomplete line for the next poll, unless it fills the chunk.
     let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
@@ -169,6 +183,7 @@ fn read_from(mut file: File, from: &Position) -> io::Result<Chunk> {
         None => 0,
     };
     let text = String::from_utf8_lossy(&bytes[..end]).into_owned();
+
     Ok(Chunk {
         text,
         position: Position {

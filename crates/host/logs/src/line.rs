@@ -109,6 +109,7 @@ impl fmt::Display for Line {
             self.level.as_str().to_uppercase(),
             self.message
         )?;
+
         let unit = self
             .unit
             .as_ref()
@@ -118,6 +119,7 @@ impl fmt::Display for Line {
             .fields
             .iter()
             .map(|(name, value)| (name.as_str(), text_of(value)));
+
         for (name, value) in fields.chain(unit).chain(trace) {
             if value.contains(char::is_whitespace) {
                 write!(f, " {name}={value:?}")?;
@@ -125,6 +127,7 @@ impl fmt::Display for Line {
                 write!(f, " {name}={value}")?;
             }
         }
+
         Ok(())
     }
 }

@@ -37,6 +37,7 @@ fn push(lines: &[Line]) -> Value {
             ("level", line.level.as_str()),
         ]);
         labels.extend(line.unit.as_ref().map(|unit| ("unit", unit.as_str())));
+
         let mut text: serde_json::Map<String, Value> = line.fields.clone().into_iter().collect();
         text.insert("message".to_owned(), line.message.as_str().into());
         text.extend(
@@ -44,12 +45,14 @@ fn push(lines: &[Line]) -> Value {
                 .as_ref()
                 .map(|trace| ("trace".to_owned(), trace.as_str().into())),
         );
+
         let entry = json!([
             line.time.as_nanosecond().to_string(),
             Value::Object(text).to_string()
         ]);
         streams.entry(labels).or_default().push(entry);
     }
+
     let streams = streams
         .into_iter()
         .map(|(labels, values)| json!({"stream": labels, "values": values}));
@@ -66,8 +69,10 @@ mod tests {
         let mut first = line("2026-12-18T10:00:00.000000001Z", "one");
         first.fields.insert("a".to_owned(), 1.into());
         first.trace = Some("4bf9".to_owned());
+
         let mut other = line("2026-12-18T10:00:00Z", "other");
         other.unit = None;
+
         let pushed = push(&[first, line("2026-12-18T10:00:01Z", "two"), other]);
         let expected = json!({"streams": [
             {"stream": {"dc": "chengdu-1", "process": "shop", "level": "info"}, "values": [

@@ -45,6 +45,7 @@ fn export(lines: &[Line]) -> Option<serde_json::Value> {
             .or_default()
             .push(span);
     }
+
     let resources = resources.into_iter().map(|((process, dc), spans)| {
         let attributes = vec![
             attribute("service.name", StringValue(process.clone())),
@@ -54,6 +55,7 @@ fn export(lines: &[Line]) -> Option<serde_json::Value> {
             name: "dujiang".to_owned(),
             ..Default::default()
         });
+
         ResourceSpans {
             resource: Some(Resource {
                 attributes,
@@ -67,6 +69,7 @@ fn export(lines: &[Line]) -> Option<serde_json::Value> {
             ..Default::default()
         }
     });
+
     let request = ExportTraceServiceRequest {
         resource_spans: resources.collect(),
     };
@@ -88,6 +91,7 @@ fn to_otlp(span: Span) -> Option<otlp::Span> {
     } else {
         SpanKind::Internal
     };
+
     let code = if span.status >= Some(500) {
         StatusCode::Error
     } else {
@@ -133,6 +137,7 @@ mod tests {
             ("status".to_owned(), 503.into()),
             ("parent_id".to_owned(), "b7ad6b7169203331".into()),
         ]);
+
         let request = export(&[span(), line("2026-12-18T10:00:00Z", "one"), failed]).unwrap();
         let spans = &request["resourceSpans"][0]["scopeSpans"][0]["spans"];
         assert_eq!(spans.as_array().unwrap().len(), 2);

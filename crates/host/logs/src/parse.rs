@@ -38,6 +38,7 @@ impl Origin {
             (None, Some((program, _))) => (program, Some(name.to_owned())),
             (None, None) => (name, None),
         };
+
         Self {
             dc: dc.clone(),
             process: process.to_owned(),
@@ -90,6 +91,7 @@ pub(crate) fn read(origin: &Origin, text: &str, now: Timestamp) -> Vec<Line> {
             lines.push(origin.line(time, level, text.to_owned()));
         }
     }
+
     lines
 }
 
@@ -123,12 +125,14 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
     let mut fields: Map<String, Value> = text
         .starts_with('{')
         .then(|| serde_json::from_str(text).ok())??;
+
     // Merge the fields of the enclosing tracing span.
     if let Some(Value::Object(span)) = fields.remove("span") {
         for (name, value) in span.into_iter().filter(|(name, _)| name != "name") {
             fields.entry(name).or_insert(value);
         }
     }
+
     let mut take = |names: &[&str]| {
         let name = names
             .iter()
@@ -142,17 +146,20 @@ fn json(origin: &Origin, text: &str) -> Option<Line> {
     let message = take(&["message", "msg"]);
     let trace = take(&["trace"]);
     let unit = take(&["unit"]);
+
     fields.retain(|_, value| !value.is_null());
     let status = fields.get("status").and_then(Value::as_u64);
     let failed = message.is_none() && status.is_some_and(|status| status >= 500);
     let level = level.unwrap_or(if failed { Level::Warn } else { Level::Info });
     let mut line = origin.line(time, level, message.unwrap_or_else(|| request(&fields)));
     line.trace = trace;
+
     match unit.map(UnitId::new) {
         Some(Ok(unit)) => line.unit = Some(unit),
         Some(Err(error)) => drop(fields.insert("unit".to_owned(), error.value.into())),
         None => {}
     }
+
     line.fields.extend(fields);
     Some(line)
 }
@@ -197,6 +204,7 @@ impl<'t> Postgres<'t> {
         severity
             .starts_with(|char: char| char.is_ascii_uppercase())
             .then_some(())?;
+
         // The SDK prefixes `application_name` with the trace ID of a sampled request.
         let named = session.split_once(' ').filter(|(first, _)| is_trace(first));
         let (trace, session) = named.map_or((None, session), |(trace, rest)| (Some(trace), rest));
@@ -222,6 +230,7 @@ impl<'t> Postgres<'t> {
             "LOCATION",
         ]
         .contains(&self.severity);
+
         if is_detail
             && let Some(last) = lines.last_mut()
             && last.fields.get("pid").is_some_and(|pid| pid == self.pid)
@@ -230,16 +239,19 @@ impl<'t> Postgres<'t> {
                 .insert(self.severity.to_lowercase(), self.message.into());
             return;
         }
+
         let mut line = origin.line(self.time, level_of(self.severity), self.message.to_owned());
         line.trace = self.trace.map(str::to_owned);
         line.fields.insert("pid".to_owned(), self.pid.into());
         if self.state != "00000" {
             line.fields.insert("sqlstate".to_owned(), self.state.into());
         }
+
         if !self.session.is_empty() {
             line.fields
                 .insert("session".to_owned(), self.session.into());
         }
+
         lines.push(line);
     }
 }
@@ -268,6 +280,7 @@ mod tests {
             ("postgres-unit-1", "postgres", Some("unit-1")),
             ("core-shop-12", "core-shop", None),
         ];
+
         for (name, process, unit) in cases {
             let origin = Origin::new(&dc, name);
             assert_eq!(
@@ -337,6 +350,7 @@ mod tests {
             (Level::Error, "duplicate key\nin two lines")
         );
         assert_eq!(line.time.to_string(), "2026-12-18T19:20:00.123Z");
+
         let fields = ["sqlstate", "detail", "statement", "session"]
             .map(|name| line.fields[name].as_str().unwrap());
         assert_eq!(
@@ -348,6 +362,7 @@ mod tests {
                 "shop shop@shop"
             ]
         );
+
         let text = "2026-12-18 19:20:00.123 UTC [7] 00000 LOG:  database system is ready";
         assert_eq!(
             read_one("postgres-unit-1", text)
@@ -370,6 +385,7 @@ mod tests {
             (Some(trace), &json!("shop shop@shop"))
         );
         assert_eq!(line.message, "duration: 1204.3 ms  execute s7: SELECT 1");
+
         let other = read_one("postgres-unit-1", &text.replace(&format!("{trace} "), ""));
         assert_eq!(
             (other.trace, &other.fields["session"]),
@@ -393,6 +409,7 @@ mod tests {
                 (Level::Error, "thread 'main' panicked at src/main.rs:1:1:")
             ]
         );
+
         let long = read_one("agent", &"é".repeat(LINE_BYTES_MAX));
         assert_eq!(long.message.len(), LINE_BYTES_MAX);
     }

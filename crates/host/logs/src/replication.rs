@@ -97,13 +97,15 @@ impl Logs {
             lines: Vec::new(),
         });
         let mut delay = BACKOFF_MIN;
+
         loop {
             // Subscribe before reading, so that no append is missed.
             let mut appended = self.tail();
             if let Some(batch) = &batch {
                 match receiver.send(batch).await {
                     Ok(acked) => {
-                        (after, delay) = (acked, BACKOFF_MIN);
+                        after = acked;
+                        delay = BACKOFF_MIN;
                         self.record_ack(receiver.name(), acked);
                     }
                     Err(error) => {
@@ -114,7 +116,9 @@ impl Logs {
                     }
                 }
             }
-            let (logs, from) = (self.clone(), from.clone());
+
+            let logs = self.clone();
+            let from = from.clone();
             let next = tokio::task::spawn_blocking(move || logs.next_batch(from, after)).await;
             batch = match next {
                 Ok(Ok(next)) => next,
@@ -125,6 +129,7 @@ impl Logs {
                 }
                 Err(_) => return, // The runtime is shutting down.
             };
+
             if batch.is_none() {
                 if let Err(RecvError::Closed) = appended.recv().await {
                     return;
@@ -143,6 +148,7 @@ impl Logs {
             lines: Vec::new(),
         };
         let segments = self.segments()?;
+
         for (number, segment) in segments.iter().enumerate() {
             if segments
                 .get(number + 1)
@@ -150,9 +156,11 @@ impl Logs {
             {
                 continue;
             }
+
             let Some(reader) = segment.reader()? else {
                 continue;
             };
+
             while let Some((block, mut lines)) = reader.local_block_after(batch.to)? {
                 batch.to = block;
                 batch.lines.append(&mut lines);
@@ -161,6 +169,7 @@ impl Logs {
                 }
             }
         }
+
         Ok((batch.to > after).then_some(batch))
     }
 
@@ -176,6 +185,7 @@ impl Logs {
         if batch.after != acked || batch.to <= acked {
             return Ok(AckOffset { offset: acked });
         }
+
         let positions = BTreeMap::from([(source, batch.to.to_string())]);
         self.commit(WriteBatch {
             lines: batch.lines,
@@ -201,6 +211,7 @@ mod tests {
         let dc: HostId = "chengdu-1".parse().unwrap();
         let next = |after| source.next_batch(dc.clone(), after).unwrap();
         assert_eq!(next(0), None);
+
         source
             .append(vec![line("2026-12-18T10:00:00Z", "one")])
             .unwrap();
@@ -210,15 +221,19 @@ mod tests {
                 ..WriteBatch::default()
             })
             .unwrap();
+
         let first = next(0).unwrap();
         let acked = replica.ingest(first.clone()).unwrap().offset;
         assert_eq!((acked, first.lines.len()), (first.to, 1));
+
         source
             .append(vec![line("2026-12-18T10:00:01Z", "two")])
             .unwrap();
+
         let second = next(acked).unwrap();
         // Duplicate and out-of-order batches return the current offset.
         assert_eq!(replica.ingest(first.clone()).unwrap().offset, acked);
+
         let early = LogBatch {
             after: second.to,
             to: second.to + 1,
@@ -230,6 +245,7 @@ mod tests {
             next(acked).unwrap().to
         );
         assert_eq!(replica.counts().lines, 2);
+
         // Replicated lines are not forwarded.
         assert_eq!(
             replica.next_batch("chengdu-2".parse().unwrap(), 0).unwrap(),

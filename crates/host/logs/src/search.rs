@@ -76,29 +76,35 @@ impl Logs {
             .map_or(Cursor::END, |to| Cursor(first_id(to), 0))
             .min(before);
         let mut readers = Vec::with_capacity(segments.len());
+
         for segment in &segments {
             match newest(segment, from, to) {
                 Ok(reader) => readers.extend(reader),
                 Err(error) => skip_corrupt(error)?,
             }
         }
+
         // Segments are ordered by ingestion time, but replicated lines can arrive late.
         readers.sort_by_key(|(newest, _)| Reverse(*newest));
+
         // One extra line shows whether another page exists.
         let mut top = TopMatches {
             lines: Vec::new(),
             limit: limit + 1,
             unseen: None,
         };
+
         for (newest, reader) in readers {
             let floor = top.floor().max(from);
             if newest.0 < floor {
                 break;
             }
+
             if Instant::now() > deadline {
                 top.unseen = top.unseen.max(Some(Cursor(newest.0, newest.1 + 1)));
                 break;
             }
+
             let range = floor..end(to, newest.1);
             match reader.search(filter, &range, top.limit, deadline) {
                 Ok(result) => {
@@ -110,6 +116,7 @@ impl Logs {
                 Err(error) => skip_corrupt(error)?,
             }
         }
+
         Ok(top.page())
     }
 }
@@ -145,11 +152,13 @@ impl TopMatches {
     fn page(mut self) -> Page {
         self.lines
             .retain(|line| Some(Self::cursor(line)) >= self.unseen);
+
         let mut next = self.unseen;
         if self.lines.len() == self.limit {
             self.lines.pop();
             next = self.lines.last().map(Self::cursor);
         }
+
         let lines = self
             .lines
             .into_iter()

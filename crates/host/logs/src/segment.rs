@@ -80,6 +80,7 @@ impl Segment {
                 segments.push(Self { created_ms, path });
             }
         }
+
         segments.sort();
         Ok(segments)
     }
@@ -148,6 +149,7 @@ impl Segment {
             transaction.commit()
         };
         create().map_err(self.error())?;
+
         self.writer()
     }
 
@@ -161,11 +163,13 @@ impl Segment {
             Ok((layout, db))
         };
         let (layout, db) = open().map_err(self.error())?;
+
         if layout != SCHEMA_VERSION {
             return Err(self.corrupt(format!(
                 "schema version {layout}, expected {SCHEMA_VERSION}"
             )));
         }
+
         let last = db.query_row("select max(id) from block", (), |row| {
             row.get::<_, Option<i64>>(0)
         });
@@ -173,6 +177,7 @@ impl Segment {
             .map_err(self.error())?
             .unwrap_or(self.created_ms << BLOCK_BITS);
         let positions = positions(&db).map_err(self.error())?;
+
         Ok(Writer {
             segment: self.clone(),
             db,
@@ -214,6 +219,7 @@ impl Writer {
         let error = self.segment.error();
         // FTS5 inserts are much cheaper in ID order.
         batch.lines.sort_by_key(|line| line.time);
+
         let transaction = self.db.transaction().map_err(&error)?;
         let block = insert(&transaction, batch, self.block).map_err(&error)?;
         transaction.commit().map_err(&error)?;
@@ -235,6 +241,7 @@ fn insert(
     )?;
     let mut lines = Vec::with_capacity(batch.lines.len());
     let mut last = i64::MIN;
+
     for line in &batch.lines {
         let mut id = first_id(line.time).max(last.saturating_add(1));
         if exists.query_row([id], |row| row.get(0))? {
@@ -243,10 +250,12 @@ fn insert(
         last = id;
         lines.push((id, line));
     }
+
     let mut add_words = transaction.prepare("insert into words (rowid, text) values (?1, ?2)")?;
     for (id, line) in &lines {
         add_words.execute((id, tokenizer::indexed(line)))?;
     }
+
     let mut add_block =
         transaction.prepare("insert into block (id, own, lines) values (?1, ?2, ?3)")?;
     let mut add_line = transaction.prepare("insert into line (id, block) values (?1, ?2)")?;
@@ -257,6 +266,7 @@ fn insert(
             add_line.execute((id, block))?;
         }
     }
+
     put_positions(transaction, &batch.positions)?;
     Ok(block)
 }
@@ -313,6 +323,7 @@ impl Reader<'_> {
             .query((range.start, range.end, index))
             .map_err(&error)?;
         let mut blocks = BlockCache::new(self)?;
+
         let mut result = Matches {
             lines: Vec::new(),
             unseen_below: None,
@@ -325,11 +336,13 @@ impl Reader<'_> {
             if filter.matches(&line) {
                 result.lines.push(StoredLine { id, line });
             }
+
             if Instant::now() > deadline {
                 result.unseen_below = Some(id);
                 break;
             }
         }
+
         Ok(result)
     }
 
@@ -350,6 +363,7 @@ impl Reader<'_> {
         let Some((id, bytes)) = read.optional().map_err(self.segment.error())? else {
             return Ok(None);
         };
+
         let lines = Block::unpack(&bytes).and_then(|block| block.lines());
         Ok(Some((
             id,
@@ -388,6 +402,7 @@ impl<'r> BlockCache<'r> {
                 // Searches run backwards in time, so evict the newest block.
                 self.blocks.pop_last();
             }
+
             let bytes: Vec<u8> = self
                 .read
                 .query_row([number], |row| row.get(0))
@@ -395,6 +410,7 @@ impl<'r> BlockCache<'r> {
             let block = Block::unpack(&bytes).map_err(|what| self.segment.corrupt(what))?;
             self.blocks.insert(number, block);
         }
+
         self.blocks[&number]
             .line(id)
             .map_err(|what| self.segment.corrupt(what))

@@ -44,6 +44,7 @@ impl Span {
         let duration_us = line.fields.get("duration_us")?.as_u64()?;
         let duration = SignedDuration::from_micros(i64::try_from(duration_us).ok()?);
         let status = line.fields.get("status").and_then(Value::as_u64);
+
         Some(Self {
             trace: line.trace.clone()?,
             id: text("span_id")?,

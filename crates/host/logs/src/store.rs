@@ -74,6 +74,7 @@ impl Logs {
             source,
         };
         std::fs::create_dir_all(dir).map_err(io_error)?;
+
         let mut segments = Segment::all(dir).map_err(io_error)?;
         let writer = loop {
             let Some(segment) = segments.pop() else {
@@ -90,6 +91,7 @@ impl Logs {
                 Err(error) => return Err(error),
             }
         };
+
         let inner = Inner {
             dir: dir.to_owned(),
             limits,
@@ -100,6 +102,7 @@ impl Logs {
             unsent: AtomicU64::new(0),
             receivers: Mutex::default(),
         };
+
         Ok(Self(Arc::new(inner)))
     }
 
@@ -153,6 +156,7 @@ impl Logs {
         if batch.lines.is_empty() && batch.positions.is_empty() {
             return Ok(());
         }
+
         let mut writer = self.writer();
         self.apply_retention(&mut writer)?;
         if let Err(error) = writer.append(&mut batch) {
@@ -162,6 +166,7 @@ impl Logs {
             }
             return Err(error);
         }
+
         drop(writer);
         self.0.lines.fetch_add(
             u64::try_from(batch.lines.len()).unwrap_or_default(),
@@ -171,6 +176,7 @@ impl Logs {
             // There may be no subscribers.
             let _ = self.0.tail.send(batch.lines.into());
         }
+
         Ok(())
     }
 
@@ -184,6 +190,7 @@ impl Logs {
         {
             *writer = rotate(writer, &self.0.dir)?;
         }
+
         let segments = self.segments()?;
         let mut sum: u64 = segments.iter().map(Segment::bytes).sum();
         for pair in segments.windows(2) {
@@ -193,6 +200,7 @@ impl Logs {
                 self.evict(&pair[0]);
             }
         }
+
         Ok(())
     }
 
@@ -259,6 +267,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let logs = Logs::open(dir.path(), Limits::default()).unwrap();
         let mut tail = logs.tail();
+
         // Three lines share a timestamp, and one arrives late.
         let lines = ["a one", "a two", "b three"].map(|text| line("2026-12-18T10:00:01Z", text));
         logs.append(lines.to_vec()).unwrap();
@@ -268,14 +277,17 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(tail.try_recv().unwrap().as_ref(), lines);
+
         drop(logs);
         let logs = Logs::open(dir.path(), Limits::default()).unwrap();
         assert_eq!(
             messages(&search(&logs, "", None, 9)),
             ["a new", "b three", "a two", "a one", "a late"]
         );
+
         let page = search(&logs, "a", None, 2);
         assert_eq!((messages(&page), page.more), (vec!["a new", "a two"], true));
+
         let page = search(&logs, "a", page.next.as_deref(), 2);
         assert_eq!(
             (messages(&page), page.more, &page.next),
@@ -292,11 +304,13 @@ mod tests {
         };
         let logs = Logs::open(dir.path(), limits).unwrap();
         let lines = |round: i32| {
-            let text = |i: i32| format!("round{round} {}", i64::from(round * 7919 + i).pow(2));
+            let text =
+                |index: i32| format!("round{round} {}", i64::from(round * 7919 + index).pow(2));
             (0..1_000)
-                .map(|i| line("2026-12-18T10:00:00Z", &text(i)))
+                .map(|index| line("2026-12-18T10:00:00Z", &text(index)))
                 .collect::<Vec<_>>()
         };
+
         logs.record_ack("a slow one", 0);
         for round in 0..20 {
             logs.append(lines(round)).unwrap();
@@ -306,6 +320,7 @@ mod tests {
                 logs.counts().bytes
             );
         }
+
         assert!(logs.counts().unsent > 1_000, "{:?}", logs.counts());
         assert_eq!(search(&logs, "round0", None, 1).lines, []);
         assert_eq!(search(&logs, "round19", None, 1_001).lines.len(), 1_000);
@@ -325,10 +340,12 @@ mod tests {
             .unwrap();
         };
         read(&logs, "first");
+
         let next = rotate(&logs.writer(), dir.path()).unwrap();
         *logs.writer() = next;
         read(&logs, "second");
         assert_eq!(messages(&search(&logs, "", None, 9)), ["second", "first"]);
+
         drop(logs);
         let newest = Segment::all(dir.path()).unwrap().pop().unwrap();
         std::fs::write(
@@ -336,6 +353,7 @@ mod tests {
             "x".repeat(9000),
         )
         .unwrap();
+
         let logs = Logs::open(dir.path(), Limits::default()).unwrap();
         assert_eq!(logs.position("file").as_deref(), Some("first"));
         assert_eq!(messages(&search(&logs, "", None, 9)), ["first"]);
@@ -352,6 +370,7 @@ mod tests {
             0..3_usize,
             any::<bool>(),
         );
+
         segments.prop_map(|(second, words, value, level, with_unit)| {
             let mut line = line("2026-12-18T10:00:00Z", &words.join(" "));
             line.time += jiff::SignedDuration::from_secs(second);

@@ -28,6 +28,7 @@ pub(crate) fn tokenize_into(text: &str, words: &mut Vec<String>) {
             return;
         }
     }
+
     flush(&mut word, &mut length, words);
 }
 
@@ -55,10 +56,12 @@ pub(crate) fn tokenize_line(line: &Line) -> Vec<String> {
     if let Some(trace) = &line.trace {
         tokenize_into(trace, &mut words);
     }
+
     for (name, value) in &line.fields {
         tokenize_into(name, &mut words);
         tokenize_into(&text_of(value), &mut words);
     }
+
     words.truncate(LINE_WORDS_MAX);
     words
 }
@@ -145,9 +148,11 @@ mod tests {
             ("Ünïtes", &["ünïtes"]),
             (" -- ", &[]),
         ];
+
         for (text, words) in cases {
             assert_eq!(tokenize(text), words, "{text}");
         }
+
         assert_eq!(tokenize(&"x".repeat(1000))[0].len(), WORD_CHARS_MAX);
         assert_eq!(tokenize(&"x ".repeat(10_000)).len(), LINE_WORDS_MAX);
     }

@@ -47,6 +47,7 @@ impl Node {
     fn new(dc: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("log")).unwrap();
+
         let logs = Logs::open(&dir.path().join("store"), Limits::default()).unwrap();
         Self {
             dir,
@@ -61,11 +62,9 @@ impl Node {
     }
 
     fn follow(&mut self) {
-        let (logs, dc, dir) = (
-            self.logs.clone(),
-            self.dc.clone(),
-            self.dir.path().join("log"),
-        );
+        let logs = self.logs.clone();
+        let dc = self.dc.clone();
+        let dir = self.dir.path().join("log");
         self.spawn(async move { logs.follow(dc, dir).await });
     }
 
@@ -143,12 +142,14 @@ async fn tails_across_rotation_and_restart() {
     node.follow();
     node.wait_for_messages("", &["one", "ready"]).await;
     node.wait_for_messages("unit=unit-1", &["ready"]).await;
+
     // An incomplete line is not ingested.
     let full_line = entry(2, "two");
     node.write("agent.log", &full_line[..20]);
     node.restart().await;
     node.write("agent.log", &full_line[20..]);
     node.write("agent.log", &entry(3, "three"));
+
     let path = node.dir.path().join("log/agent.log");
     rotate(&path);
     node.write("agent.log", &entry(4, "four"));
@@ -168,6 +169,7 @@ async fn searches_and_tails_over_http() {
     let (listener, url) = bind().await;
     node.serve(listener);
     node.follow();
+
     let client = plain_http_client().build().unwrap();
     let mut tail = client
         .get(format!("{url}/v1/logs/tail?query=paid&level=info&unit="))
@@ -176,16 +178,19 @@ async fn searches_and_tails_over_http() {
         .unwrap();
     node.write("shop-0.log", &entry(1, "nothing"));
     node.write("shop-0.log", &entry(2, "paid 转账"));
+
     let mut events = String::new();
     while !events.contains("\n\n") || !events.contains("data: ") {
         events.push_str(std::str::from_utf8(&tail.chunk().await.unwrap().unwrap()).unwrap());
     }
+
     let (_, event) = events.split_once("data: ").unwrap();
     let line: Line = serde_json::from_str(event.lines().next().unwrap()).unwrap();
     assert_eq!(
         (line.message.as_str(), line.process.as_str()),
         ("paid 转账", "shop")
     );
+
     let get = async |query: &str| {
         let response = client
             .get(format!("{url}/v1/logs?{query}"))
@@ -200,11 +205,13 @@ async fn searches_and_tails_over_http() {
         (status, &page.lines[..], page.more),
         (StatusCode::OK, &[line][..], true)
     );
+
     let (_, page) = get(&format!("limit=1&before={}", page.next.unwrap())).await;
     assert_eq!(
         (&page["lines"][0]["message"], &page["more"]),
         (&"nothing".into(), &false.into())
     );
+
     for invalid in [
         "limit=0",
         "level=loud",
@@ -226,31 +233,33 @@ async fn searches_and_tails_over_http() {
             "{problem}"
         );
     }
+
     let document = serde_json::to_value(Logs::openapi()).unwrap();
     assert!(document["paths"]["/v1/logs/tail"]["get"].is_object());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicates_exactly_once_across_restarts() {
-    let (mut sender_node, mut receiver_node) = (Node::new("chengdu-1"), Node::new("guiyang-1"));
+    let mut sender_node = Node::new("chengdu-1");
+    let mut receiver_node = Node::new("guiyang-1");
     let (listener, url) = bind().await;
     let address: SocketAddr = listener.local_addr().unwrap();
     let send = |sender_node: &mut Node| {
         sender_node.follow();
-        let (logs, dc, url) = (
-            sender_node.logs.clone(),
-            sender_node.dc.clone(),
-            url.clone(),
-        );
+        let logs = sender_node.logs.clone();
+        let dc = sender_node.dc.clone();
+        let url = url.clone();
         let client = plain_http_client().build().unwrap();
         sender_node.spawn(async move { logs.send_to((&dc).into(), &url, client).await });
     };
+
     send(&mut sender_node);
     receiver_node.serve(listener);
     sender_node.write("agent.log", &entry(1, "one"));
     receiver_node
         .wait_for_messages("dc=chengdu-1", &["one"])
         .await;
+
     // Lines written during the receiver's outage are sent later.
     receiver_node.restart().await;
     sender_node.write("agent.log", &entry(2, "two"));
@@ -277,6 +286,7 @@ fn parse_push(body: &Value) -> Option<Vec<(u64, String)>> {
             lines.push((time.as_str()?.parse().ok()?, line.as_str()?.to_owned()));
         }
     }
+
     Some(lines)
 }
 
@@ -298,13 +308,17 @@ async fn retries_loki_export() {
             }
         }
     };
+
     let loki = Router::new().route("/loki/api/v1/push", post(push));
     node.spawn(async move { axum::serve(listener, loki).await.unwrap() });
     node.write("agent.log", &entry(1, "one"));
     node.follow();
-    let (logs, dc) = (node.logs.clone(), node.dc.clone());
+
+    let logs = node.logs.clone();
+    let dc = node.dc.clone();
     let client = plain_http_client().build().unwrap();
     node.spawn(async move { logs.send_to_loki((&dc).into(), &url, client).await });
+
     let one = (
         1_797_588_001_000_000_000,
         "{\"message\":\"one\"}".to_owned(),
@@ -328,6 +342,7 @@ async fn exports_otlp_spans() {
     let collector = Router::new().route("/v1/traces", post(take));
     node.spawn(async move { axum::serve(listener, collector).await.unwrap() });
     node.write("shop-0.log", &entry(1, "no span"));
+
     let span = r#"{"timestamp":"2026-12-18T10:00:02Z","level":"INFO","message":"commit","duration_us":1500,
         "trace":"4bf92f3577b34da6a3ce929d0e0e4736","span_id":"00f067aa0ba902b7","parent_id":"b7ad6b7169203331"}"#;
     node.write(
@@ -335,9 +350,12 @@ async fn exports_otlp_spans() {
         &format!("{}\n", span.replace(['\n', ' '], "")),
     );
     node.follow();
-    let (logs, dc) = (node.logs.clone(), node.dc.clone());
+
+    let logs = node.logs.clone();
+    let dc = node.dc.clone();
     let client = plain_http_client().build().unwrap();
     node.spawn(async move { logs.send_to_otlp((&dc).into(), &url, client).await });
+
     let request = tokio::time::timeout(DEADLINE, sent.recv())
         .await
         .unwrap()
@@ -348,6 +366,7 @@ async fn exports_otlp_spans() {
     let [span] = &resource.scope_spans[0].spans[..] else {
         panic!("{request:?}")
     };
+
     assert_eq!(span.name, "commit");
     assert_eq!(
         span.trace_id,

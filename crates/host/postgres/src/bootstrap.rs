@@ -48,8 +48,10 @@ impl Replica {
         if self.data() == Data::Present {
             return Ok(());
         }
+
         let staging = self.create_staging_dir().await?;
         self.files.write(&self.settings, &self.state())?;
+
         let password = self.files.dir().join("init.password");
         let secret = self
             .settings
@@ -58,6 +60,7 @@ impl Replica {
         self.settings
             .installation
             .write_private(&password, &format!("{secret}\n"))?;
+
         let args = [
             "--pgdata",
             &staging.display().to_string(),
@@ -72,9 +75,11 @@ impl Replica {
             "--encoding=UTF8",
             "--no-instructions",
         ];
+
         self.run_tool("initdb", &args, String::new(), INIT_TIMEOUT)
             .await?;
         files::remove_file(&password).map_err(file_error("remove", &password))?;
+
         // Single-user mode would assign the OIDs of system objects, whose changes logical replication silently omits.
         let args = [
             "--next-oid=16384",
@@ -83,6 +88,7 @@ impl Replica {
         ];
         self.run_tool("pg_resetwal", &args, String::new(), INIT_TIMEOUT)
             .await?;
+
         // Single-user mode accepts no connections before the roles exist.
         self.single_user(&staging, "postgres", self.roles_sql())
             .await?;
@@ -92,6 +98,7 @@ impl Replica {
             self.schema_sql(),
         )
         .await?;
+
         self.install_staging_dir(staging).await
     }
 
@@ -111,6 +118,7 @@ impl Replica {
             "exit_on_error=on",
             database,
         ];
+
         self.run_tool("postgres", &args, sql, INIT_TIMEOUT)
             .await
             .map(drop)
@@ -125,6 +133,7 @@ impl Replica {
         if self.data() == Data::Present {
             self.archive_before_clone(from).await?;
         }
+
         let staging = self.create_staging_dir().await?;
         let slot = slot_name(&self.settings.member);
         self.base_backup(from, &staging, &["--slot", &slot], CLONE_TIMEOUT)
@@ -143,6 +152,7 @@ impl Replica {
     ) -> Result<(), PostgresError> {
         self.install_certificate()?;
         self.files.write_tool_password(&self.settings, from)?;
+
         let connection = conninfo(
             &self.files,
             from,
@@ -157,6 +167,7 @@ impl Replica {
             "--checkpoint=fast",
             "--no-manifest",
         ];
+
         let args = [
             &["--pgdata", &to, "--dbname", &connection],
             &common_args[..],
@@ -173,12 +184,14 @@ impl Replica {
     pub async fn rewind(&self, from: &Upstream) -> Result<(), PostgresError> {
         self.archive_diverged(from).await?;
         let source = self.connect_upstream(from).await?;
+
         // Until its first checkpoint, a promoted server's control file names the old timeline.
         source
             .rows_within(CHECKPOINT_TIMEOUT, "checkpoint the upstream", "CHECKPOINT")
             .await?;
         self.install_certificate()?;
         self.files.write_tool_password(&self.settings, from)?;
+
         let connection = conninfo(
             &self.files,
             from,
@@ -186,10 +199,9 @@ impl Replica {
             REWINDING,
             Some("postgres"),
         );
-        let (data, config) = (
-            self.pgdata().display().to_string(),
-            self.files.main().display().to_string(),
-        );
+        let data = self.pgdata().display().to_string();
+        let config = self.files.main().display().to_string();
+
         let args = [
             "--target-pgdata",
             &data,
@@ -205,6 +217,7 @@ impl Replica {
         self.run_tool("pg_rewind", &args, String::new(), REWIND_TIMEOUT)
             .await?;
         self.catch_up(from).await?;
+
         self.update_state(|state| state.broken = false).await
     }
 
@@ -221,6 +234,7 @@ impl Replica {
             ..self.state()
         };
         self.files.write_as(&self.settings, &streaming, REWINDING)?;
+
         let consistent = match self.start_configured().await {
             Ok(()) => self.wait_for_consistency(from).await,
             Err(error) => Err(error),
@@ -237,9 +251,11 @@ impl Replica {
                     "PostgreSQL stopped before reaching consistency".to_owned(),
                 ));
             }
+
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout("become consistent after a rewind"));
             }
+
             // Fails early if the upstream is down or has removed the WAL.
             if !self
                 .ensure_slot(&self.connect_upstream(from).await?)
@@ -249,8 +265,10 @@ impl Replica {
                     "the upstream has removed the required WAL".to_owned(),
                 ));
             }
+
             sleep(CATCH_UP_POLL).await;
         }
+
         Ok(())
     }
 
@@ -266,11 +284,13 @@ impl Replica {
             None => None,
         };
         self.stop_gracefully(STOP_TIMEOUT).await?;
+
         if !self.control_data().await?.is_clean() {
             return Err(PostgresError::State(
                 "PostgreSQL did not shut down cleanly".to_owned(),
             ));
         }
+
         match losses {
             Some(losses) => self.archive(losses).await,
             None => Ok(()),
@@ -318,6 +338,7 @@ impl Replica {
             Err(error) => {
                 tracing::warn!(unit = %self.settings.unit, error = %error.chain(), "archiving the entire unusable data directory");
                 self.stop_now().await?;
+
                 let end = Position {
                     timeline: 0,
                     flushed: Lsn(u64::MAX),
@@ -326,6 +347,7 @@ impl Replica {
                     incomplete: Some(error.chain()),
                     ..self.empty_manifest(Lsn(0), end)
                 };
+
                 self.archive(losses).await
             }
         }
@@ -333,19 +355,23 @@ impl Replica {
 
     /// Archives the diverged WAL and the manifest, plus the data directory if decoding failed.
     async fn archive(&self, losses: LossManifest) -> Result<(), PostgresError> {
-        let (fork, end) = (losses.fork, losses.end);
+        let fork = losses.fork;
+        let end = losses.end;
         let metadata = wal::DivergedWal {
             end,
             fork,
             primary_epoch: losses.epoch,
             archived_at: Timestamp::now(),
         };
-        let (pg_wal, dir) = (self.pg_wal(), self.settings.dir.join("diverged-wal"));
-        let (transactions, incomplete) = (losses.transactions, losses.incomplete.clone());
+        let pg_wal = self.pg_wal();
+        let dir = self.settings.dir.join("diverged-wal");
+        let transactions = losses.transactions;
+        let incomplete = losses.incomplete.clone();
         let decoding_failed = incomplete
             .as_deref()
             .is_some_and(|reason| reason != UNDECLARED);
         let data = decoding_failed.then(|| self.pgdata());
+
         let archive = self
             .run_blocking(move |_| {
                 wal::archive_diverged(&pg_wal, &metadata, &losses, data.as_deref(), &dir)
@@ -356,28 +382,29 @@ impl Replica {
             unit = %self.settings.unit, dir = %archive.display(), %fork, %end, transactions, incomplete,
             "archived diverged WAL and its loss manifest"
         );
+
         Ok(())
     }
 
     pub(crate) async fn create_staging_dir(&self) -> Result<PathBuf, PostgresError> {
         let staging = self.settings.dir.join("pgdata.new");
-        let (stale, installation) = (staging.clone(), self.settings.installation.clone());
+        let stale = staging.clone();
+        let installation = self.settings.installation.clone();
         self.run_blocking(move |_| {
             shared_memory::release(&installation, &stale);
             files::remove_dir(&stale).map_err(file_error("remove", &stale))
         })
         .await?;
         self.settings.installation.create_dir(&staging)?;
+
         Ok(staging)
     }
 
     /// Makes the staging directory the data directory.
     pub(crate) async fn install_staging_dir(&self, staging: PathBuf) -> Result<(), PostgresError> {
-        let (data, monitor, installation) = (
-            self.pgdata(),
-            self.monitor.clone(),
-            self.settings.installation.clone(),
-        );
+        let data = self.pgdata();
+        let monitor = self.monitor.clone();
+        let installation = self.settings.installation.clone();
         self.run_blocking(move |durable| install(durable, &monitor, &installation, &staging, &data))
             .await
     }
@@ -423,6 +450,7 @@ pub(crate) fn install(
     shared_memory::release(installation, data);
     files::remove_dir(data).map_err(file_error("remove", data))?;
     fs::rename(staging, data).map_err(file_error("rename to", data))?;
+
     let dir = files::parent(data);
     files::sync_dir(dir).map_err(file_error("sync", dir))?;
     durable.update(|state| state.broken = false)

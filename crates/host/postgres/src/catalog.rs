@@ -106,10 +106,9 @@ impl Replica {
                 "the agent has not obtained the new passwords yet".to_owned(),
             ));
         }
-        let (session, alter) = (
-            self.new_session().await?,
-            self.writer_roles().map(|role| self.role_sql(role)),
-        );
+
+        let session = self.new_session().await?;
+        let alter = self.writer_roles().map(|role| self.role_sql(role));
         session
             .rows("configure the session", UNLOGGED_STATEMENTS)
             .await?;
@@ -132,6 +131,7 @@ impl Replica {
         } else {
             "NOBYPASSRLS"
         };
+
         let specific = match role {
             ROLE_AGENT => "SUPERUSER CONNECTION LIMIT -1".to_owned(),
             ROLE_REPLICATION => "NOSUPERUSER REPLICATION CONNECTION LIMIT -1".to_owned(),
@@ -141,6 +141,7 @@ impl Replica {
             }
             _ => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {CLIENTS_MAX}"),
         };
+
         let object = format!("ROLE {}", identifier(role));
         format!(
             "ALTER {object} LOGIN NOCREATEDB NOCREATEROLE {row_security} INHERIT {specific} \
@@ -165,6 +166,7 @@ impl Replica {
                 include_str!("outbox.sql")
             )
         });
+
         format!(
             "ALTER SCHEMA public OWNER TO {app}; GRANT USAGE ON SCHEMA public TO {ROLE_READ_ONLY};\n{}\n{}\n{fence}\n\n{}",
             self.read_only_privileges_sql(),
@@ -202,6 +204,7 @@ impl Replica {
         ) {
             return Ok(());
         }
+
         self.files.drift().record(FENCE, "altered object");
         let repair = format!(
             "DROP EXTENSION IF EXISTS pg_stat_statements CASCADE; CREATE SCHEMA IF NOT EXISTS dujiang;
@@ -210,6 +213,7 @@ impl Replica {
             objects_sql(),
             self.fence_sql(epoch, set)
         );
+
         session.rows("recreate the fence", &repair).await.map(drop)
     }
 
@@ -218,14 +222,17 @@ impl Replica {
         let Ok(fenced_set) = self.fenced_set.try_lock() else {
             return Ok(());
         };
+
         let state = self.state();
         let (Some(epoch), Some(set)) = (state.primary_epoch, &state.sync_set) else {
             return Ok(());
         };
+
         self.repair_schema(session, epoch, set).await?;
         if fenced_set.as_ref() != Some(set) {
             return Ok(());
         }
+
         let intact = format!(
             "SELECT bool_and((names, members, required_acks) = ({})) AND EXISTS (SELECT FROM dujiang.probe)
              FROM dujiang.sync_sets WHERE valid_until = 'infinity'",
@@ -237,6 +244,7 @@ impl Replica {
                 .rows("rewrite the fence", &self.fence_sql(epoch, set))
                 .await?;
         }
+
         Ok(())
     }
 
@@ -271,8 +279,10 @@ impl Replica {
                     .await?;
             }
         }
+
         for role in self.roles() {
-            let (digest, name) = (role_digest(role), literal(&identifier(role)));
+            let digest = role_digest(role);
+            let name = literal(&identifier(role));
             let intact =
                 format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
             if !flag(&session.prepared_row("verify a role", &intact).await?, 0) {
@@ -284,6 +294,7 @@ impl Replica {
                     .await?;
             }
         }
+
         self.repair_database(session).await
     }
 
@@ -295,6 +306,7 @@ impl Replica {
                 AND has_database_privilege(datname, oid, 'CONNECT') FROM pg_database WHERE datname = {}",
             literal(name)
         );
+
         if flag(
             &session
                 .row("verify the database's attributes", &intact)
@@ -303,9 +315,11 @@ impl Replica {
         ) {
             return Ok(());
         }
+
         self.files
             .drift()
             .record(&format!("database {name}"), "ALTER DATABASE or REVOKE");
+
         let app = identifier(name);
         let repair = format!(
             "ALTER DATABASE {app} ALLOW_CONNECTIONS true CONNECTION LIMIT -1;

@@ -37,6 +37,7 @@ impl Replica {
         if renewed == *lock(&self.loaded_certificate) || self.is_stopped().await? {
             return Ok(());
         }
+
         let revoked = revoked_serial_numbers(self.install()?.revocation_list());
         self.signal_reload()?;
         if !revoked.is_empty() {
@@ -49,6 +50,7 @@ impl Replica {
                 .rows("terminate the sessions of removed hosts", &sql)
                 .await?;
         }
+
         *lock(&self.loaded_certificate) = renewed;
         tracing::info!(unit = %self.settings.unit, "database certificate reloaded");
         Ok(())
@@ -71,6 +73,7 @@ impl Replica {
         let path = self.pgdata().join("postmaster.pid");
         let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
         let pid = text.lines().next().and_then(|line| line.parse().ok());
+
         // The PID may have been reused.
         let processes = proc::processes_in(&self.pgdata())
             .map_err(file_error("list the processes in", &self.pgdata()))?;
@@ -85,6 +88,7 @@ impl Replica {
         let bundle =
             Bundle::read(&self.settings.database_identity).map_err(PostgresError::Identity)?;
         self.settings.installation.create_dir(self.files.dir())?;
+
         let installation = &self.settings.installation;
         installation.write_private(&self.files.ca_certificate(), bundle.ca_certificate())?;
         installation.write_private(&self.files.revocation_list(), bundle.revocation_list())?;

@@ -116,26 +116,33 @@ impl ConfigFiles {
     ) -> Result<(), PostgresError> {
         let installation = &settings.installation;
         installation.create_dir(&self.dir)?;
+
         let upstream = state.upstream.as_ref();
         let mut written = lock(&self.written);
+
         // The password file comes first, so that a receiver with an outdated address can no longer connect.
         installation.write_private(
             &self.upstream_password(),
             &upstream
-                .map(|u| password_line(settings, u))
+                .map(|upstream| password_line(settings, upstream))
                 .unwrap_or_default(),
         )?;
+
         // An override is recorded before the new content erases it.
         self.revert(&written, installation)?;
+
         let values = parameters(settings, state, self, name);
-        let (managed, hba) = (main_text(&values), hba_text(settings, state));
+        let managed = main_text(&values);
+        let hba = hba_text(settings, state);
         let main = with_custom(&managed, &written.custom);
         written.values.extend(values);
         installation.write_private(&self.main(), &main)?;
-        (written.main, written.managed) = (Some(main), managed);
+        written.main = Some(main);
+        written.managed = managed;
         installation.write_private(&self.hba(), &hba)?;
         written.hba = Some(hba);
         self.drift().serving = state.primary_epoch.filter(|_| state.open);
+
         Ok(())
     }
 
@@ -154,6 +161,7 @@ impl ConfigFiles {
             installation.write_private(&self.main(), &main)?;
             written.main = Some(main);
         }
+
         written.custom = custom;
         Ok(is_changed)
     }
@@ -184,10 +192,12 @@ impl ConfigFiles {
             for setting in settings {
                 self.drift().record(setting, source);
             }
+
             installation
                 .write_private(path, expected)
                 .map(|()| self.drift().needs_reload = true)
         };
+
         for (name, expected) in [
             ("postgresql.conf", &written.main),
             ("pg_hba.conf", &written.hba),
@@ -199,6 +209,7 @@ impl ConfigFiles {
                 restore(&path, name, "edited file", expected, &actual)?;
             }
         }
+
         let actual = read(&self.auto)?;
         let allowed: String = actual
             .split_inclusive('\n')
@@ -213,6 +224,7 @@ impl ConfigFiles {
                 &actual,
             )?;
         }
+
         Ok(())
     }
 
@@ -223,6 +235,7 @@ impl ConfigFiles {
         let Ok(written) = self.written.try_lock() else {
             return;
         };
+
         let mut log = self.drift();
         if written.main.is_some() && !log.needs_reload && !written.values.contains(&(name, value)) {
             log.record(name, "running server");
@@ -293,9 +306,11 @@ pub(crate) fn conninfo(
         quoted(&files.ca_certificate()),
         identity = quoted(&files.identity()),
     );
+
     if let Some(database) = database {
         let _ = write!(text, " dbname={database}");
     }
+
     text
 }
 
@@ -325,11 +340,12 @@ fn parameters(
     let tuning = &settings.tuning;
     let upstream = state.upstream.as_ref();
     let conninfo = upstream
-        .map(|u| conninfo(files, u, &files.upstream_password(), name, None))
+        .map(|upstream| conninfo(files, upstream, &files.upstream_password(), name, None))
         .unwrap_or_default();
     let slot = upstream
         .map(|_| slot_name(&settings.member))
         .unwrap_or_default();
+
     // "." is the data directory.
     let (listen, sockets, suffix) = match settings.listen {
         ListenMode::Network => (settings.address.ip().to_string(), "", ""),
@@ -458,6 +474,7 @@ fn with_custom(managed: &str, custom: &BTreeMap<String, String>) -> String {
     {
         let _ = writeln!(text, "{name} = '{value}'");
     }
+
     text
 }
 
@@ -468,6 +485,7 @@ fn hba_text(settings: &Settings, state: &State) -> String {
     if settings.listen == ListenMode::Socket {
         return format!("{HEADING}local all {ROLE_AGENT} scram-sha-256\n");
     }
+
     let app = &settings.application;
     let mut text = format!(
         "{HEADING}hostssl all {ROLE_AGENT} samehost {AUTH}\n\
@@ -479,6 +497,7 @@ fn hba_text(settings: &Settings, state: &State) -> String {
     if state.open {
         let _ = writeln!(text, "hostssl \"{app}\" \"{app}\",{ROLE_DBA} all {AUTH}");
     }
+
     text
 }
 
@@ -508,6 +527,7 @@ mod tests {
         assert_eq!(sync_names(Some(&set(2, &["a"]))), "ANY 1 (\"-none-\")");
         assert_eq!(sync_names(None), "ANY 1 (\"-none-\")");
         assert_eq!(sync_names(Some(&set(0, &["a"]))), "");
+
         for name in [NO_STANDBY, CLONING, REWINDING] {
             assert!(DcId::new(name).is_err());
         }

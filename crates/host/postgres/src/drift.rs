@@ -58,7 +58,9 @@ const UNPINNED: &[&str] = &[
 pub(crate) fn protected(line: &str) -> Option<&'static str> {
     let name = line
         .trim_start()
-        .split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.')
+        .split(|character: char| {
+            !character.is_ascii_alphanumeric() && character != '_' && character != '.'
+        })
         .next()?;
     PINNED
         .iter()
@@ -69,8 +71,8 @@ pub(crate) fn protected(line: &str) -> Option<&'static str> {
 
 /// The protected parameters whose lines differ between two versions of a file.
 pub(crate) fn changed(expected: &str, actual: &str) -> BTreeSet<&'static str> {
-    let (expected, actual): (BTreeSet<_>, BTreeSet<_>) =
-        (expected.lines().collect(), actual.lines().collect());
+    let expected: BTreeSet<_> = expected.lines().collect();
+    let actual: BTreeSet<_> = actual.lines().collect();
     expected
         .symmetric_difference(&actual)
         .filter_map(|line| protected(line))
@@ -123,6 +125,7 @@ impl DriftLog {
             count,
         };
         self.entries.insert(setting.to_owned(), drift);
+
         let affects_commits =
             [SYNC_NAMES, FENCE].contains(&setting) || setting.starts_with("include");
         if let Some(epoch) = self.serving.filter(|_| affects_commits) {
@@ -147,6 +150,7 @@ mod tests {
         for line in ["fsync = 'off'", "\t FSync off", "fsync=off", "fsync'off'"] {
             assert_eq!(protected(line), Some("fsync"), "{line}");
         }
+
         for line in [
             "",
             "# fsync = off",
@@ -156,6 +160,7 @@ mod tests {
         ] {
             assert_eq!(protected(line), None, "{line}");
         }
+
         assert_eq!(
             changed("fsync = on\nssl = on", "ssl = on\ninclude 'x'"),
             ["fsync", "include"].into()

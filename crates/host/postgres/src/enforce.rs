@@ -31,20 +31,24 @@ impl Replica {
     /// Fails if a check or a repair cannot be completed. Files are repaired even if PostgreSQL rejects connections.
     pub async fn enforce_configuration(&self) -> Result<(), PostgresError> {
         let started = Timestamp::now();
-        let (files, installation) = (self.files.clone(), self.settings.installation.clone());
+        let files = self.files.clone();
+        let installation = self.settings.installation.clone();
         self.run_blocking(move |_| files.revert_overrides(&installation))
             .await?;
+
         let needs_reload = std::mem::take(&mut self.files.drift().needs_reload);
         if needs_reload {
             self.signal_reload()
                 .inspect_err(|_| self.files.drift().needs_reload = true)?;
         }
+
         // Only a primary has a sync set. Standbys receive catalog repairs through replication.
         if self.state().sync_set.is_some() {
             self.enforce_catalogs().await?;
         } else if let Ok(session) = self.session().await {
             self.terminate_interfering_readers(&session).await?;
         }
+
         self.files.drift().checked_at = Some(started);
         Ok(())
     }
@@ -62,8 +66,10 @@ impl Replica {
                     &format!("SET lock_timeout = '200ms'; {UNLOGGED_STATEMENTS}"),
                 )
                 .await?;
+
             session
         };
+
         let result = async {
             if flag(
                 &session
@@ -73,16 +79,19 @@ impl Replica {
             ) {
                 return Ok(());
             }
+
             self.terminate_blockers(&session).await?;
             self.terminate_interfering_readers(&session).await?;
             self.repair_fence(&session).await?;
             self.repair_roles(&session).await
         };
+
         let result = result.await;
         // The session outlives errors: with a full lock table, a new one could not connect.
         if !matches!(result, Err(PostgresError::Timeout(_))) {
             *slot = Some(session);
         }
+
         result
     }
 
@@ -101,6 +110,7 @@ impl Replica {
             // Unlike `pg_terminate_backend`, a signal needs no lock. It fails only if the session has already ended.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
+
         Ok(())
     }
 

@@ -30,7 +30,9 @@ impl Replica {
         } else {
             String::new()
         };
-        let (mut monitor, now_ms) = (lock(&self.monitor), boottime_ms());
+        let mut monitor = lock(&self.monitor);
+        let now_ms = boottime_ms();
+
         if is_crash(&log) {
             let causes = ["FATAL", "PANIC", "WARNING", "CONTEXT", "(PID "];
             let lines: Vec<_> = log
@@ -42,9 +44,11 @@ impl Replica {
                 excerpt(lines.join("\n").as_bytes())
             ));
         }
+
         if ended || matches!(process, Process::Primary { .. }) {
             monitor.log_from = None;
         }
+
         monitor.detector.observe(&mut process, now_ms);
         monitor.replay = monitor.measure_replay(&process, now_ms);
         Ok(process)
@@ -52,7 +56,8 @@ impl Replica {
 
     /// Damage and replay as of the last [`Replica::inspect`], and past rebuilds. `remedy` is left empty.
     pub fn health(&self) -> ReplicaHealth {
-        let (state, data) = (self.state(), self.pgdata());
+        let state = self.state();
+        let data = self.pgdata();
         let missing = REQUIRED_FILES
             .iter()
             .find(|name| !state.broken && !data.join(name).is_file());
@@ -61,6 +66,7 @@ impl Replica {
         let damage = state
             .lost
             .or(missing.map(|name| format!("{name} is missing")));
+
         ReplicaHealth {
             lease_expired: false,
             restarting: false,
@@ -102,6 +108,7 @@ impl Replica {
                 .await?;
             self.reload(&session).await?;
         }
+
         Ok(())
     }
 
@@ -141,6 +148,7 @@ impl Replica {
         let Some(from) = lock(&self.monitor).log_from else {
             return String::new();
         };
+
         let read = || -> io::Result<Vec<u8>> {
             let mut log = File::open(self.log_file())?;
             log.seek(SeekFrom::Start(
@@ -150,6 +158,7 @@ impl Replica {
             log.take(LOG_TAIL_BYTES).read_to_end(&mut bytes)?;
             Ok(bytes)
         };
+
         String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
     }
 }

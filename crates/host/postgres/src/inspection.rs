@@ -35,20 +35,24 @@ fn client_sessions() -> String {
 impl Replica {
     /// Applies the unit's parameters by a reload, and reports what awaits a restart. The report has no backups or copies.
     pub async fn apply_parameters(&self, unit: &Unit) -> Result<DatabaseReport, PostgresError> {
-        let (files, installation) = (self.files.clone(), self.settings.installation.clone());
+        let files = self.files.clone();
+        let installation = self.settings.installation.clone();
         let parameters = unit.spec.parameters.clone();
         let is_changed = self
             .run_blocking(move |_| files.set_parameters(parameters, &installation))
             .await?;
+
         // A stopped server reads the file when it starts.
         if is_changed && self.current_run().is_some() {
             self.signal_reload()
                 .inspect_err(|_| self.files.drift().needs_reload = true)?;
         }
+
         let mut report = DatabaseReport {
             revision: unit.metadata.revision,
             ..DatabaseReport::default()
         };
+
         // A new session inherits the result of the reload from the postmaster.
         if let Ok(session) = self.new_session().await {
             let sql = "SELECT split_part(current_setting('server_version'), ' ', 1), pg_database_size(current_database())";
@@ -59,6 +63,7 @@ impl Replica {
             (report.version, report.bytes) = row
                 .map(|row| (field(&row, 0), field(&row, 1)))
                 .unwrap_or_default();
+
             let sql = format!(
                 "SELECT name FROM pg_settings WHERE pending_restart
                  OR name = 'shared_buffers' AND pg_size_bytes(current_setting(name)) <> {}::bigint << 20 ORDER BY name",
@@ -67,11 +72,13 @@ impl Replica {
             let rows = session.rows("list pending restarts", &sql).await?;
             report.pending_restart = rows.iter().filter_map(|row| field(row, 0)).collect();
         }
+
         // Without a specified version, a package update on the host is what awaits the restart.
         let installed = self.settings.installation.version().await?;
         if report.version.as_ref().unwrap_or(&installed) != unit.version().unwrap_or(&installed) {
             report.pending_restart.push("version".to_owned());
         }
+
         Ok(report)
     }
 
@@ -88,6 +95,7 @@ impl Replica {
             .await?
             .rows("list the sessions", &sql)
             .await?;
+
         let session = |row| {
             let blockers: String = field(row, 6)?;
             Some(DatabaseSession {
@@ -104,6 +112,7 @@ impl Replica {
                 query: field(row, 7)?,
             })
         };
+
         Ok(rows.iter().filter_map(session).collect())
     }
 
@@ -118,6 +127,7 @@ impl Replica {
             "SELECT {function}(pid) FROM {} AND pid = {pid}",
             client_sessions()
         );
+
         if self
             .new_session()
             .await?
@@ -129,12 +139,14 @@ impl Replica {
                 "no client session has the process ID {pid}"
             )));
         }
+
         Ok(())
     }
 
     /// The requests and messages that the SDK has recorded since a time.
     pub async fn activity(&self, since: Timestamp) -> Result<Activity, PostgresError> {
-        let (session, mut activity) = (self.new_session().await?, Activity::default());
+        let session = self.new_session().await?;
+        let mut activity = Activity::default();
         for (kind, table, key) in ACTIVITY {
             if !flag(
                 &session
@@ -147,6 +159,7 @@ impl Replica {
             ) {
                 continue;
             }
+
             let sql = format!(
                 "SELECT {key}, count(*) OVER () FROM {table} WHERE created_at >= '{since}' ORDER BY created_at LIMIT {RECORDS_MAX}"
             );
@@ -166,6 +179,7 @@ impl Replica {
                 })
             }));
         }
+
         Ok(activity)
     }
 
@@ -180,6 +194,7 @@ impl Replica {
         let rows = session
             .application_rows(CHECK_TIMEOUT, "run the application's check", 1, &sql)
             .await?;
+
         match rows.first().and_then(|row| field::<u64>(row, 0)) {
             Some(0) => Ok(()),
             count => Err(PostgresError::State(format!(

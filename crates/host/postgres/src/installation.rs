@@ -54,12 +54,14 @@ impl Installation {
                 ))
             })?,
         };
+
         if !bin.join("postgres").is_file() {
             return Err(PostgresError::Missing(format!(
                 "{} does not contain a postgres binary",
                 bin.display()
             )));
         }
+
         let user = if Uid::effective().is_root() {
             let user = User::from_name(USER).ok().flatten().ok_or_else(|| {
                 PostgresError::Missing(format!(
@@ -73,6 +75,7 @@ impl Installation {
         } else {
             None
         };
+
         Ok(Self { bin, user })
     }
 
@@ -89,6 +92,7 @@ impl Installation {
         ));
         dirs.retain(|bin| *bin != self.bin && bin.is_absolute());
         dirs.push(self.bin.clone());
+
         let mut all = BTreeMap::new();
         for bin in dirs {
             let installation = Self {
@@ -99,6 +103,7 @@ impl Installation {
                 all.insert(version, installation);
             }
         }
+
         all
     }
 
@@ -118,19 +123,23 @@ impl Installation {
         else {
             return Ok(self.clone());
         };
+
         // A probe that timed out on a busy host must not keep a replica from starting.
         if self.bin == Path::new(DEBIAN).join(major).join("bin") && version.is_none() {
             return Ok(self.clone());
         }
+
         let mut candidates = alternatives.clone();
         candidates.retain(|found, _| found.split('.').next() == Some(major));
+
         let exact = version.and_then(|version| candidates.get(version));
         let fallback = || {
             candidates
                 .values()
-                .find(|it| *it == self)
+                .find(|candidate| *candidate == self)
                 .or_else(|| candidates.values().next())
         };
+
         exact.or_else(fallback).cloned().ok_or_else(|| {
             PostgresError::Missing(format!(
                 "PostgreSQL {major} is not installed in {DEBIAN} or {OPTIONAL}"
@@ -196,6 +205,7 @@ impl Installation {
             let Ok(meta) = fs::metadata(ancestor) else {
                 continue;
             };
+
             let mode = meta.mode();
             let may_enter = if meta.uid() == user.uid {
                 mode & 0o100 != 0
@@ -204,6 +214,7 @@ impl Installation {
             } else {
                 mode & 0o001 != 0
             };
+
             if !may_enter {
                 return Err(PostgresError::Missing(format!(
                     "user {USER} cannot access {}: run chmod o+x on it, or choose another data directory",
@@ -211,18 +222,17 @@ impl Installation {
                 )));
             }
         }
+
         Ok(())
     }
 
     /// The version of the server, e.g. `15.14`.
     pub async fn version(&self) -> Result<String, PostgresError> {
         let args = vec!["--version".to_owned()];
-        let (env, input, limit, marker) = (
-            BTreeMap::new(),
-            String::new(),
-            VERSION_TIMEOUT,
-            Path::new(""),
-        );
+        let env = BTreeMap::new();
+        let input = String::new();
+        let limit = VERSION_TIMEOUT;
+        let marker = Path::new("");
         let priority = Priority::Serving;
         let output = self
             .run(Invocation {
@@ -235,6 +245,7 @@ impl Installation {
                 priority,
             })
             .await?;
+
         // "postgres (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)"
         Ok(output
             .split_whitespace()
@@ -256,6 +267,7 @@ impl Installation {
             .envs(&invocation.env)
             .current_dir("/")
             .process_group(0);
+
         // The output is parsed, so it must not be localized.
         command
             .env("LC_ALL", "C")
@@ -267,6 +279,7 @@ impl Installation {
             Stdio::piped()
         });
         self.set_user(command.as_std_mut());
+
         let mut child = command.spawn().map_err(failed)?;
         // Cancelling this future kills the whole process group.
         let group = child.id().and_then(|pid| i32::try_from(pid).ok());
@@ -274,6 +287,7 @@ impl Installation {
         if let Some(group) = group {
             invocation.priority.apply(group);
         }
+
         let stdin = child.stdin.take();
         let input = invocation.input.as_bytes();
         let feed = async move {
@@ -283,12 +297,14 @@ impl Installation {
             }
         };
         let both = async { tokio::join!(feed, child.wait_with_output()).1 };
+
         let Ok(result) = timeout(invocation.timeout, both).await else {
             return Err(PostgresError::Tool {
                 program,
                 excerpt: format!("timed out after {:?}", invocation.timeout),
             });
         };
+
         let Output {
             status,
             stdout,

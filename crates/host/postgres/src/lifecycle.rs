@@ -65,10 +65,12 @@ impl Replica {
                     guard,
                     token: spec.token,
                 });
+
                 // Only a restart clears a recovery target, so an interrupted follow must be repeated.
                 if self.state().target_timeline.is_some() {
                     self.update_state(|state| state.upstream = None).await?;
                 }
+
                 // The previous agent may have written the configuration without reloading it.
                 if let Ok(session) = self.session().await {
                     self.reload(&session).await?;
@@ -77,6 +79,7 @@ impl Replica {
                     self.files.write(&self.settings, &self.state())?;
                     self.files.drift().needs_reload = true;
                 }
+
                 Ok(())
             }
             // A server on partially rewound data must not keep running.
@@ -104,6 +107,7 @@ impl Replica {
                 let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
             }
         }
+
         Ok(())
     }
 
@@ -119,6 +123,7 @@ impl Replica {
         if run.process.exited().is_none() {
             return Ok(false);
         }
+
         match self.read_exit_record(&run.token) {
             Some(exit) => tracing::info!(
                 unit = %self.settings.unit, status = exit.status, signal = exit.signal, lease_expired = exit.lease_expired,
@@ -129,6 +134,7 @@ impl Replica {
                 tracing::warn!(unit = %self.settings.unit, "the guard exited before PostgreSQL");
             }
         }
+
         self.kill_remaining().await?;
         *lock(&self.run) = None;
         *lock(&self.sealed) = SealCache::Unread;
@@ -146,6 +152,7 @@ impl Replica {
                 .and_then(|meta| meta.modified())
                 .ok();
         }
+
         Some(exit)
     }
 
@@ -166,11 +173,13 @@ impl Replica {
             for pid in remaining {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
+
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout(
                     "kill PostgreSQL, which is in uninterruptible sleep",
                 ));
             }
+
             sleep(POLL).await;
         }
     }
@@ -189,6 +198,7 @@ impl Replica {
         if !self.is_stopped().await? {
             return Ok(());
         }
+
         self.kill_remaining().await?;
         let target = self.recovery_target().await?;
         let state = State {
@@ -200,22 +210,27 @@ impl Replica {
         };
         self.update_state(|now| *now = state).await?;
         self.files.write(&self.settings, &self.state())?;
+
         self.start_configured().await
     }
 
     /// Starts PostgreSQL with the current configuration files.
     pub(crate) async fn start_configured(&self) -> Result<(), PostgresError> {
         self.install_certificate()?;
-        let (data, installation) = (self.pgdata(), self.settings.installation.clone());
+        let data = self.pgdata();
+        let installation = self.settings.installation.clone();
         self.run_blocking(move |_| prepare_data(&data, &installation))
             .await?;
         self.remove_partial_segments().await?;
+
         let log = self.log_file();
         let log_from = std::fs::metadata(&log).map_or(0, |meta| meta.size());
         lock(&self.monitor).log_from = Some(log_from);
+
         let run = self.launch()?;
         *lock(&self.run) = Some(run.clone());
         *lock(&self.sealed) = SealCache::Unread;
+
         let deadline = Instant::now() + START_WATCH;
         let mut pause = POLL;
         while Instant::now() < deadline {
@@ -239,6 +254,7 @@ impl Replica {
             sleep(pause).await;
             pause = (pause * 2).min(START_POLL_MAX);
         }
+
         Ok(())
     }
 
@@ -249,6 +265,7 @@ impl Replica {
         for dir in [&self.settings.run, &self.settings.log] {
             std::fs::create_dir_all(dir).map_err(file_error("create", dir))?;
         }
+
         let spec = guard::Spec {
             token: token.clone(),
             program: installation.path("postgres"),
@@ -261,6 +278,7 @@ impl Replica {
             lock: self.run_file(".lock"),
             exit: self.run_file(".exit.json"),
         };
+
         files::write_json(&spec_file, &spec).map_err(file_error("write", &spec_file))?;
         let process = Process::start(&Spec {
             name: format!("guard-{}", self.settings.unit),
@@ -277,6 +295,7 @@ impl Replica {
             ready: None,
             priority: Priority::Critical,
         })?;
+
         Ok(GuardedServer {
             process,
             guard: Arc::new(Client::new(&token)),
@@ -307,6 +326,7 @@ impl Replica {
             .lease(until_ms)
             .await
             .map_err(PostgresError::GuardUnreachable)?;
+
         status
             .rejected
             .map_or(Ok(()), |reason| Err(PostgresError::GuardRejected(reason)))
@@ -327,6 +347,7 @@ impl Replica {
         let Some(run) = self.current_run() else {
             return Ok(());
         };
+
         let result = run.guard.stop(ShutdownMode::Immediate).await;
         let limit = Duration::from_millis(2 * KILL_AFTER_MS);
         if result.is_err() || timeout(limit, run.process.wait()).await.is_err() {
@@ -337,6 +358,7 @@ impl Replica {
                 .await
                 .map_err(|_| PostgresError::Timeout("kill the guard"))?;
         }
+
         self.is_stopped().await.map(drop)
     }
 
@@ -346,11 +368,13 @@ impl Replica {
         let Some(run) = self.current_run() else {
             return Ok(());
         };
+
         let result = run.guard.stop(ShutdownMode::Fast).await;
         if result.is_err() || timeout(budget, run.process.wait()).await.is_err() {
             tracing::warn!(unit = %self.settings.unit, "fast shutdown failed; using immediate shutdown");
             return self.stop_now().await;
         }
+
         self.is_stopped().await.map(drop)
     }
 }
@@ -366,6 +390,7 @@ fn startup_error(log: &Path, from: u64) -> String {
     };
     let text = read().unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
+
     // Errors in settings and addresses are logged before the generic FATAL line.
     let words = [
         "FATAL",
@@ -378,6 +403,7 @@ fn startup_error(log: &Path, from: u64) -> String {
         "parameter",
         "syntax error",
     ];
+
     let relevant: Vec<&str> = text
         .lines()
         .filter(|line| words.iter().any(|word| line.contains(word)))
@@ -397,11 +423,13 @@ fn prepare_data(data: &Path, installation: &Installation) -> Result<(), Postgres
         std::fs::write(&path, b"").map_err(file_error("write", &path))?;
         installation.chown(&path)?;
     }
+
     // The server is stopped, so a live process with the recorded PID is unrelated.
     for stale in ["postmaster.pid", "recovery.signal"] {
         let stale = data.join(stale);
         files::remove_file(&stale).map_err(file_error("remove", &stale))?;
     }
+
     let pg_wal = data.join("pg_wal");
     wal::remove_trailing_placeholders(&pg_wal).map_err(file_error("clean", &pg_wal))
 }

@@ -29,11 +29,9 @@ pub(crate) const UNDECLARED: &str = "the application has no table dujiang_loss_c
 
 impl Replica {
     pub(crate) fn empty_manifest(&self, fork: Lsn, end: Position) -> LossManifest {
-        let (unit, dc, epoch) = (
-            self.settings.unit.clone(),
-            self.settings.dc.clone(),
-            self.state().primary_epoch,
-        );
+        let unit = self.settings.unit.clone();
+        let dc = self.settings.dc.clone();
+        let epoch = self.state().primary_epoch;
         LossManifest {
             unit,
             dc,
@@ -61,6 +59,7 @@ impl Replica {
     async fn decode(&self, losses: &mut LossManifest) -> Result<(), PostgresError> {
         let commits = self.commits(losses.fork, losses.end).await?;
         losses.transactions = commits.transactions;
+
         let session = self.new_session().await?;
         session
             .rows("disable constraint exclusion", NO_EXCLUSION)
@@ -69,11 +68,13 @@ impl Replica {
             let rows = written_rows(&session, &table, &columns, &commits.ids).await?;
             losses.rows.insert(table, rows);
         }
+
         if commits.truncated {
             return Err(PostgresError::State(format!(
                 "there are more than {COMMITS_MAX} commits"
             )));
         }
+
         Ok(())
     }
 
@@ -95,12 +96,16 @@ impl Replica {
                 from = until;
             }
         }
+
         Ok(commits)
     }
 
     async fn dump(&self, timeline: u32, from: Lsn, until: Lsn) -> Result<String, PostgresError> {
-        let (pg_wal, timeline) = (self.pg_wal().display().to_string(), timeline.to_string());
-        let (from, until, max) = (from.to_string(), until.to_string(), COMMITS_MAX.to_string());
+        let pg_wal = self.pg_wal().display().to_string();
+        let timeline = timeline.to_string();
+        let from = from.to_string();
+        let until = until.to_string();
+        let max = COMMITS_MAX.to_string();
         let args = [
             "-p",
             &pg_wal,
@@ -115,6 +120,7 @@ impl Replica {
             "-n",
             &max,
         ];
+
         self.run_tool("pg_waldump", &args, String::new(), DECODE_TIMEOUT)
             .await
     }
@@ -138,11 +144,13 @@ impl Commits {
             let Some((head, description)) = line.split_once(", desc: COMMIT") else {
                 continue;
             };
+
             let id: Option<u32> = head
                 .split_once("tx:")
                 .and_then(|(_, rest)| rest.split(',').next()?.trim().parse().ok());
             self.transactions += 1;
             self.ids.extend(id);
+
             let subtransactions = description
                 .split(';')
                 .find_map(|part| part.trim().strip_prefix("subxacts:"));
@@ -153,6 +161,7 @@ impl Commits {
                     .filter_map(|id| id.parse::<u32>().ok()),
             );
         }
+
         self.truncated |= lines >= COMMITS_MAX;
     }
 }
@@ -168,17 +177,20 @@ async fn declared_columns(
     {
         return Err(PostgresError::State(UNDECLARED.to_owned()));
     }
+
     let query = format!(
         "SELECT relation, column_name FROM public.dujiang_loss_columns LIMIT {COLUMNS_MAX} + 1"
     );
     let rows = session
         .application_rows(STATEMENT_TIMEOUT, "read the loss columns", 2, &query)
         .await?;
+
     if !(1..=COLUMNS_MAX).contains(&rows.len()) {
         return Err(PostgresError::State(format!(
             "dujiang_loss_columns must have 1 to {COLUMNS_MAX} rows"
         )));
     }
+
     let mut tables = BTreeMap::<String, Vec<String>>::new();
     for row in rows {
         tables
@@ -186,6 +198,7 @@ async fn declared_columns(
             .or_default()
             .push(field(&row, 1).unwrap_or_default());
     }
+
     Ok(tables)
 }
 
@@ -210,16 +223,20 @@ async fn written_rows(
         literal(table),
         list(literal)
     );
+
     if field(&session.row("validate the loss columns", &count).await?, 0) != Some(columns.len()) {
         let message =
             format!("{table} must be a plain table with the columns {columns:?} of built-in types");
         return Err(PostgresError::State(message));
     }
+
     if ids.is_empty() {
         return Ok(Vec::new());
     }
+
     let ids = ids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
-    let (select, table) = (list(identifier), identifier(table));
+    let select = list(identifier);
+    let table = identifier(table);
     let query =
         format!("SELECT {select} FROM public.{table} WHERE xmin = ANY ('{{{ids}}}'::xid[])");
     let rows = session
@@ -231,6 +248,7 @@ async fn written_rows(
             .filter_map(|(index, name)| Some((name.clone(), field(row, index)?)))
             .collect()
     };
+
     Ok(rows.iter().map(to_map).collect())
 }
 

@@ -201,6 +201,7 @@ pub async fn collect_metrics(replicas: &[&Replica]) -> Vec<MetricFamily> {
     let mut families: Vec<MetricFamily> = declared
         .map(|(name, help)| MetricFamily::untyped(name, help))
         .collect();
+
     for (replica, samples) in replicas.iter().zip(samples) {
         let common_labels = || {
             vec![
@@ -209,6 +210,7 @@ pub async fn collect_metrics(replicas: &[&Replica]) -> Vec<MetricFamily> {
             ]
         };
         up.add(common_labels(), f64::from(u8::from(samples.is_some())));
+
         for Sample {
             family,
             labels,
@@ -218,6 +220,7 @@ pub async fn collect_metrics(replicas: &[&Replica]) -> Vec<MetricFamily> {
             families[family].add([common_labels(), labels].concat(), value);
         }
     }
+
     families.insert(0, up);
     families
 }
@@ -256,6 +259,7 @@ impl Replica {
                     hourly: None,
                 }
             };
+
         let mut samples = run_queries(&connection.session, QUERIES, 0).await?;
         let cached = connection
             .hourly
@@ -270,6 +274,7 @@ impl Replica {
                 run_queries(&connection.session, HOURLY, first).await?,
             )
         };
+
         samples.extend(hourly.1.iter().cloned());
         connection.hourly = Some(hourly);
         Ok((samples, connection))
@@ -304,7 +309,9 @@ async fn run_queries(
                 }
             }
         }
+
         first += query.metrics.len();
     }
+
     Ok(samples)
 }

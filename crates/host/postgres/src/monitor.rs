@@ -31,7 +31,7 @@ impl Monitor {
         let column = |name: &str| row.try_get(name).ok().flatten();
         self.detector.checksum_failures(
             column("checksum_failures")
-                .and_then(|n| n.parse().ok())
+                .and_then(|count| count.parse().ok())
                 .unwrap_or(0),
         );
         self.mode = match (column("replay_paused"), column("replay_delay")) {
@@ -49,12 +49,15 @@ impl Monitor {
         else {
             return None;
         };
-        let (end, replayed) = (position.unwrap_or_default(), replayed.unwrap_or_default());
+
+        let end = position.unwrap_or_default();
+        let replayed = replayed.unwrap_or_default();
         let newest = ends_record(end).then_some((end.flushed, now_ms));
         self.waiting = waiting
             .into_iter()
             .chain(newest)
             .find(|(at, _)| *at > replayed);
+
         Some(Replay {
             mode: self.mode,
             lag_bytes: end.flushed.0.saturating_sub(replayed.0),

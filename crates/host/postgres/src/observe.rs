@@ -69,6 +69,7 @@ impl Replica {
                 sealed: self.sealed().await,
             });
         }
+
         // The state machine learns of a stalled server before the last report would have become stale.
         let limit = Duration::from_millis(self.timing().fresh_ms * 2 / 3);
         match timeout(limit, self.query_state()).await {
@@ -77,6 +78,7 @@ impl Replica {
                 tracing::debug!(unit = %self.settings.unit, error = %error.chain(), "PostgreSQL did not respond");
                 self.record_failure(&error);
                 self.close_sessions().await;
+
                 // The server may have just exited.
                 let stopped = self.is_stopped().await?;
                 Ok(if stopped {
@@ -105,6 +107,7 @@ impl Replica {
             self.files
                 .check_effective(name, field(&row, index).unwrap_or_default());
         }
+
         if flag(&row, 0) {
             self.standby(&row)
         } else {
@@ -117,6 +120,7 @@ impl Replica {
         let replayed: Option<Lsn> = field(row, 4);
         let wait_event: Option<String> = field(row, 5);
         let receiving = field::<u32>(row, 6) != Some(0);
+
         // The end of WAL is known if more was received than replayed. Otherwise more may be on disk until
         // replay becomes idle.
         let idle = wait_event.is_some_and(|event| IDLE.contains(&event.as_str()));
@@ -134,6 +138,7 @@ impl Replica {
                 }),
             None => None,
         };
+
         Ok(Process::Standby {
             upstream: self.state().upstream.map(|upstream| upstream.dc),
             receiving,
@@ -158,6 +163,7 @@ impl Replica {
         let applied = state
             .sync_set
             .filter(|set| names.as_deref() == Some(sync_names(Some(set)).as_str()));
+
         // Read on primaries only: a standby must remain electable if the fence was dropped.
         let fence = session
             .row("read the fence", "SELECT max(epoch) FROM dujiang.fence")
@@ -166,6 +172,7 @@ impl Replica {
         if state.open && state.primary_epoch != Some(epoch) {
             self.files.drift().record(FENCE, "changed epoch");
         }
+
         Ok(Process::Primary {
             epoch,
             open: state.open,
@@ -182,6 +189,7 @@ impl Replica {
         if let SealCache::Read(cached) = *lock(&self.sealed) {
             return cached;
         }
+
         let sealed = match self.state().primary_epoch {
             Some(_) if self.data() == Data::Present => match self.control_data().await {
                 Ok(control) => control.sealed(),
@@ -193,6 +201,7 @@ impl Replica {
             _ => None,
         };
         *lock(&self.sealed) = SealCache::Read(sealed);
+
         sealed
     }
 
@@ -207,6 +216,7 @@ impl Replica {
             marker: &self.tool_marker(),
             priority: Priority::Critical,
         };
+
         let text = self.settings.installation.run(run).await?;
         ControlData::parse(&text).ok_or_else(|| {
             PostgresError::State("cannot parse the output of pg_controldata".to_owned())
@@ -228,6 +238,7 @@ pub(crate) async fn standbys(
         // Skips base backups, whose names are not data center names.
         Some((field(row, 0)?, report))
     };
+
     Ok(rows.iter().filter_map(parse).collect())
 }
 
@@ -295,8 +306,10 @@ mod tests {
             })
         );
         assert_eq!(sealed.timeline(), 3, "the minimum recovery timeline counts");
+
         let standby = ControlData::parse(&text("shut down in recovery")).unwrap();
         assert_eq!((standby.sealed(), standby.is_clean()), (None, true));
+
         let crashed = ControlData::parse(&text("in production")).unwrap();
         assert_eq!((crashed.sealed(), crashed.is_clean()), (None, false));
         assert_eq!(ControlData::parse("nonsense"), None);

@@ -54,6 +54,7 @@ impl Replica {
         let compare =
             move |_: &_| timeline_starts(&dir).map_err(file_error("list the timelines in", &dir));
         let mut partial = Vec::new();
+
         // Files shadowed by a newer timeline are never read. Skipping them keeps starts fast after repeated
         // failovers.
         let mut hidden = BTreeSet::new();
@@ -65,10 +66,12 @@ impl Replica {
                 ..
             } = &start;
             let copy = pg_wal.join(format!("{timeline:08X}{segment_name}"));
+
             // A timeline without a segment hides nothing.
             if hidden.contains(&(segment_name.clone(), *timeline)) || !copy.exists() {
                 continue;
             }
+
             if self.is_partial(&start).await? {
                 partial.push(copy);
             } else {
@@ -79,12 +82,14 @@ impl Replica {
                 );
             }
         }
+
         Ok(partial)
     }
 
     /// True if an ancestor's file holds more of the shared WAL.
     async fn is_partial(&self, start: &TimelineStart) -> Result<bool, PostgresError> {
-        let (pg_wal, owned) = (self.pg_wal(), start.clone());
+        let pg_wal = self.pg_wal();
+        let owned = start.clone();
         let compare = move |_: &_| {
             owned
                 .differing(&pg_wal)
@@ -94,6 +99,7 @@ impl Replica {
         let Some((_, until)) = differing.last() else {
             return Ok(false);
         };
+
         let reached = self
             .readable_until(start.timeline, start.segment_start, *until)
             .await?;
@@ -107,6 +113,7 @@ impl Replica {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
@@ -118,10 +125,13 @@ impl Replica {
         until: Lsn,
     ) -> Result<Lsn, PostgresError> {
         let pg_wal = self.pg_wal().display().to_string();
-        let (timeline, start, end) = (timeline.to_string(), from.to_string(), until.to_string());
+        let timeline = timeline.to_string();
+        let start = from.to_string();
+        let end = until.to_string();
         let args = [
             "-q", "-p", &pg_wal, "-t", &timeline, "-s", &start, "-e", &end,
         ];
+
         match self
             .run_tool("pg_waldump", &args, String::new(), CHECK_TIMEOUT)
             .await
@@ -166,6 +176,7 @@ impl TimelineStart {
                 differing.push((*ancestor, *switchpoint));
             }
         }
+
         Ok(differing)
     }
 }
@@ -180,16 +191,16 @@ pub(crate) fn timeline_starts(pg_wal: &Path) -> io::Result<Vec<TimelineStart>> {
         })
         .collect();
     timelines.sort_unstable_by(|a, b| b.cmp(a));
+
     let mut starts = Vec::new();
     for timeline in timelines {
         let mut ancestors = wal::read_history(pg_wal, timeline)?.ancestors;
         let Some((_, last_switchpoint)) = ancestors.last() else {
             continue;
         };
-        let (segment_name, at) = (
-            wal::segment(*last_switchpoint),
-            Lsn(last_switchpoint.0 - last_switchpoint.0 % wal::SEGMENT_BYTES),
-        );
+
+        let segment_name = wal::segment(*last_switchpoint);
+        let at = Lsn(last_switchpoint.0 - last_switchpoint.0 % wal::SEGMENT_BYTES);
         ancestors.retain(|(_, switchpoint)| *switchpoint > at);
         starts.push(TimelineStart {
             timeline,
@@ -198,6 +209,7 @@ pub(crate) fn timeline_starts(pg_wal: &Path) -> io::Result<Vec<TimelineStart>> {
             ancestors,
         });
     }
+
     Ok(starts)
 }
 

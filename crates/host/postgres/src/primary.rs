@@ -43,6 +43,7 @@ impl Replica {
                 "the replica was already promoted under epoch {epoch}"
             )));
         }
+
         if self
             .lease_left_ms()
             .await
@@ -50,6 +51,7 @@ impl Replica {
         {
             return Err(PostgresError::State("the guard holds no lease".to_owned()));
         }
+
         let session = self.session().await?;
         // Applied before the promotion, so that no commit skips synchronous replication.
         let state = State {
@@ -59,12 +61,14 @@ impl Replica {
             ..self.state()
         };
         self.apply_set(&session, &state).await?;
+
         let pg_wal = self.pg_wal();
         for placeholder in wal::write_placeholders(&pg_wal, timeline)
             .map_err(file_error("write histories into", &pg_wal))?
         {
             self.settings.installation.chown(&placeholder)?;
         }
+
         self.update_state(move |now| {
             *now = State {
                 primary_epoch: Some(epoch),
@@ -75,6 +79,7 @@ impl Replica {
         session
             .row("request the promotion", "SELECT pg_promote(false)")
             .await?;
+
         // Includes replay of the remaining WAL, and ends before the controller's deadline.
         let deadline = Instant::now() + Duration::from_millis(self.timing().promote_ms_max * 2 / 3);
         while flag(
@@ -88,6 +93,7 @@ impl Replica {
             }
             sleep(PROMOTE_POLL).await;
         }
+
         let sql = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)";
         let name: Option<String> = field(&session.row("read the new timeline", sql).await?, 0);
         if name != Some(format!("{timeline:08X}")) {
@@ -96,12 +102,14 @@ impl Replica {
                 "promoted to timeline {name:?} instead of {timeline}"
             )));
         }
+
         let mut fenced_set = self.fenced_set.lock().await;
         self.repair_schema(&session, epoch, set).await?;
         session
             .rows("write the fence", &self.fence_sql(epoch, set))
             .await?;
         *fenced_set = Some(set.clone());
+
         // The unit's record tracks an interval of an earlier epoch from here on.
         self.files.drift().unverified = None;
         Ok(())
@@ -115,12 +123,14 @@ impl Replica {
         let expected = set.clone();
         self.update_state(move |state| state.sync_set = Some(expected))
             .await?;
+
         let mut fenced_set = self.fenced_set.lock().await;
         *fenced_set = None;
         session
             .rows("allow the sync set", &allow_set_sql(set))
             .await?;
         self.apply_set(&session, &self.state()).await?;
+
         let generation = self.files.drift().generation;
         if (sync_names(before.as_ref()).is_empty() || self.unverified().is_some())
             && set.required_acks > 0
@@ -132,6 +142,7 @@ impl Replica {
                 .rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT")
                 .await?;
         }
+
         let quorum_changed = before.is_none_or(|before| before.required_acks != set.required_acks);
         self.settle_senders(&session, set, quorum_changed).await?;
         session
@@ -142,11 +153,13 @@ impl Replica {
         if set.members.len() < usize::from(set.required_acks) {
             return Ok(false);
         }
+
         self.confirm(&session, set).await?;
         let mut log = self.files.drift();
         if log.generation == generation {
             log.unverified = None;
         }
+
         Ok(true)
     }
 
@@ -156,6 +169,7 @@ impl Replica {
         let expected = sync_names(state.sync_set.as_ref());
         self.files.write(&self.settings, state)?;
         session.row("reload the configuration", RELOAD).await?;
+
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
             let sql = "SELECT current_setting('synchronous_standby_names')";
@@ -165,6 +179,7 @@ impl Replica {
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout("apply the sync set"));
             }
+
             sleep(SETTING_POLL).await;
         }
     }
@@ -188,6 +203,7 @@ impl Replica {
                 )
                 .await?;
         }
+
         let started = Instant::now();
         let has_quorum =
             set.required_acks > 0 && set.members.len() >= usize::from(set.required_acks);
@@ -206,11 +222,13 @@ impl Replica {
             if outdated.is_empty() {
                 return Ok(());
             }
+
             if started.elapsed() > SETTLE_TIMEOUT {
                 return Err(PostgresError::Timeout(
                     "apply the sync set to every WAL sender",
                 ));
             }
+
             if started.elapsed() > SENDER_RELOAD_TIMEOUT {
                 for pid in outdated {
                     session
@@ -221,6 +239,7 @@ impl Replica {
                         .await?;
                 }
             }
+
             sleep(POLL).await;
         }
     }
@@ -229,33 +248,38 @@ impl Replica {
         if set.required_acks == 0 {
             return Ok(());
         }
+
         session
             .rows(
                 "write the confirming commit",
                 "UPDATE dujiang.probe SET written_at = now()",
             )
             .await?;
+
         let row = session
             .row("read the flush LSN", "SELECT pg_current_wal_flush_lsn()")
             .await?;
         let end: Lsn = field(&row, 0)
             .ok_or_else(|| PostgresError::State("the server returned no flush LSN".to_owned()))?;
         let deadline = Instant::now() + CONFIRM_TIMEOUT;
+
         loop {
             let standbys = standbys(session).await?;
             let caught_up = set
                 .members
                 .iter()
                 .filter_map(|dc| standbys.get(dc))
-                .filter(|s| s.streaming && s.flushed >= end);
+                .filter(|standby| standby.streaming && standby.flushed >= end);
             if caught_up.count() >= usize::from(set.required_acks) {
                 return Ok(());
             }
+
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout(
                     "confirm the sync set: its members have not flushed a later commit",
                 ));
             }
+
             sleep(POLL).await;
         }
     }
@@ -266,6 +290,7 @@ impl Replica {
         let session = self.session().await?;
         self.update_state(|state| state.open = true).await?;
         self.reload(&session).await?;
+
         let app = self.settings.application.as_str();
         let password = self.settings.secret.password(&self.settings.unit, app);
         let deadline = Instant::now() + SETTLE_TIMEOUT;
@@ -311,6 +336,7 @@ impl Replica {
                 "UPDATE dujiang.probe SET written_at = now()",
             )
             .await?;
+
         // A session is reused only after success; a stalled one is dropped.
         *slot = Some(session);
         Ok(())

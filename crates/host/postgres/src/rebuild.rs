@@ -42,6 +42,7 @@ impl Replica {
                 error,
             })
         };
+
         let copy = match self.stop_and_copy(from, &quarantine).await {
             Ok(copy) => copy,
             Err(error) => {
@@ -51,6 +52,7 @@ impl Replica {
                     self.update_state(|state| state.rebuilds.last_request = Some(failed))
                         .await?;
                 }
+
                 // The copy may have failed because the primary is lost, and then an election needs this replica's WAL.
                 if request.is_none()
                     && self.data() == Data::Present
@@ -58,11 +60,14 @@ impl Replica {
                 {
                     tracing::warn!(unit = %self.settings.unit, error = error.chain(), "cannot restart the damaged replica");
                 }
+
                 return Err(error);
             }
         };
-        let (data, settings, monitor) =
-            (self.pgdata(), self.settings.clone(), self.monitor.clone());
+
+        let data = self.pgdata();
+        let settings = self.settings.clone();
+        let monitor = self.monitor.clone();
         let succeeded = outcome(None);
         self.run_blocking(move |state_file| {
             if data.exists() {
@@ -72,6 +77,7 @@ impl Replica {
                 tracing::warn!(unit = %settings.unit, path, cause, "quarantined the data directory");
                 state_file.update(|state| state.rebuilds.quarantine = Some(Quarantine { path, cause }))?;
             }
+
             install(state_file, &monitor, &settings.installation, &copy, &data)?;
             state_file.update(|state| {
                 let rebuilds = &mut state.rebuilds;
@@ -100,6 +106,7 @@ impl Replica {
             })
             .await?;
         }
+
         let copy = self.create_staging_dir().await?;
         self.base_backup(
             from,
@@ -108,6 +115,7 @@ impl Replica {
             CLONE_TIMEOUT,
         )
         .await?;
+
         Ok(copy)
     }
 }

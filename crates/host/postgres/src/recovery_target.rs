@@ -36,11 +36,13 @@ impl Replica {
         if self.has_wal_of(newest).await? {
             return Ok(None);
         }
+
         // WAL of the control file's timeline may already be recycled.
         let reached = self.control_data().await?.timeline();
         if reached >= newest.timeline {
             return Ok(None);
         }
+
         for older in starts
             .iter()
             .skip(1)
@@ -50,6 +52,7 @@ impl Replica {
                 return Ok(Some(older.timeline));
             }
         }
+
         // A target needs a history file, except for timeline 1.
         let has_history = reached == 1 || starts.iter().any(|start| start.timeline == reached);
         Ok(has_history.then_some(reached))
@@ -70,11 +73,13 @@ impl Replica {
         if target.is_none() && abandoned.is_empty() {
             return Ok(());
         }
+
         tracing::info!(unit = %self.settings.unit, target, ?abandoned, "restarting the standby to switch timelines");
         self.stop_gracefully(RESTART_TIMEOUT).await?;
         for history in abandoned {
             files::remove_file(history).map_err(file_error("remove", history))?;
         }
+
         // Placeholders below the removed histories are now obsolete.
         let pg_wal = self.pg_wal();
         wal::remove_trailing_placeholders(&pg_wal).map_err(file_error("clean", &pg_wal))?;
@@ -86,20 +91,24 @@ impl Replica {
 
     /// False only if the timeline's first record is certainly absent: a wrong target would hide WAL.
     async fn has_wal_of(&self, start: &TimelineStart) -> Result<bool, PostgresError> {
-        let (pg_wal, timeline, at) = (self.pg_wal(), start.timeline, start.switchpoint());
+        let pg_wal = self.pg_wal();
+        let timeline = start.timeline;
+        let at = start.switchpoint();
         if !pg_wal
             .join(format!("{timeline:08X}{}", wal::segment(at)))
             .exists()
         {
             return Ok(false);
         }
+
         self.has_record(timeline, at).await
     }
 
     /// False only if it is certain that no complete record starts at `at`.
     pub(crate) async fn has_record(&self, timeline: u32, at: Lsn) -> Result<bool, PostgresError> {
         let pg_wal = self.pg_wal().display().to_string();
-        let (timeline, at) = (timeline.to_string(), at.to_string());
+        let timeline = timeline.to_string();
+        let at = at.to_string();
         let args = ["-q", "-p", &pg_wal, "-t", &timeline, "-s", &at, "-n", "1"];
         match self
             .run_tool("pg_waldump", &args, String::new(), CHECK_TIMEOUT)
@@ -127,9 +136,11 @@ impl wal::History {
                 files.push(format!("{at:08X}{segment_name}"));
             }
         }
+
         if files.is_empty() {
             files.push(format!("{timeline:08X}{segment_name}"));
         }
+
         files
     }
 }
@@ -150,6 +161,7 @@ mod tests {
             timeline: 5,
             ancestors,
         };
+
         let sent = |timeline, end| history.first_segments(timeline, Lsn(end));
         assert_eq!(sent(1, 5), ["000000010000000000000000"]);
         assert_eq!(sent(1, MB + 5), ["000000020000000000000001"]);

@@ -61,6 +61,7 @@ impl Replica {
         settings
             .installation
             .check_reachable(&settings.dir.join("pgdata"))?;
+
         let state_file = StateFile::read(settings.dir.join(state::FILE))?;
         let replica = Self {
             files: ConfigFiles::new(&settings, &state_file.get()),
@@ -81,6 +82,7 @@ impl Replica {
             stats_session: tokio::sync::Mutex::new(None),
             metrics_session: tokio::sync::Mutex::new(None),
         };
+
         replica.kill_orphaned_tools()?;
         replica.adopt().await?;
         Ok(replica)
@@ -132,6 +134,7 @@ impl Replica {
             let _permit = permit;
             work(&state_file)
         });
+
         // It only fails if the work panicked, or while the runtime shuts down.
         let result = result.await;
         result.unwrap_or_else(|error| {
@@ -168,6 +171,7 @@ impl Replica {
             .password(&self.settings.unit, ROLE_AGENT);
         let database = self.settings.application.as_str();
         let address = self.settings.address;
+
         match self.settings.listen {
             ListenMode::Network => {
                 Session::connect(&self.tls, address, ROLE_AGENT, &password, database).await
@@ -195,6 +199,7 @@ impl Replica {
             ..
         } = &self.settings;
         let password = secret.password(unit, ROLE_MAINTENANCE);
+
         Session::connect(
             &self.tls,
             *address,

@@ -50,6 +50,7 @@ pub(crate) async fn objects(
             WHERE pronamespace IN (TABLE schemas)
             AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e')"
     );
+
     let rows = session
         .rows_within(CATALOG_TIMEOUT, "read the schema", &sql)
         .await?;
@@ -87,6 +88,7 @@ impl Replica {
                 .filter_map(|row| Some((field(row, 0)?, field(row, 1)?)))
                 .collect();
         }
+
         Ok(state)
     }
 
@@ -125,7 +127,8 @@ impl Replica {
         migration: &Migration,
         lock_timeout_ms: u32,
     ) -> Result<(), PostgresError> {
-        let (session, version) = (self.maintenance_session().await?, migration.version);
+        let session = self.maintenance_session().await?;
+        let version = migration.version;
         let begin = format!(
             "BEGIN; {}; SET LOCAL lock_timeout = {lock_timeout_ms}; {MIGRATIONS_TABLE}",
             self.as_application_sql()
@@ -133,6 +136,7 @@ impl Replica {
         session
             .rows_within(MIGRATION_TIMEOUT, "begin the migration", &begin)
             .await?;
+
         if session
             .exists(
                 "find the migration",
@@ -148,6 +152,7 @@ impl Replica {
                 )
                 .await;
         }
+
         if migration.is_transactional() {
             // A DO block rejects transaction control, which would apply the migration in part.
             let block = literal(&format!("BEGIN EXECUTE {}; END", literal(&migration.sql)));
@@ -165,6 +170,7 @@ impl Replica {
                 .rows_within(MIGRATION_TIMEOUT, "record the migration", &begin)
                 .await?;
         }
+
         let record = format!(
             "INSERT INTO public.dujiang_migrations (component, version, checksum) VALUES ({}, {version}, decode('{}', 'hex'))",
             literal(self.settings.application.as_str()),
@@ -185,6 +191,7 @@ impl Replica {
         session
             .rows("leave the transaction", &format!("ROLLBACK; {role}"))
             .await?;
+
         let invalid = "SELECT indexrelid::regclass FROM pg_index JOIN pg_class ON oid = indexrelid
             WHERE NOT indisvalid AND relkind = 'i' AND pg_has_role(relowner, 'USAGE')";
         let rows = session.rows("list invalid indexes", invalid).await?;
@@ -193,11 +200,13 @@ impl Replica {
             .filter_map(|row| field::<String>(row, 0))
             .map(|index| format!("DROP INDEX CONCURRENTLY {index}"))
             .collect();
+
         for statement in drops.iter().map(String::as_str).chain([sql]) {
             session
                 .rows_within(MIGRATION_TIMEOUT, "apply the migration", statement)
                 .await?;
         }
+
         session
             .rows("reset the session", "RESET ROLE; RESET search_path")
             .await

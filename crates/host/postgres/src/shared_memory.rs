@@ -84,6 +84,7 @@ pub fn release(installation: &Installation, pgdata: &Path) {
     let Some(segment) = Segment::of(pgdata) else {
         return;
     };
+
     let released = match segment.attachments() {
         Ok(None) => return,
         Ok(Some(0)) => {
@@ -96,6 +97,7 @@ pub fn release(installation: &Installation, pgdata: &Path) {
         Ok(Some(users)) => format!("{users} processes use it"),
         Err(error) => error.to_string(),
     };
+
     tracing::warn!(pgdata = %pgdata.display(), ?segment, cause, "cannot release the shared memory of a killed PostgreSQL server");
 }
 
@@ -109,6 +111,7 @@ pub fn release_all(installation: &Installation, dir: &Path) {
 fn run_cleanup_server(installation: &Installation, pgdata: &Path) -> io::Result<()> {
     // A reused PID in the stale lock file would prevent the start.
     files::remove_file(&pgdata.join(LOCK_FILE))?;
+
     let mut command = Command::new(installation.path("postgres"));
     command.arg("-D").arg(pgdata).current_dir("/");
     for setting in [
@@ -119,11 +122,13 @@ fn run_cleanup_server(installation: &Installation, pgdata: &Path) -> io::Result<
     ] {
         command.args(["-c", setting]);
     }
+
     command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     installation.set_user(&mut command);
+
     let mut server = command.spawn()?;
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while server.try_wait()?.is_none() {
@@ -137,6 +142,7 @@ fn run_cleanup_server(installation: &Installation, pgdata: &Path) -> io::Result<
         }
         sleep(EXIT_POLL);
     }
+
     Ok(())
 }
 

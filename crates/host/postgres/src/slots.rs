@@ -35,14 +35,14 @@ impl Replica {
         else {
             return Ok(());
         };
-        let (shared, splits, slots) = (
-            self.session().await?,
-            ownership.splits,
-            literal(&multirange(slots)),
-        );
+
+        let shared = self.session().await?;
+        let splits = ownership.splits;
+        let slots = literal(&multirange(slots));
         let state =
             format!("SELECT generation >= {generation}, splits < {splits} FROM dujiang.slots");
         let row = shared.rows("read the fence's slots", &state).await?.pop();
+
         match row.map(|row| (flag(&row, 0), flag(&row, 1))) {
             Some((true, _)) => return Ok(()),
             Some((_, true)) => {
@@ -55,10 +55,12 @@ impl Replica {
                     self.prepare_split(&session, hooks, &format!("{slots}, {lost}, false"))
                         .await?;
                 }
+
                 session.rows("commit the split", "COMMIT").await?;
             }
             _ => {}
         }
+
         let update = format!(
             "INSERT INTO dujiang.slots AS old VALUES (true, {generation}, {slots}, {slots}, {splits})
              ON CONFLICT (only_row) DO UPDATE SET generation = {generation}, admitted = {slots},
@@ -66,6 +68,7 @@ impl Replica {
              WHERE old.generation < {generation}; {}",
             self.login_sql()
         );
+
         // The commit is local, so that a missing standby cannot keep the fence closed. `seal` proves its replication.
         shared
             .rows("write the fence's slots", &update)
@@ -79,10 +82,9 @@ impl Replica {
         if self.settings.has_sidecars {
             self.wait_for_sidecars(SIDECAR_TIMEOUT).await;
         }
-        let (session, deadline) = (
-            self.new_session().await?,
-            Instant::now() + TERMINATION_TIMEOUT,
-        );
+
+        let session = self.new_session().await?;
+        let deadline = Instant::now() + TERMINATION_TIMEOUT;
         if !session
             .exists(
                 "read the fence's slots",
@@ -94,12 +96,14 @@ impl Replica {
                 "the fence is open; the handover was cancelled".to_owned(),
             ));
         }
+
         session
             .commit_replicated(
                 "replicate the fence",
                 "UPDATE dujiang.probe SET written_at = now()",
             )
             .await?;
+
         let roles = self.writer_roles().map(literal).join(", ");
         let terminate = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename IN ({roles})"
@@ -116,6 +120,7 @@ impl Replica {
             }
             sleep(POLL).await;
         }
+
         Ok(())
     }
 
@@ -156,6 +161,7 @@ impl Replica {
             self.as_application_sql(),
             require(hooks)?.cleanup
         );
+
         loop {
             let started = Instant::now();
             let rows = session
@@ -170,6 +176,7 @@ impl Replica {
             if !rows.first().is_some_and(|row| flag(row, 0)) {
                 return Ok(());
             }
+
             sleep(started.elapsed() * CLEANUP_PAUSE_FACTOR).await;
         }
     }

@@ -62,6 +62,7 @@ impl Session {
             .host(address.ip().to_string())
             .port(address.port())
             .connect_timeout(CONNECT_TIMEOUT);
+
         let connect = timeout(
             CONNECT_TIMEOUT,
             dujiang_pki::postgres::connect(&config, tls),
@@ -77,6 +78,7 @@ impl Session {
             // Errors surface through the client.
             let _ = connection.await;
         });
+
         Ok(Self {
             client,
             prepared: Mutex::default(),
@@ -106,6 +108,7 @@ impl Session {
                 source,
             })
         };
+
         let connected = timeout(CONNECT_TIMEOUT, connect).await;
         let (client, connection) =
             connected.map_err(|_| PostgresError::Timeout("connect to the database"))??;
@@ -113,6 +116,7 @@ impl Session {
             // Errors surface through the client.
             let _ = connection.await;
         });
+
         Ok(Self {
             client,
             prepared: Mutex::default(),
@@ -210,7 +214,7 @@ impl Session {
     ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
         let list = |suffix: &str| {
             (0..columns)
-                .map(|n| format!("c{n}{suffix}"))
+                .map(|index| format!("c{index}{suffix}"))
                 .collect::<Vec<_>>()
                 .join(", ")
         };
@@ -219,6 +223,7 @@ impl Session {
             list("::text"),
             list("")
         ));
+
         let sql = format!(
             "BEGIN READ ONLY; SET LOCAL statement_timeout = {}; \
              SELECT * FROM dujiang.read_unprivileged({as_text}) AS r ({}); ROLLBACK; \
@@ -226,6 +231,7 @@ impl Session {
             limit.as_millis(),
             list(" text")
         );
+
         self.rows_within(limit, operation, &sql).await
     }
 
@@ -246,8 +252,10 @@ impl Session {
             {
                 return Err(error);
             }
+
             lock(&self.prepared).insert(hash);
         }
+
         self.rows(operation, &format!("EXECUTE q{hash:x}")).await
     }
 
@@ -287,6 +295,7 @@ fn config(role: &str, password: &str, database: &str) -> Config {
         .dbname(database)
         .application_name("dujiang-agent");
     config.options(OPTIONS);
+
     config
 }
 

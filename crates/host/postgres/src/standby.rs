@@ -54,13 +54,16 @@ impl Replica {
             self.update_state(move |state| state.upstream = Some(source))
                 .await?;
             self.clear_recovery_target(&abandoned).await?;
+
             let session = self.session().await?;
             self.reload(&session).await?;
+
             // The follow has succeeded and would not be retried, so a failed cleanup is only logged.
             if let Err(error) = drop_old_slots(&session).await {
                 tracing::warn!(unit = %self.settings.unit, error = %error.chain(), "cannot drop old replication slots");
             }
         }
+
         Ok(compatibility)
     }
 
@@ -78,6 +81,7 @@ impl Replica {
             let session = self.session().await?;
             self.reload(&session).await?;
         }
+
         Ok(compatibility)
     }
 
@@ -106,12 +110,14 @@ impl Replica {
                 "the end of the local WAL is not known yet".to_owned(),
             ));
         };
+
         let session = self.connect_upstream(upstream).await?;
         let history = upstream_history(&session).await?;
         let local = self.without_torn_record(&history, local).await?;
         if self.divergence_point(&history, local)?.is_some() {
             return Ok((WalCompatibility::Diverged, none()));
         }
+
         let pg_wal = self.pg_wal();
         let abandoned = wal::abandoned_timeline(&pg_wal, local, &history)
             .map_err(file_error("list the timelines in", &pg_wal))?;
@@ -119,10 +125,12 @@ impl Replica {
             tracing::warn!(unit = %self.settings.unit, timeline, "the standby is reading an abandoned timeline");
             return Ok((WalCompatibility::NeedsClone, none()));
         }
+
         // The slot is created only now: for a diverged replica it would retain WAL needlessly.
         if !self.ensure_slot(&session).await? {
             return Ok((WalCompatibility::NeedsClone, none()));
         }
+
         let sent = history.first_segments(local.timeline, local.flushed);
         let names: Vec<String> = sent.iter().map(|name| literal(name)).collect();
         let query = format!(
@@ -134,6 +142,7 @@ impl Replica {
         if found != Some(sent.len()) {
             return Ok((WalCompatibility::NeedsClone, none()));
         }
+
         let abandoned = wal::abandoned_histories(&pg_wal, local.timeline, &history);
         Ok((
             WalCompatibility::Compatible,
@@ -155,6 +164,7 @@ impl Replica {
                 &upstream.dc,
             )
         };
+
         let tls = as_database().map_err(PostgresError::Identity)?;
         Session::connect(
             &tls,
@@ -213,14 +223,13 @@ impl Replica {
         if end.0.is_multiple_of(wal::SEGMENT_BYTES) {
             return Ok(false);
         }
+
         let version = self.settings.installation.version().await?;
         let mut numbers = version
             .split('.')
             .map(|number| number.parse::<u32>().unwrap_or_default());
-        let (major, minor) = (
-            numbers.next().unwrap_or_default(),
-            numbers.next().unwrap_or_default(),
-        );
+        let major = numbers.next().unwrap_or_default();
+        let minor = numbers.next().unwrap_or_default();
         Ok(TORN_RECORD_FIX
             .iter()
             .all(|(fixed_major, since)| major != *fixed_major || minor >= *since))
@@ -251,6 +260,7 @@ impl Replica {
             let drop = format!("SELECT pg_drop_replication_slot({})", literal(&name));
             upstream.rows("drop the lost slot", &drop).await?;
         }
+
         if lost || found.is_empty() {
             let create = format!(
                 "SELECT pg_create_physical_replication_slot({}, true)",
@@ -258,6 +268,7 @@ impl Replica {
             );
             upstream.rows("create the slot", &create).await?;
         }
+
         Ok(!lost)
     }
 
@@ -275,6 +286,7 @@ impl Replica {
             return Ok(());
         };
         tracing::warn!(unit = %self.settings.unit, reason, "restarting the standby");
+
         self.stop_now().await
     }
 
@@ -282,8 +294,10 @@ impl Replica {
         // Clearing the upstream also empties the password file, so a late-starting receiver cannot connect.
         self.update_state(|state| state.upstream = None).await?;
         self.files.write(&self.settings, &self.state())?;
+
         let session = self.session().await?;
         session.row("reload the configuration", RELOAD).await?;
+
         let deadline = Instant::now() + DETACH_TIMEOUT;
         let receivers = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         loop {
@@ -293,6 +307,7 @@ impl Replica {
             let Some(row) = rows.first() else {
                 return Ok(());
             };
+
             // Signalled directly, because the startup process may be busy with replay.
             if let Some(pid) = field::<i32>(row, 0) {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -300,6 +315,7 @@ impl Replica {
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout("stop the WAL receiver"));
             }
+
             sleep(POLL).await;
         }
     }
@@ -316,6 +332,7 @@ async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
             "SELECT slot_name FROM pg_replication_slots",
         )
         .await?;
+
     for name in rows.iter().filter_map(|row| field::<String>(row, 0)) {
         let drop = format!("SELECT pg_drop_replication_slot({})", literal(&name));
         match session.rows("drop an old slot", &drop).await {
@@ -327,6 +344,7 @@ async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -340,12 +358,14 @@ async fn upstream_history(upstream: &Session) -> Result<History, PostgresError> 
     let timeline = name
         .and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok())
         .ok_or_else(unreadable)?;
+
     if timeline == 1 {
         return Ok(History {
             timeline,
             ancestors: Vec::new(),
         });
     }
+
     let read = format!(
         "SELECT convert_from(pg_read_binary_file('pg_wal/{timeline:08X}.history'), 'UTF8')"
     );
@@ -374,5 +394,6 @@ pub(crate) async fn wait_for_promotion(upstream: &Session) -> Result<(), Postgre
         }
         sleep(POLL).await;
     }
+
     Ok(())
 }

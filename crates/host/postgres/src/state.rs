@@ -85,8 +85,10 @@ impl State {
 
     /// Marks the data as being replaced, and clears what described it.
     pub(crate) fn invalidate_data(&mut self) {
-        (self.broken, self.primary_epoch, self.flushed, self.lost) =
-            (true, None, Position::default(), None);
+        self.broken = true;
+        self.primary_epoch = None;
+        self.flushed = Position::default();
+        self.lost = None;
     }
 
     /// Writes the file durably.
@@ -129,6 +131,7 @@ impl StateFile {
             }
             Err(error) => return Err(file_error("read", &path)(error)),
         };
+
         Ok(Self {
             path,
             state: Mutex::new(state),

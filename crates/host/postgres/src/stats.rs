@@ -68,8 +68,10 @@ impl Replica {
             {
                 tokio::time::sleep(crate::lifecycle::POLL).await;
             }
+
             Ok::<_, PostgresError>(())
         };
+
         if self.settings.has_sidecars && !matches!(timeout(limit, disconnected).await, Ok(Ok(()))) {
             tracing::warn!(unit = %self.settings.unit, "the move ends transactions that are still open");
         }
@@ -90,14 +92,17 @@ impl Replica {
                 session
                     .rows("disable constraint exclusion", NO_EXCLUSION)
                     .await?;
+
                 StatsSession {
                     session,
                     counter_query: None,
                 }
             };
+
         if connection.counter_query.is_none() {
             connection.counter_query = counter_query(&connection.session).await?;
         }
+
         let transactions = match &connection.counter_query {
             Some((sql, increment)) => {
                 let last: Option<u64> =
@@ -113,6 +118,7 @@ impl Replica {
                 .await?,
             0,
         );
+
         let stats = ReplicaStats {
             transactions,
             connections: clients,
@@ -130,6 +136,7 @@ async fn counter_query(session: &Session) -> Result<Option<(String, u64)>, Postg
     {
         return Ok(None);
     }
+
     let rows = session
         .application_rows(
             COUNT_TIMEOUT,
@@ -144,8 +151,10 @@ async fn counter_query(session: &Session) -> Result<Option<(String, u64)>, Postg
     let (Some(relation), Some(column)) = (field::<String>(row, 0), field::<String>(row, 1)) else {
         return Ok(None);
     };
+
     let increment = read_number(session, "read the counter increment", INCREMENT).await?;
-    let (relation, column) = (identifier(&relation), identifier(&column));
+    let relation = identifier(&relation);
+    let column = identifier(&column);
     let sql = format!("SELECT pg_catalog.max({column}) FROM public.{relation}");
     Ok(Some((sql, increment.unwrap_or(1).max(1))))
 }

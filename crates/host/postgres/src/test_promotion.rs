@@ -66,6 +66,7 @@ fn size_of(dir: &Path) -> io::Result<u64> {
             meta.len()
         };
     }
+
     Ok(bytes)
 }
 
@@ -88,6 +89,7 @@ pub async fn promote_copy(
     };
     progress("removing the copy");
     clean_up(standby).await?;
+
     outcome
 }
 
@@ -98,20 +100,25 @@ pub async fn clean_up(standby: &Settings) -> Result<(), PostgresError> {
 
 /// Stops the server with these settings and removes its directory, if it exists.
 pub(crate) async fn remove_copy(settings: Settings) -> Result<(), PostgresError> {
-    let (dir, installation) = (settings.dir.clone(), settings.installation.clone());
+    let dir = settings.dir.clone();
+    let installation = settings.installation.clone();
     if !dir.exists() {
         return Ok(());
     }
+
     // Opening the replica kills orphaned tools and servers.
     Replica::open(settings).await?.stop_now().await?;
+
     let deadline = Instant::now() + REMOVE_TIMEOUT;
     loop {
-        let (path, installation) = (dir.clone(), installation.clone());
+        let path = dir.clone();
+        let installation = installation.clone();
         let removed = tokio::task::spawn_blocking(move || {
             shared_memory::release_all(&installation, &path);
             files::remove_dir(&path)
         });
         let removed = removed.await;
+
         // A tool that was just killed may have made one more file.
         match removed.map_err(io::Error::other).flatten() {
             Err(_) if Instant::now() < deadline => sleep(POLL).await,
@@ -130,17 +137,21 @@ impl Replica {
         progress("copying the replica");
         let copied = Instant::now();
         self.copy_standby(standby).await?;
+
         let copied_ms = since_ms(copied);
         let pgdata = self.pgdata();
         let bytes = self
             .run_blocking(move |_| size_of(&pgdata).map_err(file_error("measure", &pgdata)))
             .await?;
         progress("starting the copy");
+
         let started = Instant::now();
         self.start().await?;
         self.wait_for_replay().await?;
+
         let started_ms = since_ms(started);
         progress("promoting the copy");
+
         let promoted = Instant::now();
         // The copy has no standbys to wait for.
         self.promote(
@@ -152,8 +163,10 @@ impl Replica {
         )
         .await?;
         self.write_probe().await?;
+
         let promoted_ms = since_ms(promoted);
         self.verify_fence(epoch).await?;
+
         let Process::Primary {
             position: Some(position),
             ..
@@ -163,6 +176,7 @@ impl Replica {
                 "the copy is not a primary after its promotion".to_owned(),
             ));
         };
+
         Ok(PromotionStats {
             timeline: position.timeline,
             bytes,
@@ -187,6 +201,7 @@ impl Replica {
             COPY_TIMEOUT,
         )
         .await?;
+
         self.install_staging_dir(staging).await
     }
 
@@ -225,6 +240,7 @@ impl Replica {
                 &format!("SELECT dujiang.enter({epoch})"),
             )
             .await?;
+
         let before = epoch.0.saturating_sub(1);
         match session
             .rows(

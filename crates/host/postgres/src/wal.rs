@@ -48,10 +48,11 @@ fn parse_name(name: &str) -> Option<(u32, &str)> {
     let hex = name.len() == 24
         && name
             .bytes()
-            .all(|b| b.is_ascii_digit() || (b'A'..=b'F').contains(&b));
+            .all(|byte| byte.is_ascii_digit() || (b'A'..=b'F').contains(&byte));
     if !hex {
         return None;
     }
+
     Some((u32::from_str_radix(&name[..8], 16).ok()?, &name[8..]))
 }
 
@@ -71,16 +72,18 @@ pub fn timeline_at(pg_wal: &Path, end: Lsn) -> io::Result<Option<u32>> {
     if end.0 == 0 {
         return Ok(None);
     }
+
     let last = Lsn(end.0 - 1);
     let expected = segment(last);
     let names = names(pg_wal)?;
     let mut timelines: Vec<u32> = names
         .iter()
-        .filter_map(|n| parse_name(n))
+        .filter_map(|name| parse_name(name))
         .filter(|(_, s)| *s == expected)
         .map(|(t, _)| t)
         .collect();
     timelines.sort_unstable_by(|a, b| b.cmp(a));
+
     for timeline in timelines {
         let begins = read_history(pg_wal, timeline)?
             .ancestors
@@ -91,6 +94,7 @@ pub fn timeline_at(pg_wal: &Path, end: Lsn) -> io::Result<Option<u32>> {
             return Ok(Some(timeline));
         }
     }
+
     Ok(None)
 }
 
@@ -107,6 +111,7 @@ pub fn abandoned_timeline(
     if own.flushed.0 == 0 {
         return Ok(None);
     }
+
     let last = Lsn(own.flushed.0 - 1);
     let expected = segment(last);
     let is_abandoned = |(timeline, segment_name): &(u32, &str)| {
@@ -116,6 +121,7 @@ pub fn abandoned_timeline(
             && is_written(&pg_wal.join(format!("{timeline:08X}{segment_name}")), last)
                 .unwrap_or(false)
     };
+
     Ok(names(pg_wal)?
         .iter()
         .filter_map(|name| parse_name(name))
@@ -145,6 +151,7 @@ pub fn abandoned_histories(
             abandoned.push(path);
         }
     }
+
     Ok(abandoned)
 }
 
@@ -160,9 +167,11 @@ fn is_written(file: &Path, byte: Lsn) -> io::Result<bool> {
             let address = header[8..].try_into().map_or(0, u64::from_le_bytes);
             return Ok(address == page);
         }
+
         if page.is_multiple_of(SEGMENT_BYTES) {
             return Ok(false);
         }
+
         page -= PAGE_BYTES;
     }
 }
@@ -187,6 +196,7 @@ impl History {
             let mut fields = line.split_ascii_whitespace();
             Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
         };
+
         Some(Self {
             timeline,
             ancestors: lines.map(parse).collect::<Option<_>>()?,
@@ -221,10 +231,12 @@ impl History {
         if position.timeline == self.timeline {
             return None;
         }
+
         // The end of the common part on the replica's own last timeline, or on the last ancestor both share.
         if let Some(switchpoint) = self.switchpoint(position.timeline) {
             return (position.flushed > switchpoint).then_some(switchpoint);
         }
+
         let shared = own
             .ancestors
             .iter()
@@ -237,6 +249,7 @@ impl History {
                         .map(|switchpoint| switchpoint.min(*own_switchpoint))
                 }
             });
+
         Some(shared.unwrap_or(Lsn(0)))
     }
 }
@@ -262,6 +275,7 @@ pub fn write_placeholders(pg_wal: &Path, timeline: u32) -> io::Result<Vec<PathBu
             created.push(path);
         }
     }
+
     files::sync_dir(pg_wal)?;
     Ok(created)
 }
@@ -281,6 +295,7 @@ pub fn remove_trailing_placeholders(pg_wal: &Path) -> io::Result<()> {
         }
         fs::remove_file(&path)?;
     }
+
     files::sync_dir(pg_wal)
 }
 
@@ -312,13 +327,13 @@ pub fn archive_diverged(
         metadata.archived_at.strftime("%Y%m%dT%H%M%S%3fZ"),
         metadata.end.timeline
     );
-    let (staging, archive) = (dir.join(format!("{name}.new")), dir.join(name));
+    let staging = dir.join(format!("{name}.new"));
+    let archive = dir.join(name);
     files::remove_dir(&staging)?;
     fs::create_dir_all(&staging)?;
-    let (first, last) = (
-        segment(metadata.fork),
-        segment(Lsn(metadata.end.flushed.0.saturating_sub(1))),
-    );
+
+    let first = segment(metadata.fork);
+    let last = segment(Lsn(metadata.end.flushed.0.saturating_sub(1)));
     for name in names(pg_wal)? {
         let diverged = parse_name(&name).is_some_and(|(_, s)| *first <= *s && *s <= *last);
         if diverged || name.ends_with(".history") {
@@ -326,9 +341,11 @@ pub fn archive_diverged(
             File::open(staging.join(&name))?.sync_all()?;
         }
     }
+
     if let Some(data) = data {
         files::copy_dir(data, &staging.join("pgdata"))?;
     }
+
     // The manifest contains customer data.
     let manifest = serde_json::to_vec_pretty(losses)?;
     files::write_durably(&staging.join(LOSSES_FILE), &manifest, files::MODE_SECRET)?;
@@ -336,6 +353,7 @@ pub fn archive_diverged(
     files::sync_dir(&staging)?;
     fs::rename(&staging, &archive)?;
     files::sync_dir(dir)?;
+
     Ok(archive)
 }
 
@@ -366,6 +384,7 @@ mod tests {
             parse_name("000000020000000000000003"),
             Some((2, "0000000000000003"))
         );
+
         for other in [
             "00000002.history",
             "00000002000000000000000g",
@@ -395,6 +414,7 @@ mod tests {
         assert_eq!(upstream.fork(at(2, 200), &own), None);
         assert_eq!(upstream.fork(at(2, 201), &own), Some(Lsn(200)));
         assert_eq!(upstream.fork(at(4, 900), &upstream), None);
+
         // A replica on its own timeline forks at the end of the last shared one.
         assert_eq!(
             upstream.fork(at(3, 300), &history(3, &[(1, 100), (2, 150)])),
@@ -404,6 +424,7 @@ mod tests {
             upstream.fork(at(3, 300), &history(3, &[(1, 100), (2, 250)])),
             Some(Lsn(200))
         );
+
         // It was promoted away from the upstream's own timeline.
         assert_eq!(
             upstream.fork(at(5, 300), &history(5, &[(2, 200), (4, 250)])),
@@ -415,12 +436,13 @@ mod tests {
     #[test]
     fn removes_only_trailing_placeholders() {
         let dir = tempfile::tempdir().unwrap();
-        let path = |n: u32| dir.path().join(format!("{n:08X}.history"));
+        let path = |index: u32| dir.path().join(format!("{index:08X}.history"));
         fs::write(path(3), "1\t0/3000000\treason\n").unwrap();
         assert_eq!(
             write_placeholders(dir.path(), 6).unwrap(),
             [path(2), path(4), path(5)]
         );
+
         remove_trailing_placeholders(dir.path()).unwrap();
         assert!(path(2).exists() && path(3).exists() && !path(4).exists() && !path(5).exists());
     }
@@ -437,23 +459,29 @@ mod tests {
             file.write_all_at(&address.to_le_bytes(), 2 * PAGE_BYTES + 8)
                 .unwrap();
         };
+
         let begins = |timeline: u32, at: u64| {
             let text = format!("1\t{}\treason\n", Lsn(at));
             fs::write(dir.path().join(format!("{timeline:08X}.history")), text).unwrap();
         };
         let found = |end| timeline_at(dir.path(), end).unwrap();
         assert_eq!(found(end), None);
+
         write(1, page);
         assert_eq!(found(end), Some(1));
+
         // After a switch only zeros follow.
         assert_eq!(found(Lsn(2 * SEGMENT_BYTES)), Some(1));
+
         // A recycled segment with old content.
         write(5, page + 7 * SEGMENT_BYTES);
         assert_eq!(found(end), Some(1));
+
         // The segment exists, but the WAL ends before the switchpoint.
         write(2, page);
         begins(2, end.0);
         assert_eq!(found(end), Some(1));
+
         begins(2, end.0 - 1);
         assert_eq!(found(end), Some(2));
     }

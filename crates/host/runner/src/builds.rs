@@ -64,15 +64,14 @@ impl Builds {
     }
 
     fn prepare(&self, pipeline: &AppId, task: Task) -> io::Result<(Command, Job)> {
-        let (dir, is_sandboxed, mut command) = (
-            self.dir.join(pipeline.as_str()),
-            sandbox::is_available(),
-            sandbox::command(),
-        );
+        let dir = self.dir.join(pipeline.as_str());
+        let is_sandboxed = sandbox::is_available();
+        let mut command = sandbox::command();
         fs::create_dir_all(&dir)?;
         if is_sandboxed {
             sandbox::enter_namespaces(&mut command, &self.data, &dir, &dir);
         }
+
         command
             .args(["--no-new-privs", "--"])
             .arg(&self.program)
@@ -86,6 +85,7 @@ impl Builds {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         let uid = UID_BASE
             + pipeline
                 .as_str()
@@ -115,18 +115,24 @@ impl Builds {
         run: &OperationId,
         request: BuildRequest,
     ) -> io::Result<bool> {
-        let (dir, mut running) = (self.run_dir(pipeline, run), lock(&self.running));
+        let dir = self.run_dir(pipeline, run);
+        let mut running = lock(&self.running);
         if dir.exists()
             || running.len() >= CONCURRENT_MAX
             || running.values().any(|(other, _)| other == pipeline)
         {
             return Ok(dir.exists());
         }
+
         let (command, job) = self.prepare(pipeline, Task::Build(dir.clone(), Box::new(request)))?;
         files::create_private_dir(&dir)?;
         files::sync_dir(files::parent(&dir))?;
         prune(files::parent(&dir))?;
-        let ((started, pid), registry, id) = (mpsc::channel(), self.running.clone(), run.clone());
+
+        let (started, pid) = mpsc::channel();
+        let registry = self.running.clone();
+        let id = run.clone();
+
         // The runner dies with the thread that has spawned it.
         thread::Builder::new()
             .name("build".to_owned())
@@ -144,15 +150,14 @@ impl Builds {
                 .flatten()
                 .map(|pid| (run.clone(), (pipeline.clone(), pid))),
         );
+
         Ok(true)
     }
 
     /// The progress of a run. One that has ended without a result has failed.
     pub fn progress(&self, pipeline: &AppId, run: &OperationId) -> io::Result<BuildProgress> {
-        let (dir, is_running) = (
-            self.run_dir(pipeline, run),
-            lock(&self.running).contains_key(run),
-        );
+        let dir = self.run_dir(pipeline, run);
+        let is_running = lock(&self.running).contains_key(run);
         let lines =
             files::if_exists(fs::read_to_string(dir.join(PROGRESS_FILE)))?.unwrap_or_default();
         let mut progress: BuildProgress = lines
@@ -160,6 +165,7 @@ impl Builds {
             .rev()
             .find_map(|line| serde_json::from_str(line).ok())
             .unwrap_or_default();
+
         if !is_running && !progress.is_packaged {
             let cause = fs::read_to_string(dir.join("error"))
                 .unwrap_or_else(|_| "its host or agent has restarted".to_owned());
@@ -167,6 +173,7 @@ impl Builds {
                 .error
                 .get_or_insert(format!("the run was interrupted: {cause}; start another"));
         }
+
         Ok(progress)
     }
 
@@ -179,6 +186,7 @@ impl Builds {
             file.seek(SeekFrom::Start(offset))?;
             file.take(LOG_PART_BYTES).read_to_end(&mut bytes)?;
         }
+
         bytes.truncate(
             bytes
                 .iter()
@@ -239,6 +247,7 @@ fn prune(runs: &Path) -> io::Result<()> {
     all.sort();
     all.iter()
         .try_for_each(|run| files::remove_file(&run.join(PACKAGE_FILE)))?;
+
     all.iter()
         .rev()
         .skip(RETAINED)

@@ -52,7 +52,8 @@ pub(crate) fn resolve(
     command: impl Fn(&str) -> Command,
     repository: &Repository,
 ) -> Result<String, String> {
-    let (source, mut git) = (&repository.source, command("timeout"));
+    let source = &repository.source;
+    let mut git = command("timeout");
     let reference = format!("refs/heads/{}", source.branch);
     authenticate(
         git.args([
@@ -65,6 +66,7 @@ pub(crate) fn resolve(
         ]),
         repository,
     );
+
     let listing =
         output(&mut git).map_err(|cause| format!("cannot read {}: {cause}", source.url))?;
     let head = listing
@@ -92,6 +94,7 @@ pub(crate) fn check_out(
         &repository.source.url,
         &branch,
     ];
+
     for args in [
         &["init", "-q", "-b", "main"][..],
         &fetch,
@@ -101,6 +104,7 @@ pub(crate) fn check_out(
         authenticate(git.args(args), repository);
         step::run(git, FETCH_TIMEOUT, log).map_err(|cause| format!("git {}: {cause}", args[0]))?;
     }
+
     Ok(())
 }
 
@@ -112,9 +116,10 @@ pub fn commit_of(dir: &Path) -> Result<(Provenance, bool), String> {
     let committed_at = seconds
         .parse()
         .ok()
-        .and_then(|it| Timestamp::from_second(it).ok())
+        .and_then(|seconds| Timestamp::from_second(seconds).ok())
         .ok_or("the commit has no valid time")?;
     let is_modified = !git(&["status", "--porcelain", "--untracked-files=no", "."])?.is_empty();
+
     Ok((
         Provenance {
             commit: commit.to_owned(),

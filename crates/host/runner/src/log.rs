@@ -27,6 +27,7 @@ impl Mask {
             ]);
             patterns.extend(secret.lines().map(|line| line.trim().to_owned()));
         }
+
         patterns.retain(|pattern| !pattern.is_empty());
         patterns.sort_by_key(|pattern| std::cmp::Reverse(pattern.len()));
         Self(patterns)
@@ -60,11 +61,13 @@ impl Log {
         if *length <= LOG_BYTES_MAX {
             let text = self.mask.apply(text) + "\n";
             *length += text.len();
+
             let notice = if *length > LOG_BYTES_MAX {
                 "[the log exceeds 16 MiB; the rest is omitted]\n"
             } else {
                 ""
             };
+
             // A full disk fails the steps or the package.
             let _ = file.write_all((text + notice).as_bytes());
         }
@@ -72,7 +75,8 @@ impl Log {
 
     /// Copies a program's output until it ends.
     pub(crate) fn copy(&self, output: impl Read) {
-        let (mut reader, mut line) = (BufReader::new(output), Vec::new());
+        let mut reader = BufReader::new(output);
+        let mut line = Vec::new();
         while let Ok(length @ 1..) = (&mut reader)
             .take(LINE_BYTES_MAX)
             .read_until(b'\n', &mut line)

@@ -39,6 +39,7 @@ pub fn main() -> Result<(), String> {
             return writeln!(io::stdout(), "{commit}").map_err(failed);
         }
     };
+
     let [log, progress_file, package] = [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE]
         .map(|name| File::create(dir.join(name)).map_err(failed));
     let mask = Mask::new(
@@ -48,7 +49,10 @@ pub fn main() -> Result<(), String> {
             .chain(&request.repository.token)
             .map(|secret| secret.0.as_str()),
     );
-    let (log, progress_file, package) = (Log::new(log?, mask), progress_file?, package?);
+
+    let log = Log::new(log?, mask);
+    let progress_file = progress_file?;
+    let package = package?;
     let work = drop_privileges(&job).map_err(failed)?;
     let project_dir = work.join("source").join(
         request
@@ -58,6 +62,7 @@ pub fn main() -> Result<(), String> {
             .as_deref()
             .unwrap_or_default(),
     );
+
     let mut run = Run {
         request,
         work,
@@ -66,6 +71,7 @@ pub fn main() -> Result<(), String> {
         progress_file,
         progress: BuildProgress::default(),
     };
+
     match run.execute(package) {
         Ok(()) => run.progress.is_packaged = true,
         Err(error) => {
@@ -73,13 +79,16 @@ pub fn main() -> Result<(), String> {
             run.progress.error = Some(run.log.mask.apply(&error).chars().take(800).collect());
         }
     }
+
     run.save()
 }
 
 /// Creates the pipeline's own directory, and becomes its owner.
 fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
-    let (work, uid) = (job.dir.join("work"), job.uid);
+    let work = job.dir.join("work");
+    let uid = job.uid;
     files::create_private_dir(&work)?;
+
     // A repository on this host belongs to another user.
     fs::write(job.dir.join("gitconfig"), "[safe]\ndirectory = *\n")?;
     if geteuid().is_root() {
@@ -97,11 +106,13 @@ fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
                 .arg("/etc/passwd")
                 .output()?;
         }
+
         setrlimit(Resource::RLIMIT_NPROC, TASKS_MAX, TASKS_MAX).or(Ok::<_, io::Error>(()))?;
         setgroups(&[])
             .and_then(|()| setgid(Gid::from_raw(uid)))
             .and_then(|()| setuid(Uid::from_raw(uid)))?;
     }
+
     rustix::process::nice(NICENESS)?;
     Ok(work)
 }
@@ -119,6 +130,7 @@ fn command(program: &str, work: &Path, dir: &Path) -> Command {
         .env("HOME", work.join("home"))
         .env("TMPDIR", work.join("tmp"))
         .env("GIT_CONFIG_SYSTEM", work.with_file_name("gitconfig"));
+
     command
 }
 
@@ -145,13 +157,15 @@ impl Run<'_> {
         name: &str,
         body: impl FnOnce(&mut Self) -> Result<T, String>,
     ) -> Result<T, String> {
-        let (started, index) = (Instant::now(), self.progress.steps.len());
+        let started = Instant::now();
+        let index = self.progress.steps.len();
         self.log.line(&format!("== {name}"));
         self.progress.steps.push(BuildStepStatus {
             name: name.to_owned(),
             ..BuildStepStatus::default()
         });
         self.save()?;
+
         let result = body(self).map_err(|cause| format!("step {name} failed: {cause}"))?;
         self.progress.steps[index].duration_ms = started.elapsed().as_millis().try_into().ok();
         Ok(result)
@@ -160,6 +174,7 @@ impl Run<'_> {
     fn execute(&mut self, package: File) -> Result<(), String> {
         let (project, mut outputs) = self.step("checkout", Self::check_out)?;
         self.move_cache(&project, true);
+
         let built = project
             .pipeline
             .steps
@@ -173,6 +188,7 @@ impl Run<'_> {
                 pack(&run.project_dir, &project, &metadata, package)
             })
         });
+
         self.move_cache(&project, false);
         packaged
     }
@@ -188,12 +204,11 @@ impl Run<'_> {
                 .and_then(|()| fs::create_dir(&dir))
                 .map_err(|error| format!("cannot empty {}: {error}", dir.display()))?;
         }
-        let (
-            source,
-            BuildRequest {
-                repository, commit, ..
-            },
-        ) = (self.work.join("source"), self.request);
+
+        let source = self.work.join("source");
+        let BuildRequest {
+            repository, commit, ..
+        } = self.request;
         git::check_out(
             |program| command(program, &self.work, &source),
             repository,
@@ -201,6 +216,7 @@ impl Run<'_> {
             &self.log,
         )?;
         self.log.line(&format!("commit {commit}"));
+
         let text = read_text(&self.project_dir.join(PROJECT_FILE))
             .map_err(|error| format!("cannot read {PROJECT_FILE}: {error}"))?;
         let project =
@@ -211,6 +227,7 @@ impl Run<'_> {
             .iter()
             .filter_map(|step| Some(self.project_dir.join(step.junit.as_ref()?)))
             .collect();
+
         let sbom = project
             .pipeline
             .sbom
@@ -229,10 +246,8 @@ impl Run<'_> {
     /// Moves the cached directories into the project, or back. A cache that cannot be moved is only a miss.
     fn move_cache(&self, project: &Project, is_restore: bool) {
         for name in &project.pipeline.cache {
-            let (cached, used) = (
-                self.work.join("cache").join(name),
-                self.project_dir.join(name),
-            );
+            let cached = self.work.join("cache").join(name);
+            let used = self.project_dir.join(name);
             let (from, to) = if is_restore {
                 (&cached, &used)
             } else {
@@ -241,6 +256,7 @@ impl Run<'_> {
             let is_moved = fs::create_dir_all(files::parent(to))
                 .and_then(|()| fs::rename(from, to))
                 .is_ok();
+
             if is_restore {
                 self.log.line(&format!(
                     "cache {}: {name}",
@@ -262,32 +278,38 @@ impl Run<'_> {
                 &self.log,
             )
         };
+
         let throwaway = step.throwaway.then(start).transpose()?;
         let report = step
             .junit
             .as_ref()
             .map(|name| (name, self.project_dir.join(name)));
+
         // A report from the repository or the cache must not pass for this step's.
         report
             .iter()
             .try_for_each(|(_, path)| files::remove_file(path))
             .map_err(|error| error.to_string())?;
+
         let mut shell = command("sh");
         shell
             .args(["-ec", &step.run])
             .env("COMMIT", &self.request.commit)
-            .envs(throwaway.iter().flat_map(|it| &it.env));
+            .envs(throwaway.iter().flat_map(|services| &services.env));
         shell.envs(
             self.request
                 .secrets
                 .iter()
                 .map(|(name, secret)| (name, &secret.0)),
         );
+
         let outcome = step::run(shell, Duration::from_secs(step.timeout_s), &self.log);
         drop(throwaway);
+
         let Some((name, path)) = report else {
             return outcome;
         };
+
         let mut tests = TestSummary::default();
         let parsed = read_text(&path)
             .map_err(|error| error.to_string())
@@ -299,6 +321,7 @@ impl Run<'_> {
                 tests.passed, tests.failed, tests.skipped
             ));
         }
+
         if tests.failed > 0 {
             Err(format!("{} tests failed", tests.failed))
         } else {
@@ -320,17 +343,15 @@ impl Run<'_> {
                 .map_err(|error| format!("cannot read {name}: {error}"))?;
             outputs.provenance.image = Some(format!("{image}@{}", digest.trim()));
         }
-        let (metadata, mut files) = (
-            Metadata::collect(&self.project_dir, project, outputs)?,
-            read_project(&self.project_dir)?,
-        );
+
+        let metadata = Metadata::collect(&self.project_dir, project, outputs)?;
+        let mut files = read_project(&self.project_dir)?;
         files.extend([metadata.sbom()?]);
+
         let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone())
             .map_err(|error| error.to_string())?;
-        let (name, environment) = (
-            Some(self.request.repository.pipeline.clone()),
-            self.request.environment.clone(),
-        );
+        let name = Some(self.request.repository.pipeline.clone());
+        let environment = self.request.environment.clone();
         let subjects = subjects_of_files(
             &files,
             &SourceOptions {
@@ -339,6 +360,7 @@ impl Run<'_> {
                 ..SourceOptions::default()
             },
         );
+
         let report = rulebook.check_project(&subjects, Timestamp::now());
         for finding in report
             .findings
@@ -355,6 +377,7 @@ impl Run<'_> {
                 finding.remedy.en
             ));
         }
+
         self.log.line(&format!(
             "{} checks, {} findings",
             report.checks,

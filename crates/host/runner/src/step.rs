@@ -24,11 +24,9 @@ pub(crate) struct ProcessGroup {
 
 impl ProcessGroup {
     pub(crate) fn start(mut command: Command, log: &Log) -> Result<Self, String> {
-        let (program, log, (ended, output_ended)) = (
-            command.get_program().display().to_string(),
-            log.clone(),
-            mpsc::channel(),
-        );
+        let program = command.get_program().display().to_string();
+        let log = log.clone();
+        let (ended, output_ended) = mpsc::channel();
         let start = move || {
             let (reader, writer) = io::pipe()?;
             let child = command
@@ -41,11 +39,13 @@ impl ProcessGroup {
                 log.copy(reader);
                 ended.send(())
             })?;
+
             Ok(Self {
                 child,
                 output_ended,
             })
         };
+
         start().map_err(|error: io::Error| format!("cannot start {program}: {error}"))
     }
 }
@@ -64,7 +64,8 @@ impl Drop for ProcessGroup {
 
 /// Fails unless the command exits with status 0 in time.
 pub(crate) fn run(command: Command, timeout: Duration, log: &Log) -> Result<(), String> {
-    let (mut group, started) = (ProcessGroup::start(command, log)?, Instant::now());
+    let mut group = ProcessGroup::start(command, log)?;
+    let started = Instant::now();
     loop {
         match group.child.try_wait().map_err(|error| error.to_string())? {
             Some(status) if status.success() => return Ok(()),

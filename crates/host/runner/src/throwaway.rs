@@ -29,7 +29,7 @@ fn free_port() -> Result<String, String> {
     let address =
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
     address
-        .map(|it| it.port().to_string())
+        .map(|address| address.port().to_string())
         .map_err(|error| format!("no port is free: {error}"))
 }
 
@@ -63,21 +63,20 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         migrations: &[Migration],
         log: &'a Log,
     ) -> Result<Self, String> {
-        let (mut this, password) = (
-            Self {
-                command,
-                log,
-                processes: Vec::new(),
-                env: BTreeMap::new(),
-            },
-            uuid::Uuid::new_v4().to_string(),
-        );
+        let mut this = Self {
+            command,
+            log,
+            processes: Vec::new(),
+            env: BTreeMap::new(),
+        };
+        let password = uuid::Uuid::new_v4().to_string();
         files::remove_dir(dir)
             .and_then(|()| fs::create_dir(dir))
             .map_err(|error| error.to_string())?;
         if project.database {
             this.start_database(dir, &password, migrations)?;
         }
+
         if project.cache.is_some() {
             let port = free_port()?;
             let config = write(
@@ -99,11 +98,10 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             this.env
                 .insert("REDIS_URL", format!("redis://:{password}@127.0.0.1:{port}"));
         }
-        let (port, settings, template) = (
-            free_port()?,
-            write(dir, "settings.json", "{}")?,
-            project.template(),
-        );
+
+        let port = free_port()?;
+        let settings = write(dir, "settings.json", "{}")?;
+        let template = project.template();
         this.env.extend([
             ("HOST", "127.0.0.1".to_owned()),
             ("PORT", port.clone()),
@@ -113,6 +111,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             ("CONFIG_FILE", settings.clone()),
             ("SECRETS_FILE", settings),
         ]);
+
         let variables = template
             .env
             .iter()
@@ -126,6 +125,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
                     .map(|arg| arg.replace("$(PORT)", &port)),
             )
             .collect();
+
         this.serve(
             "env",
             &words.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -140,7 +140,8 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         password: &str,
         migrations: &[Migration],
     ) -> Result<(), String> {
-        let (port, data) = (free_port()?, dir.join("postgres").display().to_string());
+        let port = free_port()?;
+        let data = dir.join("postgres").display().to_string();
         let program = |name: &str| postgres_dir().join(name).display().to_string();
         let password_file = format!("--pwfile={}", write(dir, "password", password)?);
         let args = [
@@ -152,6 +153,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             "--no-instructions",
             &password_file,
         ];
+
         self.run(
             "sh",
             &[
@@ -160,6 +162,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             ]
             .concat(),
         )?;
+
         let args = [
             "-D",
             &data,
@@ -172,12 +175,14 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             "--log-min-messages=fatal",
         ];
         self.serve(&program("postgres"), &args, &port)?;
+
         let ready = format!("{} -qh 127.0.0.1 -p {port}", program("pg_isready"));
         self.run(
             "sh",
             &["-c", &format!("until {ready}; do sleep 0.05; done")],
         )?;
         self.env.insert("PGPASSWORD", password.to_owned());
+
         for migration in migrations {
             let file = write(dir, &format!("{}.sql", migration.version), &migration.sql)?;
             let mode = if migration.is_transactional() {
@@ -196,8 +201,10 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
                 &file,
                 "postgres",
             ];
+
             self.run(&program("psql"), &args)?;
         }
+
         let jdbc_url =
             format!("jdbc:postgresql://127.0.0.1:{port}/postgres?user=app&password={password}");
         let url = format!("postgresql://app:{password}@127.0.0.1:{port}/postgres");
@@ -219,10 +226,8 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
 
     /// Starts a server, and waits until it listens.
     fn serve(&mut self, program: &str, args: &[&str], port: &str) -> Result<(), String> {
-        let (mut group, started) = (
-            ProcessGroup::start(self.command(program, args), self.log)?,
-            Instant::now(),
-        );
+        let mut group = ProcessGroup::start(self.command(program, args), self.log)?;
+        let started = Instant::now();
         while TcpStream::connect(format!("127.0.0.1:{port}")).is_err() {
             if started.elapsed() > START_TIMEOUT || !matches!(group.child.try_wait(), Ok(None)) {
                 return Err(format!(
@@ -232,6 +237,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+
         self.processes.push(group);
         Ok(())
     }

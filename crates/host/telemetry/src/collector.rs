@@ -32,6 +32,7 @@ pub async fn run(
         external: configured,
         logs: pipeline.logs().clone(),
     };
+
     let serving = server::listen(&options, &dc_dir, servers).await?;
     let cache = dc_dir.join(RESOURCE_CACHE);
     tokio::select! {
@@ -40,6 +41,7 @@ pub async fn run(
         () = shutdown => {}
     }
     engines.stop().await;
+
     Ok(())
 }
 
@@ -68,6 +70,7 @@ async fn reconcile(
                     );
                     metrics = configured;
                 }
+
                 pipeline.apply(options, &inventory);
                 if inventory.is_collector(&options.dc, &options.host()) {
                     engines.apply(options, &inventory).await;
@@ -93,6 +96,7 @@ fn external_backend(options: &Options, metrics: &MetricsSpec) -> Option<Backend>
             "cannot use the external metrics server; querying locally"
         );
     });
+
     Some(Backend {
         client: client.ok()?,
         base,

@@ -70,6 +70,7 @@ pub(crate) fn prometheus(
             .or_default()
             .push(target.address.to_string());
     }
+
     let mut jobs = Vec::new();
     for (process, revisions) in groups {
         let mut job = job(dc, &process, &[], files.identity);
@@ -85,11 +86,12 @@ pub(crate) fn prometheus(
         job["static_configs"] = revisions.into_iter().map(group).collect();
         jobs.push(job);
     }
+
     // A Pod's certificate does not list its address.
     for application in inventory
         .applications
         .iter()
-        .filter(|it| !it.status.endpoints.is_empty())
+        .filter(|application| !application.status.endpoints.is_empty())
     {
         for job in jobs
             .iter_mut()
@@ -98,6 +100,7 @@ pub(crate) fn prometheus(
             job["tls_config"]["server_name"] = json!(application_dns_name(application.name()));
         }
     }
+
     let engines = [
         ("prometheus", local.metrics),
         ("history", local.long_term),
@@ -106,6 +109,7 @@ pub(crate) fn prometheus(
     jobs.extend(engines.map(|(process, address)| engine_job(dc, process, address, files.private)));
     jobs.extend(data_centers_job(dc, inventory, files.identity));
     jobs.extend(etcd_job(dc, members, files.identity));
+
     let url = |address: SocketAddr| format!("https://{address}/api/v1/write");
     let others = inventory.others(dc).into_iter();
     let mut remote_writes: Vec<Value> = others
@@ -121,6 +125,7 @@ pub(crate) fn prometheus(
         tls["ca_file"] = json!(external.ca_file.as_deref().unwrap_or_default());
         remote_writes.push(remote_write(dc, EXTERNAL, url, &tls));
     }
+
     json!({
         "global": {"scrape_interval": SCRAPE_INTERVAL, "scrape_timeout": SCRAPE_TIMEOUT, "evaluation_interval": EVALUATION_INTERVAL},
         "rule_files": [files.rules],
@@ -160,8 +165,10 @@ pub(crate) fn alertmanager(telemetry: &TelemetrySpec) -> Value {
             route["group_wait"] = json!("0s");
             route["repeat_interval"] = json!("50s");
         }
+
         route
     };
+
     let mut receivers = vec![json!({"name": NULL_RECEIVER})];
     receivers.extend(telemetry.alerts.iter().map(|(severity, url)| {
         let (config_key, mut config) = receiver(url, telemetry.mail.as_ref());
@@ -171,6 +178,7 @@ pub(crate) fn alertmanager(telemetry: &TelemetrySpec) -> Value {
         }
         json!({"name": severity, config_key: [config]})
     }));
+
     json!({
         "route": {"receiver": NULL_RECEIVER, "group_by": ["alertname", "dc", "unit"], "group_wait": "10s", "group_interval": "1m",
             "repeat_interval": "4h", "routes": telemetry.alerts.keys().map(route).collect::<Vec<_>>()},
@@ -311,6 +319,7 @@ mod tests {
             rules: Path::new("/o/rules.yml"),
         };
         let local = Addresses::after("127.0.11.1:7300".parse().unwrap());
+
         prometheus(
             &dc(name),
             &inventory(),
@@ -344,6 +353,7 @@ mod tests {
                 "etcd"
             ]
         );
+
         let expected = json!([{"targets": ["127.0.11.1:8100", "127.0.11.1:8101"], "labels": {"dc": "a", "process": "shop", "revision": "0"}}]);
         assert_eq!(jobs[3]["static_configs"], expected);
         assert!(
@@ -399,11 +409,13 @@ mod tests {
             config["receivers"][1]["webhook_configs"][0]["url"],
             "https://pager/x"
         );
+
         let beat = &config["receivers"][2]["webhook_configs"][0];
         assert_eq!(
             *beat,
             json!({"url": "https://beat/x", "send_resolved": false})
         );
+
         let mail = &config["receivers"][3]["email_configs"][0];
         assert_eq!(
             (&mail["to"], &mail["require_tls"]),

@@ -71,7 +71,8 @@ impl Engine {
         address: SocketAddr,
         dc_dir: &Path,
     ) -> Self {
-        let (ca, dc_dir) = (ca.clone(), dc_dir.to_owned());
+        let ca = ca.clone();
+        let dc_dir = dc_dir.to_owned();
         Self {
             program,
             ca,
@@ -102,13 +103,16 @@ impl Engine {
                 } = self.program;
                 tracing::error!("{path} is missing, so {impact}; run apt-get install {package}");
             }
+
             self.missing = true;
             return;
         }
+
         let is_new = self.configured.as_ref() != Some(config);
         if is_new && let Err(error) = write(&self.config_file(), &config.to_string()) {
             return tracing::warn!(%error, "cannot write the configuration");
         }
+
         if self
             .running
             .as_ref()
@@ -118,6 +122,7 @@ impl Engine {
             let supervisor = ProcessSupervisor::start(self.spec(&args), self.ca.client.clone());
             self.running = Some((args, supervisor));
         }
+
         if is_new {
             self.reload(config).await;
         }
@@ -133,6 +138,7 @@ impl Engine {
             .timeout(RELOAD_TIMEOUT)
             .send()
             .await;
+
         match result.and_then(reqwest::Response::error_for_status) {
             Ok(_) => self.configured = Some(config.clone()),
             Err(error) => {
@@ -161,6 +167,7 @@ impl Engine {
             format!("--web.listen-address={}", self.address),
             "--log.level=warn".to_owned(),
         ];
+
         Spec {
             name: name.to_owned(),
             program: self.program.locate(),

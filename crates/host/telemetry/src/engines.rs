@@ -71,12 +71,14 @@ impl Engines {
             path: dir.clone(),
             source,
         })?;
+
         let ca = PrivateCa::generate(&dir, &options.dc, &options.identity, options.listen.ip())?;
         write(&dir.join("rules.yml"), include_str!("../rules/alerts.yml"))?;
         write(
             &dir.join("peers.yml"),
             &config::peers(&options.identity_file).to_string(),
         )?;
+
         let addresses = Addresses::after(options.listen);
         let engine = |program, address| Engine::new(program, &ca, address, dc_dir);
         Ok(Self {
@@ -102,7 +104,9 @@ impl Engines {
         let Some(data_center) = inventory.data_center(&options.dc) else {
             return;
         };
-        let (ca, rules) = (self.ca.identity(), self.dir.join("rules.yml"));
+
+        let ca = self.ca.identity();
+        let rules = self.dir.join("rules.yml");
         let files = Files {
             identity: &options.identity_file,
             private: &ca,
@@ -114,6 +118,7 @@ impl Engines {
             members,
             ..
         } = options;
+
         let metrics = config::prometheus(dc, inventory, control, members, self.addresses, files);
         let receiving = ["--web.enable-remote-write-receiver".to_owned()];
         let args = self
@@ -121,9 +126,11 @@ impl Engines {
             .into_iter()
             .chain(receiving);
         self.metrics.apply(args.collect(), &metrics).await;
+
         let alerting = config::alertmanager(&data_center.telemetry);
         let args = self.alertmanager_args(inventory.others(&options.dc).values());
         self.alerts.apply(args, &alerting).await;
+
         let mut args = self.prometheus_args(
             "history",
             LONG_TERM_RETENTION_DAYS,
@@ -171,6 +178,7 @@ impl Engines {
         args.extend(
             others.map(|other| format!("--cluster.peer={}", Addresses::after(*other).alerts_peers)),
         );
+
         args
     }
 }

@@ -19,6 +19,7 @@ pub(crate) fn collect() -> Vec<MetricFamily> {
             .inspect_err(|error| tracing::debug!(%error, "cannot read host metrics"))
             .ok()
     };
+
     collectors.iter().filter_map(read).flatten().collect()
 }
 
@@ -49,6 +50,7 @@ fn cpus() -> ProcResult<Vec<MetricFamily>> {
             );
         }
     }
+
     let boot = MetricFamily::gauge("node_boot_time_seconds", "Boot time in Unix seconds")
         .with_value(float(stat.btime));
     Ok(vec![seconds, boot])
@@ -79,6 +81,7 @@ fn memory() -> ProcResult<Vec<MetricFamily>> {
         gauge("node_memory_SwapTotal_bytes", "Swap", memory.swap_total),
         gauge("node_memory_SwapFree_bytes", "Free swap", memory.swap_free),
     ];
+
     let available = memory.mem_available;
     metrics.extend(
         available.map(|bytes| gauge("node_memory_MemAvailable_bytes", "Available memory", bytes)),
@@ -94,6 +97,7 @@ fn disks() -> ProcResult<Vec<MetricFamily>> {
     let mut reading = MetricFamily::counter("node_disk_read_time_seconds", "Time spent reading");
     let mut writing = MetricFamily::counter("node_disk_write_time_seconds", "Time spent writing");
     let mut busy = MetricFamily::counter("node_disk_io_time_seconds", "Time spent doing IO");
+
     for disk in procfs::diskstats()?
         .iter()
         .filter(|disk| disk.reads + disk.writes > 0)
@@ -107,6 +111,7 @@ fn disks() -> ProcResult<Vec<MetricFamily>> {
         writing.add(device(), float(disk.time_writing) / MILLISECONDS);
         busy.add(device(), float(disk.time_in_progress) / MILLISECONDS);
     }
+
     Ok(vec![read, written, reads, writes, reading, writing, busy])
 }
 
@@ -119,9 +124,11 @@ fn file_systems() -> ProcResult<Vec<MetricFamily>> {
         if !mount.fs_spec.starts_with("/dev/") || !seen.insert(mount.fs_spec.clone()) {
             continue;
         }
+
         let Ok(disk) = statvfs(mount.fs_file.as_str()) else {
             continue;
         };
+
         let labels = || {
             vec![
                 ("device", mount.fs_spec.clone()),
@@ -138,6 +145,7 @@ fn file_systems() -> ProcResult<Vec<MetricFamily>> {
             float(disk.blocks_available().saturating_mul(disk.fragment_size())),
         );
     }
+
     Ok(vec![size, free])
 }
 
@@ -149,6 +157,7 @@ fn network() -> ProcResult<Vec<MetricFamily>> {
         MetricFamily::counter("node_network_receive_drop", "Packets received and dropped");
     let mut devices: Vec<_> = procfs::net::dev_status()?.into_values().collect();
     devices.sort_by(|one, other| one.name.cmp(&other.name));
+
     for device in devices {
         let name = || vec![("device", device.name.clone())];
         received.add(name(), float(device.recv_bytes));
@@ -156,6 +165,7 @@ fn network() -> ProcResult<Vec<MetricFamily>> {
         receive_errors.add(name(), float(device.recv_errs));
         dropped.add(name(), float(device.recv_drop));
     }
+
     Ok(vec![received, sent, receive_errors, dropped])
 }
 
@@ -173,6 +183,7 @@ fn tcp() -> ProcResult<Vec<MetricFamily>> {
         (open, count("CurrEstab")),
         (retransmitted, count("RetransSegs")),
     ];
+
     Ok(result
         .into_iter()
         .filter_map(|(family, count)| Some(family.with_value(count?)))

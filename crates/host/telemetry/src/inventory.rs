@@ -73,6 +73,7 @@ impl Inventory {
             .collect::<BTreeSet<_>>()
             .into_iter()
             .filter_map(|dc| host::collector(&self.hosts, dc));
+
         collectors
             .map(|host| (host.spec.dc.as_str(), host.spec.telemetry_address()))
             .collect()
@@ -91,6 +92,7 @@ impl Inventory {
             address,
             revision: None,
         };
+
         let mut targets = Vec::new();
         for host in hosts() {
             targets.extend([
@@ -99,6 +101,7 @@ impl Inventory {
                 target("telemetry", host.telemetry_address()),
             ]);
         }
+
         let owner = |address: &SocketAddr| {
             self.hosts
                 .iter()
@@ -109,6 +112,7 @@ impl Inventory {
                 == Some(dc.as_str())
         });
         targets.extend(local.map(|address| target("control", *address)));
+
         for app in self
             .applications
             .iter()
@@ -130,6 +134,7 @@ impl Inventory {
                 }));
             }
         }
+
         targets
     }
 }
@@ -153,6 +158,7 @@ pub(crate) mod tests {
         let unit = json!({"apiVersion": "dujiang/v1", "kind": "Unit", "metadata": {"name": "u"},
                  "status": {}, "spec": {"application": "shop", "home": "a",
             "replicas": ["a", "b"], "slots": [], "durability": "synchronous", "port": 5401}});
+
         let host = |dc: &str, address: &str| {
             json!({"apiVersion": "dujiang/v1", "kind": "Host", "metadata": {"name": dc},
                 "status": {"phase": "active"}, "spec": {"dc": dc, "address": address}})
@@ -178,6 +184,7 @@ pub(crate) mod tests {
         };
         assert_eq!(of("a", &standalone), ["127.0.1.1:7000"]);
         assert_eq!(of("b", &standalone), [""; 0]);
+
         let each = [
             "127.0.11.1:7000".parse().unwrap(),
             "127.0.12.1:7000".parse().unwrap(),
@@ -191,7 +198,7 @@ pub(crate) mod tests {
         let targets = inventory().targets(&dc("b"), &[]);
         let targets: Vec<_> = targets
             .iter()
-            .map(|t| format!("{} {}", t.process, t.address))
+            .map(|target| format!("{} {}", target.process, target.address))
             .collect();
         let expected = [
             "agent 127.0.12.1:7100",
@@ -200,6 +207,7 @@ pub(crate) mod tests {
             "shop 127.0.12.1:8100",
             "shop 127.0.12.1:8101",
         ];
+
         assert_eq!(targets, expected);
         assert_eq!(inventory().targets(&dc("c"), &[]), []);
     }

@@ -58,23 +58,24 @@ impl LogPipeline {
         if self.followers.is_empty() {
             self.follow(options, inventory);
         }
+
         let mut others = inventory.others(&options.dc);
         let local = host::collector(&inventory.hosts, &options.dc)
-            .filter(|it| it.name() != options.host().as_str());
+            .filter(|host| host.name() != options.host().as_str());
         others.extend(local.map(|host| (options.dc.as_str(), host.spec.telemetry_address())));
+
         let collectors = others
             .into_iter()
             .map(|(name, address)| (name.to_owned(), address))
             .collect();
-        let (loki, otlp) = (
-            data_center.telemetry.logs.clone(),
-            data_center.telemetry.traces.clone(),
-        );
+        let loki = data_center.telemetry.logs.clone();
+        let otlp = data_center.telemetry.traces.clone();
         let receivers = Receivers {
             collectors,
             loki,
             otlp,
         };
+
         if receivers != self.receivers {
             // Senders resume from acknowledged offsets, so restarting all of them is safe.
             self.senders = JoinSet::new();
@@ -89,8 +90,10 @@ impl LogPipeline {
             // Logs that belong to no data center: the supervisor's and a standalone control server's.
             dirs.push(options.data.join("log"));
         }
+
         for dir in dirs {
-            let (logs, dc) = (self.logs.clone(), options.dc.clone());
+            let logs = self.logs.clone();
+            let dc = options.dc.clone();
             self.followers
                 .spawn(async move { logs.follow(dc, dir).await });
         }
@@ -105,10 +108,13 @@ impl LogPipeline {
                     .build()
                     .map_err(TelemetryError::Client)
             });
+
         match client {
             Ok(client) => {
                 for address in to.collectors.values() {
-                    let (logs, host, client) = (self.logs.clone(), options.host(), client.clone());
+                    let logs = self.logs.clone();
+                    let host = options.host();
+                    let client = client.clone();
                     let url = format!("https://{address}");
                     self.senders
                         .spawn(async move { logs.send_to(host, &url, client).await });
@@ -116,6 +122,7 @@ impl LogPipeline {
             }
             Err(error) => tracing::error!(error = chain(&error), "cannot start log replication"),
         }
+
         let exporter =
             |name: &str, authority: Option<&str>| match external_client(options, authority) {
                 Ok(client) => Some((self.logs.clone(), options.host(), client)),
@@ -124,6 +131,7 @@ impl LogPipeline {
                     None
                 }
             };
+
         if let Some(LogsSpec {
             loki,
             ca_file: authority,
@@ -133,6 +141,7 @@ impl LogPipeline {
             self.senders
                 .spawn(async move { logs.send_to_loki(host, &loki, client).await });
         }
+
         if let Some(TracesSpec {
             otlp,
             ca_file: authority,

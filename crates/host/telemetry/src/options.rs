@@ -109,8 +109,8 @@ pub(crate) fn external_client(
     let ca_file = ca_file.map(read).transpose()?;
     let client = dujiang_pki::external_http_client(&options.identity, ca_file.as_deref());
     client
-        .map_err(|e| e.to_string())?
+        .map_err(|error| error.to_string())?
         .connect_timeout(CONNECT_TIMEOUT)
         .build()
-        .map_err(|e| e.to_string())
+        .map_err(|error| error.to_string())
 }

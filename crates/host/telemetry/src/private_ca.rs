@@ -41,11 +41,13 @@ impl PrivateCa {
         let expected_peer = AllowedPeers::roles(&[Role::Telemetry]).within(dc);
         let client = http_client(&Identity::from_bundle(&bundle)?, expected_peer)?
             .connect_timeout(CONNECT_TIMEOUT);
+
         let ca = Self {
             dir: dir.to_owned(),
             client: client.build().map_err(TelemetryError::Client)?,
         };
         bundle.write(&ca.identity())?;
+
         let authority = dir.join("private.authority");
         write(&authority, bundle.ca_certificate())?;
         write(

@@ -46,6 +46,7 @@ impl Owner {
             Some((application, number)) if is_number(number) => application,
             _ => name,
         };
+
         Self {
             process: process.to_owned(),
             name: name.to_owned(),
@@ -98,6 +99,7 @@ impl Processes {
                     .and_then(|process| process.stat().ok().map(|stat| (process, stat)))
             })
             .collect();
+
         let parents: BTreeMap<i32, i32> =
             all.iter().map(|(_, stat)| (stat.pid, stat.ppid)).collect();
         let mut usage = BTreeMap::<&Owner, Usage>::new();
@@ -106,6 +108,7 @@ impl Processes {
                 usage.entry(owner).or_default().add(process, stat, owner);
             }
         }
+
         let processes = usage
             .iter()
             .map(|(owner, usage)| (owner.name.as_str(), usage.pids.as_slice()));
@@ -113,6 +116,7 @@ impl Processes {
         let traffic = traffic.inspect_err(
             |error| tracing::debug!(%error, "cannot read per-process network traffic"),
         );
+
         to_metrics(&usage, &traffic.unwrap_or_default())
     }
 
@@ -127,6 +131,7 @@ impl Processes {
             path.extension()
                 .is_some_and(|extension| extension == "json")
         };
+
         let read = |path: &Path| {
             // The directory also contains other files, such as a guard's exit status.
             let record = files::read_json::<Record>(path).ok().flatten()?;
@@ -161,15 +166,18 @@ impl Usage {
             // Include exited PostgreSQL backends. Children of agents and collectors have their own records.
             self.cpu_ticks += u64::try_from(stat.cutime + stat.cstime).unwrap_or_default();
         }
+
         self.threads += stat.num_threads;
         if let Ok(memory) = process.statm() {
             self.own_pages += memory.resident.saturating_sub(memory.shared);
             self.shared_pages = self.shared_pages.max(memory.shared);
         }
+
         if let Ok(io) = process.io() {
             self.read += io.read_bytes;
             self.written += io.write_bytes;
         }
+
         self.descriptors += process.fd_count().unwrap_or_default();
     }
 }
@@ -179,7 +187,8 @@ fn to_metrics(
     usage: &BTreeMap<&Owner, Usage>,
     traffic: &BTreeMap<&str, ByteCounts>,
 ) -> Vec<MetricFamily> {
-    let (ticks, page) = (procfs::ticks_per_second() as f64, procfs::page_size());
+    let ticks = procfs::ticks_per_second() as f64;
+    let page = procfs::page_size();
     let mut cpu = MetricFamily::counter("process_cpu_seconds", "CPU time");
     let mut memory = MetricFamily::gauge(
         "process_resident_memory_bytes",
@@ -187,6 +196,7 @@ fn to_metrics(
     );
     let mut read = MetricFamily::counter("process_disk_read_bytes", "Bytes fetched from disks");
     let mut written = MetricFamily::counter("process_disk_written_bytes", "Bytes sent to disks");
+
     let mut received = MetricFamily::counter(
         "process_network_received_bytes",
         "TCP bytes received, excluding connections that opened and closed between scrapes",
@@ -197,6 +207,7 @@ fn to_metrics(
     );
     let mut descriptors = MetricFamily::gauge("process_open_fds", "Open file descriptors");
     let mut threads = MetricFamily::gauge("process_threads", "Threads");
+
     for (owner, usage) in usage {
         cpu.add(owner.labels(), usage.cpu_ticks as f64 / ticks);
         memory.add(
@@ -209,9 +220,11 @@ fn to_metrics(
             received.add(owner.labels(), traffic.received as f64);
             sent.add(owner.labels(), traffic.sent as f64);
         }
+
         descriptors.add(owner.labels(), usage.descriptors as f64);
         threads.add(owner.labels(), usage.threads as f64);
     }
+
     vec![
         cpu,
         memory,
@@ -255,6 +268,7 @@ mod tests {
             (21, 20),
             (30, 1),
         ]);
+
         let owners = BTreeMap::from([
             (10, Owner::parse("agent-a")),
             (20, Owner::parse("guard-unit-1")),
@@ -278,6 +292,7 @@ mod tests {
         };
         files::write_json(&dir.path().join("shop-0.json"), &record).unwrap();
         std::fs::write(dir.path().join("other.json"), "{}").unwrap();
+
         let processes = Processes::new(dir.path().to_owned(), dir.path().join("none"));
         let metrics = processes.collect();
         let memory = metrics
@@ -287,8 +302,10 @@ mod tests {
         let [(labels, bytes)] = memory.series() else {
             panic!("{memory:?}")
         };
+
         assert_eq!(labels[0], ("process", "shop".to_owned()));
         assert!(*bytes > 0.0);
+
         let received = metrics
             .iter()
             .find(|family| family.name() == "process_network_received_bytes")

@@ -99,6 +99,7 @@ pub(crate) async fn listen(
         source,
     })?;
     tracing::info!(address = %options.listen, "serving");
+
     let agent = options
         .data
         .join("run")
@@ -112,6 +113,7 @@ pub(crate) async fn listen(
         processes,
         cache,
     };
+
     Ok(Server::new(router(app), LIMITS).serve(
         TlsListener::mutual(listener, acceptor),
         std::future::pending(),
@@ -157,10 +159,11 @@ async fn scrape(State(app): State<App>) -> Response {
         metrics.extend(host::collect());
         metrics.extend(app.processes.collect());
         metrics.extend(logs::collect(&app.servers.logs));
+
         // The reconcile loop logs read errors.
         let inventory = Inventory::read(&app.cache)
             .ok()
-            .filter(|it| it.is_collector(&app.dc, &app.host));
+            .filter(|inventory| inventory.is_collector(&app.dc, &app.host));
         metrics.extend(inventory.map(|inventory| slo::collect(&inventory)));
         metrics
     });
@@ -203,13 +206,16 @@ async fn read(State(app): State<App>, request: Request) -> Response {
             format!("the endpoint {endpoint} is not exposed"),
         ));
     }
+
     if ![Method::GET, Method::HEAD, Method::POST].contains(request.method()) {
         return problem_response(&Problem::new(Code::MethodNotAllowed, "use GET or POST"));
     }
+
     let (parts, body) = match buffer(request).await {
         Ok(request) => request,
         Err(rejection) => return rejection,
     };
+
     // Rules are always evaluated locally.
     let is_local = ["rules", "alerts"].contains(&parts.uri.path().trim_start_matches("/api/v1/"));
     let Servers {
@@ -219,6 +225,7 @@ async fn read(State(app): State<App>, request: Request) -> Response {
     let start = start_time(parts.uri.query().unwrap_or_default())
         .or_else(|| start_time(std::str::from_utf8(&body).ok()?));
     let is_long_term = start.is_some_and(|start| start < now() - f64::from(RETENTION_DAYS) * DAY);
+
     let local = if is_long_term {
         local.long_term
     } else {
@@ -238,6 +245,7 @@ fn start_time(parameters: &str) -> Option<f64> {
         time.parse::<Timestamp>()
             .map(|time| time.as_duration().as_secs_f64())
     };
+
     time.parse().or_else(|_| rfc3339()).ok()
 }
 
@@ -258,6 +266,7 @@ async fn alerts(State(app): State<App>, mut request: Request) -> Response {
             return problem_response(&Problem::new(Code::RequestInvalid, error.to_string()));
         }
     }
+
     proxy(app.servers.local.alerts, request).await
 }
 
@@ -346,7 +355,8 @@ async fn proxy_with_fallback(servers: Vec<Backend>, parts: Parts, body: Bytes) -
             .timeout(PROXY_TIMEOUT);
         match request.send().await {
             Ok(response) => {
-                let (status, headers) = (response.status(), forwarded_headers(response.headers()));
+                let status = response.status();
+                let headers = forwarded_headers(response.headers());
                 return (status, headers, Body::from_stream(response.bytes_stream()))
                     .into_response();
             }

@@ -17,6 +17,7 @@ pub(crate) fn collect(inventory: &Inventory) -> MetricFamily {
         let Some(application) = application else {
             continue;
         };
+
         let slo = application.spec.slo;
         let labels = |objective: &str| {
             vec![
@@ -26,10 +27,12 @@ pub(crate) fn collect(inventory: &Inventory) -> MetricFamily {
             ]
         };
         targets.add(labels("availability"), slo.availability.as_f64());
+
         let mut latency = labels("latency");
         latency.push(("le", format!("{:?}", f64::from(slo.threshold_ms) / 1e3)));
         targets.add(latency, slo.latency.as_f64());
     }
+
     targets
 }
 

@@ -55,6 +55,7 @@ impl Traffic {
             let Ok(open) = open_sockets(pids) else {
                 continue;
             };
+
             let total = self.totals.entry(name.to_owned()).or_default();
             if let Some(previous) = &self.previous {
                 for (inode, now) in open
@@ -67,8 +68,10 @@ impl Traffic {
                     total.sent += now.sent.saturating_sub(before.sent);
                 }
             }
+
             result.insert(name, *total);
         }
+
         self.previous = Some(now);
         Ok(result)
     }
@@ -84,6 +87,7 @@ fn open_sockets(pids: &[i32]) -> io::Result<HashSet<u32>> {
             _ => {}
         }
     }
+
     Ok(sockets)
 }
 
@@ -99,6 +103,7 @@ fn add_open_sockets(pid: i32, sockets: &mut HashSet<u32>) -> io::Result<()> {
         let length = readlinkat_raw(&dir, file?.file_name(), &mut target).unwrap_or_default();
         sockets.extend(socket_inode(&target[..length]));
     }
+
     Ok(())
 }
 
@@ -122,6 +127,7 @@ fn connections() -> io::Result<Connections> {
     let mut netlink = File::from(netlink);
     let mut response = vec![0; RESPONSE_BYTES_MAX];
     let mut connections = Connections::new();
+
     for family in [AF_INET, AF_INET6] {
         netlink.write_all(&request(family))?;
         let mut is_last = false;
@@ -130,12 +136,14 @@ fn connections() -> io::Result<Connections> {
             is_last = read(&response[..length], &mut connections)?;
         }
     }
+
     Ok(connections)
 }
 
 fn request(family: u8) -> Vec<u8> {
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST | NLM_F_DUMP;
+
     let query = InetRequest {
         family,
         protocol: IPPROTO_TCP,
@@ -145,8 +153,10 @@ fn request(family: u8) -> Vec<u8> {
         // Wildcard address.
         socket_id: SocketId::new_v6(),
     };
+
     let mut message = NetlinkMessage::new(header, SockDiagMessage::InetRequest(query).into());
     message.finalize();
+
     let mut bytes = vec![0; message.buffer_len()];
     message.serialize(&mut bytes);
     bytes
@@ -169,6 +179,7 @@ fn read(mut part: &[u8], connections: &mut Connections) -> io::Result<bool> {
             NetlinkPayload::Error(error) => return Err(error.to_io()),
             _ => {}
         }
+
         let length = message.header.length as usize;
         part = part
             .get(length.next_multiple_of(ALIGNMENT)..)
@@ -224,6 +235,7 @@ mod tests {
                 .unwrap();
             let pid = i32::try_from(process.id().unwrap()).unwrap();
             let mut traffic = Traffic::default();
+
             // The duplicate PID simulates a child that shares the sockets.
             let mut sample = || traffic.sample([("shop-0", &[pid, pid][..])]).unwrap()["shop-0"];
             let (mut connection, _) = listener.accept().await.unwrap();
@@ -233,11 +245,14 @@ mod tests {
                 ByteCounts::default(),
                 "the first sample is the baseline"
             );
+
             exchange(&mut connection, 10_000).await;
             let after = sample();
             assert_eq!(after.received, 10_000);
+
             // Retransmissions may add bytes.
             assert!(after.sent >= 10_000, "{after:?}");
+
             connection.shutdown().await.unwrap();
             assert_eq!(
                 connection.read(&mut [0]).await.unwrap(),
@@ -245,6 +260,7 @@ mod tests {
                 "the process has closed it"
             );
             assert_eq!(sample(), after, "totals outlive the connection");
+
             let (mut connection, _) = listener.accept().await.unwrap();
             exchange(&mut connection, 500).await;
             assert_eq!(sample().received, 10_500);

@@ -29,13 +29,15 @@ pub struct CodePage {
 
 /// Converts each sequence on its own line, which stays empty if the sequence is invalid.
 fn convert(ccsid: u16, sequences: &[Vec<u8>]) -> Result<Vec<Option<char>>, String> {
-    let (name, input) = (format!("IBM{ccsid:03}"), sequences.join(&LINE_FEED));
+    let name = format!("IBM{ccsid:03}");
+    let input = sequences.join(&LINE_FEED);
     let mut command = Command::new("iconv");
     command
         .args(["-c", "-f", &name, "-t", "UTF-8"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
+
     let output = command.spawn().and_then(|mut child| {
         let stdin = child.stdin.take();
         std::thread::scope(|scope| {
@@ -48,6 +50,7 @@ fn convert(ccsid: u16, sequences: &[Vec<u8>]) -> Result<Vec<Option<char>>, Strin
         .split('\n')
         .map(|line| line.chars().next())
         .collect();
+
     if table.len() == sequences.len() {
         Ok(table)
     } else {
@@ -63,6 +66,7 @@ impl CodePage {
         if !CCSIDS.contains(&ccsid) {
             return Err(format!("the code page {ccsid} is not one of {CCSIDS:?}"));
         }
+
         let is_mixed = matches!(ccsid, 935 | 1388);
         let is_special =
             |byte: u8| byte == LINE_FEED || is_mixed && matches!(byte, SHIFT_OUT | SHIFT_IN);
@@ -72,6 +76,7 @@ impl CodePage {
         let mut single = [None; 256];
         single.copy_from_slice(&convert(ccsid, &bytes)?);
         single[usize::from(LINE_FEED)] = Some('\n');
+
         let shifted = |code: u16| match code.to_be_bytes() {
             [high @ 0x40..=0xFE, low @ 0x40..=0xFE] => vec![SHIFT_OUT, high, low, SHIFT_IN],
             _ => vec![],
@@ -81,6 +86,7 @@ impl CodePage {
         } else {
             Vec::new()
         };
+
         let coded = double
             .iter()
             .zip(0..=u16::MAX)
@@ -89,17 +95,20 @@ impl CodePage {
             .filter_map(|(character, code)| Some(((*character)?, code)))
             .collect();
         let plain = std::array::from_fn(|index| {
-            let character = single[index].filter(|it| {
-                matches!(it, ' '..='~') && !"\"\\".contains(*it) && usize::from(codes[it]) == index
+            let character = single[index].filter(|character| {
+                matches!(character, ' '..='~')
+                    && !"\"\\".contains(*character)
+                    && usize::from(codes[character]) == index
             });
             character
-                .and_then(|it| u8::try_from(it).ok())
+                .and_then(|character| u8::try_from(character).ok())
                 .unwrap_or_default()
         });
+
         let is_unique = double
             .iter()
             .zip(0..=u16::MAX)
-            .map(|(it, code)| it.is_some_and(|it| codes[&it] == code))
+            .map(|(it, code)| it.is_some_and(|character| codes[&character] == code))
             .collect();
         Ok(Self {
             ccsid,
@@ -125,9 +134,10 @@ impl CodePage {
     pub(crate) fn append_plain_mixed(&self, mut bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
         while let Some(byte) = bytes.split_off_first() {
             if *byte != SHIFT_OUT {
-                out.push(Some(self.plain[usize::from(*byte)]).filter(|it| *it != 0)?);
+                out.push(Some(self.plain[usize::from(*byte)]).filter(|plain| *plain != 0)?);
                 continue;
             }
+
             while bytes.first() != Some(&SHIFT_IN) || out.last().is_some_and(u8::is_ascii) {
                 let code = u16::from_be_bytes(bytes.split_off(..2)?.try_into().ok()?);
                 let character = self
@@ -136,6 +146,7 @@ impl CodePage {
                     .filter(|_| self.is_unique[usize::from(code)])?;
                 out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             }
+
             bytes = bytes
                 .get(1..)
                 .filter(|rest| rest.first() != Some(&SHIFT_OUT))?;
@@ -145,19 +156,20 @@ impl CodePage {
 
     /// Decodes one field. A graphic field consists of double-byte characters without shifts; any other starts unshifted.
     pub(crate) fn decode(&self, mut bytes: &[u8], is_graphic: bool) -> Result<String, String> {
-        let (mut text, mut is_shifted, can_shift) = (
-            String::new(),
-            is_graphic,
-            !is_graphic && !self.double.is_empty(),
-        );
+        let mut text = String::new();
+        let mut is_shifted = is_graphic;
+        let can_shift = !is_graphic && !self.double.is_empty();
         while let [first, rest @ ..] = bytes {
             if can_shift && *first == [SHIFT_OUT, SHIFT_IN][usize::from(is_shifted)] {
-                (is_shifted, bytes) = (!is_shifted, rest);
+                is_shifted = !is_shifted;
+                bytes = rest;
                 continue;
             }
+
             let Some((code, rest)) = bytes.split_at_checked(1 + usize::from(is_shifted)) else {
                 break;
             };
+
             let index = code
                 .iter()
                 .fold(0, |index, byte| index << 8 | usize::from(*byte));
@@ -171,6 +183,7 @@ impl CodePage {
             })?);
             bytes = rest;
         }
+
         if is_shifted == is_graphic {
             Ok(text)
         } else {
@@ -180,7 +193,8 @@ impl CodePage {
 
     /// The inverse of [`Self::decode`], without padding.
     pub(crate) fn encode(&self, text: &str, is_graphic: bool) -> Result<Vec<u8>, String> {
-        let (mut bytes, mut is_shifted) = (Vec::new(), is_graphic);
+        let mut bytes = Vec::new();
+        let mut is_shifted = is_graphic;
         for character in text.chars() {
             let code = self
                 .codes
@@ -195,12 +209,15 @@ impl CodePage {
                     )
                 })?
                 .to_be_bytes();
+
             if is_shifted != (high != 0) {
                 bytes.push([SHIFT_OUT, SHIFT_IN][usize::from(is_shifted)]);
                 is_shifted = !is_shifted;
             }
+
             bytes.extend(is_shifted.then_some(high).into_iter().chain([low]));
         }
+
         bytes.extend((is_shifted != is_graphic).then_some(SHIFT_IN));
         Ok(bytes)
     }

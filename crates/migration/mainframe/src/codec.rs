@@ -102,16 +102,17 @@ impl Codec {
         if options.has_full_range_binary {
             widen_binary(&mut root);
         }
+
         let items = root.descendants();
-        if let Some(item) = items
-            .iter()
-            .find(|it| it.follows_variable_table && it.alignment > 1 && !options.has_full_tables)
-        {
+        if let Some(item) = items.iter().find(|item| {
+            item.follows_variable_table && item.alignment > 1 && !options.has_full_tables
+        }) {
             return Err(format!(
                 "{} has SYNC after a variable table, which is supported only for tables at their full size",
                 item.name()
             ));
         }
+
         let parse = |text: &String| {
             Selection::parse(text, &root, &code_page)
                 .map_err(|cause| format!("the selection {text}: {cause}"))
@@ -121,21 +122,22 @@ impl Codec {
             .iter()
             .map(parse)
             .collect::<Result<_, _>>()?;
-        let (last_id, has_variants) = (
-            items.len(),
-            items
-                .iter()
-                .flat_map(|it| &it.areas)
-                .any(|area| area.variants.len() > 1),
-        );
+
+        let last_id = items.len();
+        let has_variants = items
+            .iter()
+            .flat_map(|item| &item.areas)
+            .any(|area| area.variants.len() > 1);
+
         // The name of the only record would add nothing.
         if root.children().count() == 1
             && root
                 .children()
-                .all(|it| it.field.is_none() && it.entry.occurs.is_none())
+                .all(|child| child.field.is_none() && child.entry.occurs.is_none())
         {
             root = root.areas.remove(0).variants.remove(0);
         }
+
         Ok(Self {
             root,
             code_page,
@@ -157,7 +159,7 @@ impl Codec {
             .root
             .descendants()
             .into_iter()
-            .flat_map(|it| &it.areas)
+            .flat_map(|descendant| &descendant.areas)
             .filter(|area| area.variants.len() > 1);
         areas
             .filter(|area| self.selections_of(area).next().is_none())
@@ -168,14 +170,14 @@ impl Codec {
     fn selections_of(&self, area: &Area) -> impl Iterator<Item = &Selection> {
         self.selections
             .iter()
-            .filter(|it| it.area == area.variants[0].id)
+            .filter(|selection| selection.area == area.variants[0].id)
     }
 
     /// The variants of an area that a record can have.
     pub(crate) fn possible<'a>(&self, area: &'a Area) -> Vec<&'a Item> {
         let is_possible = |index| {
             self.selections_of(area)
-                .map(|it| it.variant == index)
+                .map(|selection| selection.variant == index)
                 .reduce(|a, b| a || b)
                 .unwrap_or(index == 0)
         };
@@ -202,14 +204,17 @@ impl Codec {
             } else {
                 field.offset
             };
+
             if record
                 .get(start..start + field.size)
                 .is_some_and(|bytes| selection.matches(bytes))
             {
                 return Ok(&area.variants[selection.variant]);
             }
+
             unmatched = Some((field, start));
         }
+
         unmatched.map_or(Ok(&area.variants[0]), |(field, start)| {
             Err(FieldError::new(
                 field,
@@ -240,6 +245,7 @@ impl Codec {
         let Some(count) = item.counter.map(|id| numbers[id]) else {
             return Ok(Some(occurs.max));
         };
+
         let valid = usize::try_from(count)
             .ok()
             .filter(|count| (occurs.min..=occurs.max).contains(count));
@@ -249,6 +255,7 @@ impl Codec {
                 occurs.depending_on[0], occurs.min, occurs.max
             )
         };
+
         valid
             .map(Some)
             .ok_or_else(|| FieldError::new(item, offset, reason()))

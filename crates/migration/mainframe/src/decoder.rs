@@ -57,18 +57,23 @@ impl<'a> Decoder<'a> {
             }
             let _ = write!(out, "\"{LENGTH_KEY}\":{},", record.len());
         }
+
         if !self.irregular.is_empty() {
             let _ = write!(out, "\"{BYTES_KEY}\":{{");
             for range in &self.irregular {
                 let _ = match &record[range.clone()] {
-                    [first, rest @ ..] if rest.len() > 3 && rest.iter().all(|it| it == first) => {
+                    [first, rest @ ..]
+                        if rest.len() > 3 && rest.iter().all(|other| other == first) =>
+                    {
                         write!(out, "\"{}\":\"{first:02X}*{}\",", range.start, range.len())
                     }
                     bytes => write!(out, "\"{}\":\"{}\",", range.start, HEXUPPER.encode(bytes)),
                 };
             }
+
             close(out, b'}');
         }
+
         close(out, b'}');
         Ok(())
     }
@@ -77,10 +82,12 @@ impl<'a> Decoder<'a> {
     pub(crate) fn values(&mut self, record: &[u8], out: &mut Vec<u8>) -> Result<usize, FieldError> {
         self.position = 0;
         self.irregular.clear();
+
         // A counter in a variant that this record lacks must not keep an earlier record's value.
         if self.codec.has_variants {
             self.numbers.fill(-1);
         }
+
         let length = self.occurrence(&self.codec.root, record, 0, out)?;
         self.skip_to(record.len(), record);
         Ok(length)
@@ -110,9 +117,11 @@ impl<'a> Decoder<'a> {
                 .codec
                 .table_length(item, item.size * count.unwrap_or(1)));
         }
+
         out.push(b'"');
         out.extend_from_slice(item.name().as_bytes());
         out.extend_from_slice(b"\":");
+
         let mut used = 0;
         if let Some(count) = count {
             out.push(b'[');
@@ -122,10 +131,12 @@ impl<'a> Decoder<'a> {
                     .map_err(|error| error.at(index))?;
                 out.push(b',');
             }
+
             close(out, b']');
         } else {
             used = self.occurrence(item, record, offset, out)?;
         }
+
         out.push(b',');
         Ok(self.codec.table_length(item, used))
     }
@@ -150,11 +161,13 @@ impl<'a> Decoder<'a> {
                 .decode(bytes, &self.codec.code_page, out)
                 .map_err(|reason| FieldError::new(item, offset, reason))?;
             self.skip_to(offset, record);
-            (self.numbers[item.id], self.position) = (decoded.number, range.end);
+            self.numbers[item.id] = decoded.number;
+            self.position = range.end;
             self.irregular
                 .extend((!decoded.is_canonical).then_some(range));
             return Ok(item.size);
         }
+
         let mut saved = 0;
         out.push(b'{');
         for area in &item.areas {
@@ -163,6 +176,7 @@ impl<'a> Decoder<'a> {
             saved += area.extent()
                 - Codec::area_length(area, variant, self.item(variant, record, start, out)?);
         }
+
         close(out, b'}');
         Ok(item.size - saved)
     }

@@ -11,13 +11,14 @@ pub(crate) struct EditedPicture {
 
 impl EditedPicture {
     pub(crate) fn new(symbols: Vec<char>, is_blank_when_zero: bool) -> Self {
-        let first = |symbol: char| symbols.iter().position(|it| *it == symbol);
+        let first = |symbol: char| symbols.iter().position(|other| *other == symbol);
         let is_repeated =
-            |symbol: &char| first(*symbol) != symbols.iter().rposition(|it| it == symbol);
+            |symbol: &char| first(*symbol) != symbols.iter().rposition(|other| other == symbol);
         let floating = "$+-"
             .chars()
             .find(is_repeated)
             .and_then(|symbol| Some((symbol, first(symbol)?)));
+
         Self {
             symbols,
             floating,
@@ -62,7 +63,7 @@ impl EditedPicture {
     }
 
     pub(crate) fn is_signed(&self) -> bool {
-        self.symbols.iter().any(|it| "+-CD".contains(*it))
+        self.symbols.iter().any(|symbol| "+-CD".contains(*symbol))
     }
 
     /// The text that a `MOVE` of the unscaled value produces. The value must fit.
@@ -91,26 +92,32 @@ impl EditedPicture {
                 .flat_map(filled)
                 .collect();
         }
+
         let inserted = |symbol: char| match (symbol, value < 0) {
             ('+' | '-', true) => '-',
             ('-', false) | ('B', _) => ' ',
             _ => symbol,
         };
         let all = format!("{:01$}", value.unsigned_abs(), self.digits());
-        let (mut digits, mut text, mut is_suppressing, mut has_started) =
-            (all.chars(), String::new(), true, false);
+        let mut digits = all.chars();
+        let mut text = String::new();
+        let mut is_suppressing = true;
+        let mut has_started = false;
+
         for (index, symbol) in self.symbols.iter().copied().enumerate() {
             let digit = self.is_digit(index).then(|| digits.next()).flatten();
             let is_floating = self
                 .floating
                 .is_some_and(|(floating, _)| floating == symbol);
-            if is_suppressing && ("9.V".contains(symbol) || digit.is_some_and(|it| it != '0')) {
+            if is_suppressing && ("9.V".contains(symbol) || digit.is_some_and(|digit| digit != '0'))
+            {
                 is_suppressing = false;
                 if let Some((floating, _)) = self.floating.filter(|_| has_started) {
                     text.pop();
                     text.push(inserted(floating));
                 }
             }
+
             has_started |= is_floating || digit.is_some();
             match symbol {
                 'V' => {}
@@ -121,18 +128,21 @@ impl EditedPicture {
                 _ => text.push(digit.unwrap_or_else(|| inserted(symbol))),
             }
         }
+
         text
     }
 
     /// The unscaled value of a text; `None` if no value is edited to exactly this text.
     pub(crate) fn parse(&self, text: &str) -> Option<i128> {
-        let (mut characters, mut value) = (text.chars(), 0);
+        let mut characters = text.chars();
+        let mut value = 0;
         for (index, width) in self.widths().enumerate() {
             let character = characters.by_ref().take(width).last();
             if self.is_digit(index) {
                 value = value * 10 + i128::from(character?.to_digit(10).unwrap_or_default());
             }
         }
+
         let value = if text.contains(['-', 'C', 'D']) {
             -value
         } else {

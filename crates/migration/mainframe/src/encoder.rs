@@ -31,10 +31,12 @@ pub(crate) fn encode(
             numbers: vec![-1; codec.last_id + 1],
             choices: Vec::new(),
         };
+
         encoder
             .occurrence(&codec.root, object, 0)
             .map(|implied| (encoder, implied))
     };
+
     let (
         Encoder {
             mut record,
@@ -45,8 +47,9 @@ pub(crate) fn encode(
     ) = build(&Value::Object(object))?;
     let original = (bytes.is_some() || length.is_some()).then(|| record.clone());
     let stated = length
-        .and_then(|it| usize::try_from(it.as_u64()?).ok())
-        .filter(|it| *it <= implied);
+        .and_then(|length| usize::try_from(length.as_u64()?).ok())
+        .filter(|length| *length <= implied);
+
     record.truncate(fixed_length.or(stated).unwrap_or(implied));
     let is_restored = bytes.is_none_or(|bytes| restore(&mut record, &bytes).is_some());
     for (area, offset, id) in choices {
@@ -59,6 +62,7 @@ pub(crate) fn encode(
             ));
         }
     }
+
     // Restored bytes must not override a value that was edited since.
     let has_same_values = |original: Vec<u8>| {
         let mut text = Vec::new();
@@ -73,6 +77,7 @@ pub(crate) fn encode(
     if is_restored && original.is_none_or(has_same_values) {
         return Ok(record);
     }
+
     Err(FieldError::of_record(
         0..record.len(),
         format!("{BYTES_KEY} is invalid, or contradicts an edited field; remove it"),
@@ -88,7 +93,7 @@ fn restore(record: &mut [u8], patches: &Value) -> Option<()> {
         let bytes = HEXUPPER_PERMISSIVE
             .decode(text.as_bytes())
             .ok()
-            .filter(|it| !it.is_empty())?;
+            .filter(|bytes| !bytes.is_empty())?;
         let target = record
             .get_mut(offset.parse::<usize>().ok()?..)?
             .get_mut(..bytes.len().checked_mul(count.parse().ok()?)?)?;
@@ -147,21 +152,20 @@ impl<'a> Encoder<'a> {
                 .map_err(error)?;
             return Ok(item.size);
         }
-        let (object, mut saved, mut known) = (
-            value
-                .as_object()
-                .ok_or_else(|| error("it must be an object".to_owned()))?,
-            0,
-            Vec::new(),
-        );
+
+        let object = value
+            .as_object()
+            .ok_or_else(|| error("it must be an object".to_owned()))?;
+        let mut saved = 0;
+        let mut known = Vec::new();
         for area in &item.areas {
             let start = offset + area.variants[0].offset - item.offset - saved;
             let present = area
                 .variants
                 .iter()
-                .find(|it| !it.is_filler() && object.contains_key(it.name()));
+                .find(|variant| !variant.is_filler() && object.contains_key(variant.name()));
             let variant = present
-                .or_else(|| area.variants.iter().find(|it| it.is_filler()))
+                .or_else(|| area.variants.iter().find(|variant| variant.is_filler()))
                 .unwrap_or(&area.variants[0]);
             self.choices
                 .extend((area.variants.len() > 1).then_some((area, start, variant.id)));
@@ -173,6 +177,7 @@ impl<'a> Encoder<'a> {
                     self.item(variant, object.get(variant.name()), start)?,
                 );
         }
+
         match object.keys().find(|key| !known.contains(&key.as_str())) {
             Some(key) => Err(FieldError {
                 field: key.clone(),

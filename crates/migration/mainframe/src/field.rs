@@ -47,6 +47,7 @@ fn append_plain(mut bytes: &[u8], code_page: &CodePage, out: &mut Vec<u8>) -> bo
     while let [rest @ .., SPACE] = bytes {
         bytes = rest;
     }
+
     let start = out.len();
     out.push(b'"');
     out.extend(bytes.iter().map(|byte| code_page.plain[usize::from(*byte)]));
@@ -54,6 +55,7 @@ fn append_plain(mut bytes: &[u8], code_page: &CodePage, out: &mut Vec<u8>) -> bo
     if !out[start..].contains(&0) {
         return true;
     }
+
     out.truncate(start + 1);
     let is_plain = code_page.append_plain_mixed(bytes, out).is_some();
     out.push(b'"');
@@ -116,6 +118,7 @@ impl FieldType {
                 } else {
                     code_page.decode(bytes, *encoding == TextEncoding::Graphic)?
                 };
+
                 let space = if *encoding == TextEncoding::Graphic {
                     '\u{3000}'
                 } else {
@@ -138,6 +141,7 @@ impl FieldType {
                     ),
                     _ => number.read(bytes)?,
                 };
+
                 let quote = (!number.is_small_integer()).then_some(b'"');
                 out.extend(quote);
                 number.format(value, out);
@@ -148,6 +152,7 @@ impl FieldType {
                 });
             }
         };
+
         append(&value, out);
         let mut again = vec![0; bytes.len()];
         Ok(Decoded {
@@ -181,12 +186,14 @@ impl FieldType {
                         [SPACE; 2],
                     ),
                 };
+
                 let padding = bytes.len().checked_sub(encoded.len()).ok_or_else(|| {
                     format!("it needs {} bytes, and has {}", encoded.len(), bytes.len())
                 })?;
                 for (index, byte) in bytes.iter_mut().enumerate() {
                     *byte = space[index % 2];
                 }
+
                 bytes[if *is_justified { padding } else { 0 }..][..encoded.len()]
                     .copy_from_slice(&encoded);
                 Ok(0)
@@ -215,12 +222,14 @@ impl FieldType {
                         );
                     }
                 };
+
                 match &number.representation {
                     Representation::Edited(picture) => {
                         bytes.copy_from_slice(&code_page.encode(&picture.edit(value), false)?);
                     }
                     _ => number.write(value, bytes),
                 }
+
                 Ok(value)
             }
         }

@@ -26,15 +26,14 @@ pub(crate) fn read(bytes: &[u8]) -> f64 {
 )]
 pub(crate) fn write(value: f64, bytes: &mut [u8]) -> bool {
     bytes.fill(0);
-    let (length, limit) = (
-        bytes.len() - 1,
-        bytes[1..].iter().fold(1.0, |limit, _| limit * 256.0),
-    );
+    let length = bytes.len() - 1;
+    let limit = bytes[1..].iter().fold(1.0, |limit, _| limit * 256.0);
     let scaled =
         |exponent: u8| (value.abs() / 16_f64.powi(i32::from(exponent) - BIAS) * limit).round();
     let Some(exponent) = (0..0x80).find(|exponent| scaled(*exponent) < limit) else {
         return false;
     };
+
     bytes[0] = exponent | u8::from(value.is_sign_negative()) << 7;
     bytes[1..].copy_from_slice(&(scaled(exponent) as u64).to_be_bytes()[8 - length..]);
     value == 0.0 || scaled(exponent) > 0.0

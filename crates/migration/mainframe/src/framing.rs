@@ -52,13 +52,14 @@ impl Framing {
     fn word(self, content: usize) -> io::Result<[u8; WORD]> {
         let length = u16::try_from(content + WORD * usize::from(!self.excludes_header))
             .ok()
-            .filter(|it| *it <= 0x7FFF);
+            .filter(|length| *length <= 0x7FFF);
         let length = length.ok_or_else(|| io::Error::other("a variable record exceeds 32 KiB"))?;
         let [first, second] = if self.is_little_endian {
             length.to_le_bytes()
         } else {
             length.to_be_bytes()
         };
+
         Ok([first, second, 0, 0])
     }
 }
@@ -109,6 +110,7 @@ impl<R: io::BufRead> RecordReader<R> {
     fn length(&mut self, kind: &str, max: usize) -> io::Result<usize> {
         let mut word = [0; WORD];
         self.fill(&mut word)?;
+
         let length = if self.framing.is_little_endian {
             u16::from_le_bytes
         } else {
@@ -123,6 +125,7 @@ impl<R: io::BufRead> RecordReader<R> {
                 u32::from_be_bytes(word)
             ))
         })?;
+
         self.position += WORD as u64;
         Ok(length)
     }
@@ -132,6 +135,7 @@ impl<R: io::BufRead> RecordReader<R> {
         if self.block_remaining == 0 && self.input.fill_buf()?.is_empty() {
             return Ok(false);
         }
+
         let length = match self.framing.format {
             RecordFormat::Fixed(length) => length,
             RecordFormat::Variable => self.length("record", self.length_max)?,
@@ -140,6 +144,7 @@ impl<R: io::BufRead> RecordReader<R> {
                 if self.starts_block {
                     self.block_remaining = self.length("block", BLOCK_MAX)?;
                 }
+
                 let length = self.length(
                     "record",
                     self.length_max
@@ -149,6 +154,7 @@ impl<R: io::BufRead> RecordReader<R> {
                 length
             }
         };
+
         record.resize(length, 0);
         self.fill(record)?;
         self.position += length as u64;
@@ -175,6 +181,7 @@ impl<W: Write> RecordWriter<W> {
         if starts_block || self.block.len() + record.len() + 2 * WORD > BLOCK_MAX {
             self.end_block()?;
         }
+
         let target: &mut dyn Write = if self.framing.format == RecordFormat::Blocked {
             &mut self.block
         } else {
@@ -183,6 +190,7 @@ impl<W: Write> RecordWriter<W> {
         if self.framing.fixed_length().is_none() {
             target.write_all(&self.framing.word(record.len())?)?;
         }
+
         target.write_all(record)
     }
 

@@ -125,13 +125,14 @@ impl Builder {
     /// Reads the items below `group`, whose offset is set, and sets its size.
     fn fill(&mut self, group: &mut Item, inherited: &Description) -> Result<(), CopybookError> {
         let mut end = group.offset;
-        while let Some(entry) = self.entries.next_if(|it| {
-            it.level > group.entry.level && (it.level != 77 || group.entry.level == 0)
+        while let Some(entry) = self.entries.next_if(|next| {
+            next.level > group.entry.level && (next.level != 77 || group.entry.level == 0)
         }) {
             if entry.level == 66 {
                 self.renames.push(entry);
                 continue;
             }
+
             // Records implicitly redefine one another.
             let is_record = matches!(entry.level, 1 | 77) && !group.areas.is_empty();
             let area = group.areas.last().filter(|area| {
@@ -139,14 +140,16 @@ impl Builder {
                     || area
                         .variants
                         .iter()
-                        .any(|it| Some(it.name()) == entry.redefines.as_deref())
+                        .any(|variant| Some(variant.name()) == entry.redefines.as_deref())
             });
+
             if let (None, Some(name), 2..) = (area, &entry.redefines, entry.level) {
                 return Err(entry.start.error(format!(
                     "{} redefines {name}, which does not directly precede it",
                     entry.name
                 )));
             }
+
             let shared = area.map(|area| area.variants[0].offset);
             let item = self.item(entry, shared.unwrap_or(end), group, inherited)?;
             let error =
@@ -158,10 +161,9 @@ impl Builder {
             } else if item.offset.saturating_add(item.extent()) > SIZE_MAX {
                 return error("ends beyond 1 MiB");
             }
-            (end, group.alignment) = (
-                end.max(item.offset + item.extent()),
-                group.alignment.max(item.alignment),
-            );
+
+            end = end.max(item.offset + item.extent());
+            group.alignment = group.alignment.max(item.alignment);
             match group.areas.last_mut().filter(|_| shared.is_some()) {
                 Some(area) => area.variants.push(item),
                 None => group.areas.push(Area {
@@ -169,6 +171,7 @@ impl Builder {
                 }),
             }
         }
+
         group.size = end - group.offset;
         Ok(())
     }
@@ -182,6 +185,7 @@ impl Builder {
     ) -> Result<Item, CopybookError> {
         self.count += 1;
         self.has_variable_table &= entry.level != 1;
+
         let description = Description {
             picture: entry.picture.clone(),
             usage: entry.usage.unwrap_or(inherited.usage),
@@ -189,10 +193,9 @@ impl Builder {
             is_justified: entry.is_justified,
             is_blank_when_zero: entry.is_blank_when_zero,
         };
-        let (is_in_table, follows_variable_table) = (
-            group.is_in_table || entry.occurs.is_some(),
-            self.has_variable_table,
-        );
+        let is_in_table = group.is_in_table || entry.occurs.is_some();
+        let follows_variable_table = self.has_variable_table;
+
         let mut item = Item {
             entry,
             id: self.count,
@@ -204,9 +207,10 @@ impl Builder {
         };
         item.entry.is_synchronized |= group.entry.is_synchronized;
         item.counter = self.counter(&item.entry)?;
-        while let Some(condition) = self.entries.next_if(|it| it.level == 88) {
+        while let Some(condition) = self.entries.next_if(|next| next.level == 88) {
             item.conditions.push(condition);
         }
+
         self.path.insert(0, item.name().to_owned());
         let has_children = self
             .entries
@@ -236,15 +240,19 @@ impl Builder {
                 FieldType::Float if item.entry.is_synchronized => size,
                 _ => 1,
             };
+
             if matches!(field, FieldType::Number(Number { scale: 0, .. }))
                 && item.entry.occurs.is_none()
                 && !item.is_filler()
             {
                 self.counters.push((self.path.clone(), item.id));
             }
-            (item.offset, item.size, item.field) =
-                (offset.next_multiple_of(item.alignment), size, Some(field));
+
+            item.offset = offset.next_multiple_of(item.alignment);
+            item.size = size;
+            item.field = Some(field);
         }
+
         self.path.remove(0);
         self.has_variable_table |= item.counter.is_some();
         Ok(item)
@@ -252,21 +260,26 @@ impl Builder {
 
     /// The nearest preceding integer with the name in `DEPENDING ON`.
     fn counter(&self, entry: &Entry) -> Result<Option<usize>, CopybookError> {
-        let Some(names @ [name, ..]) = entry.occurs.as_ref().map(|it| it.depending_on.as_slice())
+        let Some(names @ [name, ..]) = entry
+            .occurs
+            .as_ref()
+            .map(|occurs| occurs.depending_on.as_slice())
         else {
             return Ok(None);
         };
+
         let found = self
             .counters
             .iter()
             .rev()
-            .find(|(path, _)| path[0] == *name && names.iter().all(|it| path.contains(it)));
+            .find(|(path, _)| path[0] == *name && names.iter().all(|name| path.contains(name)));
         let message = || {
             format!(
                 "{} depends on {name}, which is not an integer earlier in the record",
                 entry.name
             )
         };
+
         found
             .map(|(_, id)| Some(*id))
             .ok_or_else(|| entry.start.error(message()))
@@ -285,13 +298,14 @@ fn describe(ranges: &[(String, String)]) -> String {
 }
 
 fn renaming(root: &Item, entry: &Entry) -> Option<LayoutRow> {
-    let ((first, last), items) = (entry.ranges.first()?, root.descendants());
-    let find = |name: &str| items.iter().find(|it| it.name() == name);
-    let (offset, last) = (find(first)?.offset, find(last)?);
-    let (name, length) = (
-        entry.name.clone(),
-        (last.offset + last.extent()).checked_sub(offset)?,
-    );
+    let (first, last) = entry.ranges.first()?;
+    let items = root.descendants();
+    let find = |name: &str| items.iter().find(|item| item.name() == name);
+    let offset = find(first)?.offset;
+    let last = find(last)?;
+    let name = entry.name.clone();
+    let length = (last.offset + last.extent()).checked_sub(offset)?;
+
     Some(LayoutRow {
         level: entry.level,
         depth: 0,
@@ -313,19 +327,23 @@ fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
         occurs,
         ..
     } = &item.entry;
-    let occurs = occurs.as_ref().map(|it| match it.depending_on.first() {
-        Some(counter) => format!("OCCURS {} TO {} DEPENDING ON {counter}", it.min, it.max),
-        None => format!("OCCURS {}", it.max),
-    });
+    let occurs = occurs
+        .as_ref()
+        .map(|occurs| match occurs.depending_on.first() {
+            Some(counter) => format!(
+                "OCCURS {} TO {} DEPENDING ON {counter}",
+                occurs.min, occurs.max
+            ),
+            None => format!("OCCURS {}", occurs.max),
+        });
+
     let clauses = [
-        Some(picture.clone()).filter(|it| !it.is_empty()),
-        redefines.as_ref().map(|it| format!("REDEFINES {it}")),
+        Some(picture.clone()).filter(|picture| !picture.is_empty()),
+        redefines.as_ref().map(|name| format!("REDEFINES {name}")),
         occurs,
     ];
-    let (kind, clauses) = (
-        item.field.as_ref().map_or("group", FieldType::describe),
-        clauses.into_iter().flatten().collect::<Vec<_>>().join(" "),
-    );
+    let kind = item.field.as_ref().map_or("group", FieldType::describe);
+    let clauses = clauses.into_iter().flatten().collect::<Vec<_>>().join(" ");
     let row = LayoutRow {
         level: *level,
         depth,
@@ -339,6 +357,7 @@ fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
             _ => None,
         },
     };
+
     rows.push(row.clone());
     for Entry {
         level,
@@ -357,6 +376,7 @@ fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
             ..row
         });
     }
+
     item.children()
         .for_each(|child| add_rows(child, depth + 1, rows));
 }
@@ -368,8 +388,10 @@ impl Layout {
         text: &str,
         library: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, CopybookError> {
-        let (mut tokens, mut root) = (Vec::new(), Item::default());
+        let mut tokens = Vec::new();
+        let mut root = Item::default();
         expand(file, text, library, 0, &mut tokens)?;
+
         let entries = entries(&tokens)?.into_iter().peekable();
         let mut builder = Builder {
             entries,
@@ -380,6 +402,7 @@ impl Layout {
             renames: Vec::new(),
         };
         builder.fill(&mut root, &Description::default())?;
+
         if root.size == 0 {
             return Err(CopybookError {
                 file: file.to_owned(),
@@ -387,6 +410,7 @@ impl Layout {
                 message: "it describes no data".to_owned(),
             });
         }
+
         let row = |entry: &Entry| {
             renaming(&root, entry).ok_or_else(|| {
                 entry
@@ -394,6 +418,7 @@ impl Layout {
                     .error(format!("{} renames no range of items", entry.name))
             })
         };
+
         Ok(Self {
             renames: builder.renames.iter().map(row).collect::<Result<_, _>>()?,
             root,
@@ -410,6 +435,7 @@ impl Layout {
             .chain(include.iter().map(PathBuf::as_path))
             .collect();
         let library = |member: &str| find_member(member, &dirs);
+
         Self::parse(&path.display().to_string(), &text, &library).map_err(|error| error.to_string())
     }
 

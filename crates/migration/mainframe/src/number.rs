@@ -111,7 +111,8 @@ impl Number {
             is_separate,
         } = self.representation
         {
-            let (sign_index, mut magnitude) = (if is_leading { 0 } else { last }, 0);
+            let sign_index = if is_leading { 0 } else { last };
+            let mut magnitude = 0;
             for (index, byte) in bytes
                 .iter()
                 .enumerate()
@@ -124,6 +125,7 @@ impl Number {
                         byte ^ 0xF0
                     })?;
             }
+
             return match (is_separate, bytes[sign_index]) {
                 (false, byte) => self.signed(magnitude, byte >> 4),
                 (true, PLUS) => self.signed(magnitude, 0xC),
@@ -131,6 +133,7 @@ impl Number {
                 _ => Err("the sign is invalid"),
             };
         }
+
         let (value, is_preferred) = if matches!(self.representation, Representation::Packed) {
             let pair =
                 |sum: i128, byte: &u8| Ok(sum * 100 + digit(byte >> 4)? * 10 + digit(byte & 0xF)?);
@@ -147,6 +150,7 @@ impl Number {
                 true,
             )
         };
+
         if self.fits(value) {
             Ok((value, is_preferred))
         } else {
@@ -156,9 +160,10 @@ impl Number {
 
     /// Stores a value that fits, and is not edited.
     pub(crate) fn write(&self, value: i128, bytes: &mut [u8]) {
-        let (last, sign) = (bytes.len() - 1, self.preferred_sign(value));
+        let last = bytes.len() - 1;
+        let sign = self.preferred_sign(value);
         let text = value.unsigned_abs().to_string();
-        let mut digits = text.bytes().rev().map(|it| it - b'0');
+        let mut digits = text.bytes().rev().map(|byte| byte - b'0');
         let mut next = || digits.next().unwrap_or_default();
         match self.representation {
             Representation::Zoned {
@@ -203,7 +208,9 @@ impl Number {
     /// Appends the decimal text of an unscaled value, with all decimal places.
     pub(crate) fn format(&self, value: i128, out: &mut Vec<u8>) {
         out.extend((value < 0).then_some(b'-'));
-        let (start, decimals) = (out.len(), usize::try_from(self.scale).unwrap_or_default());
+        let start = out.len();
+        let decimals = usize::try_from(self.scale).unwrap_or_default();
+
         // Division of 128-bit integers is slow.
         if let Ok(mut rest) = u64::try_from(value.unsigned_abs()) {
             while rest > 0 {
@@ -213,10 +220,12 @@ impl Number {
         } else {
             out.extend(value.unsigned_abs().to_string().bytes().rev());
         }
+
         out.resize(out.len().max(start + decimals + 1), b'0');
         if decimals > 0 {
             out.insert(start + decimals, b'.');
         }
+
         out[start..].reverse();
         out.resize(
             out.len()
@@ -236,27 +245,36 @@ impl Number {
             || !whole
                 .bytes()
                 .chain(fraction.bytes())
-                .all(|it| it.is_ascii_digit())
+                .all(|byte| byte.is_ascii_digit())
         {
             return Err("it is not a decimal number");
         }
-        let (fraction, mut digits) = (fraction.trim_end_matches('0'), whole.to_owned());
+
+        let fraction = fraction.trim_end_matches('0');
+        let mut digits = whole.to_owned();
         digits.push_str(fraction);
+
         let shift = i32::try_from(fraction.len())
             .map_or(i32::MIN, |length| self.scale.saturating_sub(length));
-        let (magnitude, power) = (
-            digits.parse::<i128>().ok(),
-            10_i128.checked_pow(shift.unsigned_abs()),
-        );
+        let magnitude = digits.parse::<i128>().ok();
+        let power = 10_i128.checked_pow(shift.unsigned_abs());
         let magnitude = match magnitude.zip(power) {
             Some((magnitude, power)) if shift >= 0 => magnitude.checked_mul(power),
             Some((magnitude, power)) if magnitude % power == 0 => Some(magnitude / power),
             Some(_) => return Err("it is more precise than its picture"),
             None => None,
         };
-        let value = magnitude.map(|it| if text.starts_with('-') { -it } else { it });
+
+        let value = magnitude.map(|magnitude| {
+            if text.starts_with('-') {
+                -magnitude
+            } else {
+                magnitude
+            }
+        });
+
         value
-            .filter(|it| self.fits(*it))
+            .filter(|value| self.fits(*value))
             .ok_or("it does not fit its picture")
     }
 }

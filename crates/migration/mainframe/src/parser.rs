@@ -70,13 +70,13 @@ impl<'a> Words<'a> {
     fn accept(&mut self, words: &[&str]) -> bool {
         self.0
             .first()
-            .is_some_and(|it| words.contains(&it.text.as_str()))
+            .is_some_and(|token| words.contains(&token.text.as_str()))
             && self.next().is_ok()
     }
 
     fn has_operand(&self) -> bool {
-        self.0.first().is_some_and(|it| {
-            !CLAUSES.contains(&it.text.as_str()) && Usage::named(&it.text).is_none()
+        self.0.first().is_some_and(|token| {
+            !CLAUSES.contains(&token.text.as_str()) && Usage::named(&token.text).is_none()
         })
     }
 
@@ -101,6 +101,7 @@ impl<'a> Words<'a> {
             max: last.unwrap_or(first),
             depending_on: Vec::new(),
         };
+
         // What remains are keys and indexes, which take no storage. A level number shows that a period is missing.
         while self.has_operand() || self.accept(&["IS"]) {
             match self.next()? {
@@ -114,6 +115,7 @@ impl<'a> Words<'a> {
                 _ => {}
             }
         }
+
         let is_valid = occurs.min <= occurs.max
             && occurs.max > 0
             && (last.is_none() || !occurs.depending_on.is_empty());
@@ -127,6 +129,7 @@ impl<'a> Words<'a> {
     fn range(&mut self) -> Result<(String, String), String> {
         self.accept(&["IS", "ARE"]);
         self.accept(&["ALL"]);
+
         let first = self.qualified_name()?.swap_remove(0);
         let last = if self.accept(&["THRU", "THROUGH"]) {
             self.qualified_name()?.swap_remove(0)
@@ -183,13 +186,15 @@ impl<'a> Words<'a> {
         } else {
             FILLER
         };
+
         if !name
             .chars()
-            .all(|it| it.is_alphanumeric() || "-_:#@$".contains(it))
+            .all(|character| character.is_alphanumeric() || "-_:#@$".contains(character))
             || name.starts_with('_')
         {
             return Err(format!("{name} is not a data name"));
         }
+
         let mut entry = Entry {
             start: start.clone(),
             level,
@@ -200,6 +205,7 @@ impl<'a> Words<'a> {
             self.clause(&mut entry)
                 .map_err(|cause| format!("{name}: {cause}"))?;
         }
+
         Ok(entry)
     }
 }
@@ -207,8 +213,12 @@ impl<'a> Words<'a> {
 pub(crate) fn entries(tokens: &[Token]) -> Result<Vec<Entry>, CopybookError> {
     let sentences = tokens
         .split(|token| token.text == ".")
-        .filter(|it| !it.is_empty());
+        .filter(|sentence| !sentence.is_empty());
     sentences
-        .map(|it| Words(it).entry(&it[0]).map_err(|cause| it[0].error(cause)))
+        .map(|sentence| {
+            Words(sentence)
+                .entry(&sentence[0])
+                .map_err(|cause| sentence[0].error(cause))
+        })
         .collect()
 }

@@ -61,13 +61,14 @@ pub(crate) struct Description {
 
 /// Expands repetitions such as `9(3)`. `CR` and `DB` become `C` and `D`.
 fn symbols(picture: &str) -> Option<Vec<char>> {
-    let (text, mut symbols) = (picture.replace("CR", "C").replace("DB", "D"), Vec::new());
+    let text = picture.replace("CR", "C").replace("DB", "D");
+    let mut symbols = Vec::new();
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
         if character == '(' {
             let count: usize = characters
                 .by_ref()
-                .take_while(|it| *it != ')')
+                .take_while(|character| *character != ')')
                 .collect::<String>()
                 .parse()
                 .ok()?;
@@ -80,6 +81,7 @@ fn symbols(picture: &str) -> Option<Vec<char>> {
             symbols.push(character);
         }
     }
+
     Some(symbols).filter(|_| {
         !picture.is_empty() && picture.matches('(').count() == picture.matches(')').count()
     })
@@ -109,6 +111,7 @@ impl Description {
             }
             _ => {}
         }
+
         let unsupported = || {
             format!(
                 "PICTURE {} is invalid, or not supported with this usage",
@@ -116,10 +119,9 @@ impl Description {
             )
         };
         let symbols = symbols(&self.picture).ok_or_else(unsupported)?;
-        let (has, consists_of) = (
-            |any: &str| symbols.iter().any(|it| any.contains(*it)),
-            |all: &str| symbols.iter().all(|it| all.contains(*it)),
-        );
+        let has = |any: &str| symbols.iter().any(|symbol| any.contains(*symbol));
+        let consists_of = |all: &str| symbols.iter().all(|symbol| all.contains(*symbol));
+
         let text = |encoding, size| {
             Ok((
                 FieldType::Text {
@@ -129,6 +131,7 @@ impl Description {
                 size,
             ))
         };
+
         match self.usage {
             Usage::Display if has("XA") && consists_of("XA9B0/") => {
                 text(TextEncoding::Alphanumeric, symbols.len())
@@ -159,11 +162,10 @@ impl Description {
 
     fn plain(&self, symbols: &[char]) -> Option<Number> {
         let text: String = symbols.iter().collect();
-        let (is_signed, body) = (
-            text.starts_with('S'),
-            text.strip_prefix('S').unwrap_or(&text),
-        );
-        let (digits, scaling) = (body.matches('9').count(), body.matches('P').count());
+        let is_signed = text.starts_with('S');
+        let body = text.strip_prefix('S').unwrap_or(&text);
+        let digits = body.matches('9').count();
+        let scaling = body.matches('P').count();
         let decimals = body
             .split_once('V')
             .map_or(0, |(_, fraction)| fraction.len());
@@ -179,6 +181,7 @@ impl Description {
             }
             _ => return None,
         };
+
         let representation = match self.usage {
             Usage::Display => Representation::Zoned {
                 is_leading: is_signed && self.sign.is_leading,
@@ -192,6 +195,7 @@ impl Description {
             }
             _ => return None,
         };
+
         (digits > 0 && digits + scaling <= DIGITS_MAX).then_some(Number {
             digits: digits.try_into().ok()?,
             scale,
@@ -201,16 +205,20 @@ impl Description {
     }
 
     fn edited(&self, symbols: Vec<char>) -> Option<Number> {
-        let is_valid =
-            self.usage == Usage::Display && symbols.iter().all(|it| "9VZ*$+-,.B0/CD".contains(*it));
+        let is_valid = self.usage == Usage::Display
+            && symbols
+                .iter()
+                .all(|symbol| "9VZ*$+-,.B0/CD".contains(*symbol));
         let picture = EditedPicture::new(symbols, self.is_blank_when_zero);
-        let (digits, scale) = (picture.digits(), picture.decimals().try_into().ok()?);
+        let digits = picture.digits();
+        let scale = picture.decimals().try_into().ok()?;
         let number = Number {
             digits: digits.try_into().ok()?,
             scale,
             is_signed: picture.is_signed(),
             representation: Representation::Edited(picture),
         };
+
         (is_valid && (1..=DIGITS_MAX).contains(&digits)).then_some(number)
     }
 }

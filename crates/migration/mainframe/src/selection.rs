@@ -38,10 +38,11 @@ fn numeric(item: &Item) -> Option<&Number> {
 
 /// The key of a literal of level 88, or of a value on the command line.
 fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> {
-    let (text, mut bytes) = (literal.trim_matches(['"', '\'']), vec![0; item.size]);
+    let text = literal.trim_matches(['"', '\'']);
+    let mut bytes = vec![0; item.size];
     let hexadecimal = literal
         .strip_prefix(['X', 'x'])
-        .and_then(|it| it.strip_prefix(['"', '\'']));
+        .and_then(|rest| rest.strip_prefix(['"', '\'']));
     match (numeric(item), literal.trim_end_matches('S'), hexadecimal) {
         (Some(_), "ZERO" | "ZEROE", _) => Ok(Key::Number(0)),
         (Some(number), ..) => Ok(Key::Number(number.parse(text)?)),
@@ -52,7 +53,7 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> 
             let bytes = HEXUPPER_PERMISSIVE
                 .decode(digits.trim_end_matches(['"', '\'']).as_bytes())
                 .ok()
-                .filter(|it| it.len() == item.size);
+                .filter(|bytes| bytes.len() == item.size);
             bytes
                 .map(Key::Bytes)
                 .ok_or_else(|| format!("{literal} does not have {} bytes", item.size))
@@ -67,6 +68,7 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> 
                 code_page,
                 &mut bytes,
             )?;
+
             Ok(Key::Bytes(bytes))
         }
     }
@@ -75,28 +77,29 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> 
 impl Selection {
     /// Parses `FIELD=VALUE:VARIANT` or `CONDITION:VARIANT`.
     pub(crate) fn parse(text: &str, root: &Item, code_page: &CodePage) -> Result<Self, String> {
-        let (items, (test, variant)) = (
-            root.descendants(),
-            text.rsplit_once(':')
-                .ok_or("expected FIELD=VALUE:ITEM or CONDITION:ITEM")?,
-        );
+        let items = root.descendants();
+        let (test, variant) = text
+            .rsplit_once(':')
+            .ok_or("expected FIELD=VALUE:ITEM or CONDITION:ITEM")?;
         let (name, value) = test
             .split_once('=')
             .map_or((test, None), |(name, value)| (name, Some(value.to_owned())));
         let mut areas = items
             .iter()
-            .flat_map(|it| &it.areas)
+            .flat_map(|item| &item.areas)
             .filter(|area| area.variants.len() > 1);
+
         let found = areas.find_map(|area| {
             Some((
                 &area.variants[0],
                 area.variants
                     .iter()
-                    .position(|it| it.name().eq_ignore_ascii_case(variant))?,
+                    .position(|item| item.name().eq_ignore_ascii_case(variant))?,
             ))
         });
         let (first, variant) =
             found.ok_or_else(|| format!("{variant} neither redefines an item nor is redefined"))?;
+
         let ranges_of = |item: &Item| match &value {
             Some(value) => item
                 .name()
@@ -105,9 +108,10 @@ impl Selection {
             None => item
                 .conditions
                 .iter()
-                .find(|it| it.name.eq_ignore_ascii_case(name))
-                .map(|it| it.ranges.clone()),
+                .find(|condition| condition.name.eq_ignore_ascii_case(name))
+                .map(|condition| condition.ranges.clone()),
         };
+
         let found = items
             .iter()
             .find_map(|item| Some((*item, ranges_of(item)?)));
@@ -121,18 +125,24 @@ impl Selection {
                 }
             )
         })?;
+
         let has_both = |group: &&Item| {
             group.entry.occurs.is_some()
-                && [item.id, first.id]
-                    .iter()
-                    .all(|id| group.descendants().iter().any(|it| it.id == *id))
+                && [item.id, first.id].iter().all(|id| {
+                    group
+                        .descendants()
+                        .iter()
+                        .any(|descendant| descendant.id == *id)
+                })
         };
+
         if item.follows_variable_table || item.is_in_table && !items.iter().any(has_both) {
             return Err(format!(
                 "{} is in another table, or follows a variable one",
                 item.name()
             ));
         }
+
         let range = |(low, high): &(String, String)| {
             Ok((key(item, low, code_page)?, key(item, high, code_page)?))
         };

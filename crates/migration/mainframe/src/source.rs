@@ -44,19 +44,19 @@ pub(crate) type Library<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Whether a line rules out the fixed format: it has no valid indicator, or a level number in the sequence area.
 fn is_free_format(line: &str) -> bool {
-    let (indent, first) = (
-        line.len() - line.trim_start().len(),
-        line.split_whitespace().next().unwrap_or_default(),
-    );
-    let is_level = (1..=2).contains(&first.len()) && first.bytes().all(|it| it.is_ascii_digit());
+    let indent = line.len() - line.trim_start().len();
+    let first = line.split_whitespace().next().unwrap_or_default();
+    let is_level =
+        (1..=2).contains(&first.len()) && first.bytes().all(|byte| byte.is_ascii_digit());
     let is_followed_by_name = line
         .split_whitespace()
         .nth(1)
-        .is_some_and(|it| !it.starts_with(char::is_numeric));
+        .is_some_and(|word| !word.starts_with(char::is_numeric));
     let has_indicator = line
         .chars()
         .nth(SEQUENCE_COLUMNS)
-        .is_none_or(|it| " *-/Dd".contains(it));
+        .is_none_or(|character| " *-/Dd".contains(character));
+
     !has_indicator || indent < SEQUENCE_COLUMNS && is_level && is_followed_by_name
 }
 
@@ -69,18 +69,18 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let numbered = (1..)
         .zip(text.lines())
         .filter(|(_, line)| !line.trim_start().starts_with('*'));
+
     if numbered.clone().any(|(_, line)| is_free_format(line)) {
         return numbered
             .map(|(number, line)| (number, line.to_owned()))
             .collect();
     }
+
     let mut lines: Vec<(usize, String)> = Vec::new();
     for (number, line) in numbered {
         let mut columns = line.chars().skip(SEQUENCE_COLUMNS);
-        let (indicator, code) = (
-            columns.next(),
-            columns.take(CODE_COLUMNS).collect::<String>(),
-        );
+        let indicator = columns.next();
+        let code = columns.take(CODE_COLUMNS).collect::<String>();
         match (indicator, lines.last_mut()) {
             (Some('-'), Some((_, previous))) => {
                 if let Some(literal) = code.trim_start().strip_prefix(['"', '\'']) {
@@ -96,34 +96,37 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
             _ => {}
         }
     }
+
     lines
 }
 
 fn split(file: &str, text: &str) -> Result<Vec<Token>, CopybookError> {
-    let (file, mut tokens) = (Rc::<str>::from(file), Vec::new());
+    let file = Rc::<str>::from(file);
+    let mut tokens = Vec::new();
     for (line, code) in logical_lines(text) {
-        let (token, mut rest) = (
-            |text: &str| Token {
-                text: text.to_owned(),
-                file: file.clone(),
-                line,
-            },
-            code.trim_start(),
-        );
+        let token = |text: &str| Token {
+            text: text.to_owned(),
+            file: file.clone(),
+            line,
+        };
+        let mut rest = code.trim_start();
+
         while !rest.is_empty() && !rest.starts_with("*>") {
             let mut quote = None;
-            let is_end = |it: char| {
-                quote = if quote == Some(it) {
+            let is_end = |character: char| {
+                quote = if quote == Some(character) {
                     None
                 } else {
-                    quote.or("'\"".contains(it).then_some(it))
+                    quote.or("'\"".contains(character).then_some(character))
                 };
-                quote.is_none() && it.is_whitespace()
+                quote.is_none() && character.is_whitespace()
             };
+
             let (word, tail) = rest.split_at(rest.find(is_end).unwrap_or(rest.len()));
             if quote.is_some() {
                 return Err(token("").error("a literal is not terminated"));
             }
+
             let bare = word.strip_suffix(['.', ',', ';']).unwrap_or(word);
             let text = if bare.contains(['"', '\'']) {
                 bare.to_owned()
@@ -138,6 +141,7 @@ fn split(file: &str, text: &str) -> Result<Vec<Token>, CopybookError> {
             rest = tail.trim_start();
         }
     }
+
     Ok(tokens)
 }
 
@@ -160,6 +164,7 @@ fn replace(tokens: &mut [Token], mut operands: &[Token]) -> Result<(), CopybookE
                 );
             }
         };
+
         for Token { text, .. } in &mut *tokens {
             let replaced = match mode {
                 "LEADING" => text.strip_prefix(old).map(|rest| format!("{new}{rest}")),
@@ -169,6 +174,7 @@ fn replace(tokens: &mut [Token], mut operands: &[Token]) -> Result<(), CopybookE
             };
             *text = replaced.unwrap_or_else(|| text.clone());
         }
+
         operands = &clause[3..];
     }
     Ok(())
@@ -188,13 +194,18 @@ pub(crate) fn expand(
             all.push(token);
             continue;
         }
-        let operands: Vec<Token> = tokens.by_ref().take_while(|it| it.text != ".").collect();
+
+        let operands: Vec<Token> = tokens
+            .by_ref()
+            .take_while(|token| token.text != ".")
+            .collect();
         let member = operands
             .first()
-            .map_or("", |it| it.text.trim_matches(['"', '\'']));
+            .map_or("", |token| token.text.trim_matches(['"', '\'']));
         if depth == COPY_DEPTH_MAX || all.len() > TOKENS_MAX {
             return Err(token.error(format!("{member} copies itself, or too much")));
         }
+
         let text = library(member).ok_or_else(|| {
             token.error(format!(
                 "the member {member} was not found; name its directory with --include"
@@ -202,9 +213,14 @@ pub(crate) fn expand(
         })?;
         let start = all.len();
         expand(member, &text, library, depth + 1, all)?;
-        if let Some(index) = operands.iter().position(|it| it.text == "REPLACING") {
+
+        if let Some(index) = operands
+            .iter()
+            .position(|operand| operand.text == "REPLACING")
+        {
             replace(&mut all[start..], &operands[index + 1..])?;
         }
     }
+
     Ok(())
 }

@@ -132,12 +132,10 @@ fn add_columns(
         .areas
         .iter()
         .flat_map(|area| codec.possible(area))
-        .filter(|it| !it.is_filler())
+        .filter(|item| !item.is_filler())
     {
-        let (heading, pointer) = (
-            format!("{heading}{}", item.name()),
-            format!("{pointer}/{}", item.name()),
-        );
+        let heading = format!("{heading}{}", item.name());
+        let pointer = format!("{pointer}/{}", item.name());
         let occurrences = match &item.entry.occurs {
             Some(occurs) => (0..occurs.max)
                 .map(|index| {
@@ -149,6 +147,7 @@ fn add_columns(
                 .collect(),
             None => vec![(heading, pointer)],
         };
+
         for (heading, pointer) in occurrences {
             if item.field.is_some() {
                 columns.push((heading, pointer));
@@ -173,21 +172,23 @@ pub fn decode(
     observer: &mut dyn DecodeObserver,
 ) -> Result<Totals, StreamError> {
     check_length(codec, framing)?;
-    let (mut reader, mut decoder) = (
-        RecordReader::new(input, framing, codec.record_length()),
-        Decoder::new(codec),
-    );
-    let (mut record, mut out, mut columns, mut totals) =
-        (Vec::new(), Vec::new(), Vec::new(), Totals::default());
+    let mut reader = RecordReader::new(input, framing, codec.record_length());
+    let mut decoder = Decoder::new(codec);
+    let mut record = Vec::new();
+    let mut out = Vec::new();
+    let mut columns = Vec::new();
+    let mut totals = Totals::default();
     if format == OutputFormat::Csv {
         add_columns(codec, &codec.root, ("", ""), &mut columns);
         append_row(columns.iter().map(|(heading, _)| heading.clone()), &mut out)?;
     }
+
     let ending = loop {
         match reader.next(&mut record) {
             Ok(true) => totals.bytes = reader.position,
             other => break other,
         }
+
         let start = out.len();
         if let Err(error) = decoder.decode(&record, framing.fixed_length().is_none(), &mut out) {
             out.truncate(start);
@@ -201,6 +202,7 @@ pub fn decode(
             observer.progress(totals);
             continue;
         }
+
         totals.written += 1;
         if format == OutputFormat::Csv {
             let object: Value =
@@ -224,12 +226,14 @@ pub fn decode(
             }
             out.push(b'\n');
         }
+
         if out.len() >= FLUSH_BYTES {
             output.write_all(&out)?;
             out.clear();
             observer.progress(totals);
         }
     };
+
     output.write_all(&out)?;
     output.flush()?;
     Ok(ending.map(|_| totals)?)
@@ -242,11 +246,12 @@ pub fn for_each_record(
     mut visit: impl FnMut(u64, Result<Value, Reject>) -> io::Result<()>,
 ) -> Result<(), StreamError> {
     check_length(codec, framing)?;
-    let (mut reader, mut decoder) = (
-        RecordReader::new(input, framing, codec.record_length()),
-        Decoder::new(codec),
-    );
-    let (mut record, mut json, mut number) = (Vec::new(), Vec::new(), 0);
+    let mut reader = RecordReader::new(input, framing, codec.record_length());
+    let mut decoder = Decoder::new(codec);
+    let mut record = Vec::new();
+    let mut json = Vec::new();
+    let mut number = 0;
+
     while reader.next(&mut record)? {
         number += 1;
         json.clear();
@@ -258,6 +263,7 @@ pub fn for_each_record(
             },
         )?;
     }
+
     Ok(())
 }
 
@@ -269,11 +275,9 @@ pub fn encode(
     progress: &dyn Fn(Totals),
 ) -> Result<Totals, StreamError> {
     check_length(codec, framing)?;
-    let (mut writer, mut line, mut totals) = (
-        RecordWriter::new(output, framing),
-        Vec::new(),
-        Totals::default(),
-    );
+    let mut writer = RecordWriter::new(output, framing);
+    let mut line = Vec::new();
+    let mut totals = Totals::default();
     for number in 1.. {
         line.clear();
         if input
@@ -284,6 +288,7 @@ pub fn encode(
         {
             break;
         }
+
         totals.bytes += line.len() as u64;
         if !line.trim_ascii().is_empty() {
             let object: Map<String, Value> = serde_json::from_slice(&line)
@@ -294,10 +299,12 @@ pub fn encode(
             writer.write(&record, starts_block)?;
             totals.written += 1;
         }
+
         if number % 1_000 == 0 {
             progress(totals);
         }
     }
+
     writer.finish()?;
     Ok(totals)
 }

@@ -51,6 +51,7 @@ impl Conditions {
                 is_numeric,
             });
         }
+
         Ok(Self(conditions))
     }
 
@@ -67,6 +68,7 @@ impl Conditions {
                 Err(cause) => result = Err(Error(cause)),
             }
         }
+
         result
     }
 }

@@ -78,11 +78,13 @@ impl ItemSums {
                     }
                     return Ok(());
                 };
+
                 for (name, text) in values {
                     if let Some(item) = items.get_mut(without_subscripts(name)) {
                         item.add(text);
                     }
                 }
+
                 Ok(())
             })?;
             sums.extend(

@@ -25,6 +25,7 @@ impl Decimal {
         {
             return None;
         }
+
         let mut digits = whole
             .chars()
             .chain(fraction.chars())

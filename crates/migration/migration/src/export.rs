@@ -15,7 +15,8 @@ pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64)
         .fallback
         .as_ref()
         .ok_or_else(|| "the mapping has no `fallback`".to_owned())?;
-    let (templates, mut lines) = (parse_fields(&rule.fields)?, String::new());
+    let templates = parse_fields(&rule.fields)?;
+    let mut lines = String::new();
     let tables: Tables = mapping
         .lookups
         .iter()
@@ -34,10 +35,13 @@ pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64)
                 &Value::Object(items.collect::<Result<Map<_, _>, String>>()?).to_string(),
             );
             lines.push('\n');
+
             Ok(())
         })
         .await?;
-    let ((codec, framing), mut dataset) = (mapping.open(&rule.dataset)?, Vec::new());
+
+    let (codec, framing) = mapping.open(&rule.dataset)?;
+    let mut dataset = Vec::new();
     let totals = encode((&codec, framing), lines.as_bytes(), &mut dataset, &|_| {})
         .map_err(|error| format!("{}: {error}", rule.dataset))?;
     Ok((dataset, totals.written))

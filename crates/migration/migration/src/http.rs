@@ -48,10 +48,8 @@ impl Endpoints {
         key: Option<&str>,
         body: Option<(&str, Vec<u8>)>,
     ) -> Result<Response, Error> {
-        let (started, key) = (
-            Instant::now(),
-            key.map_or_else(|| uuid::Uuid::now_v7().to_string(), str::to_owned),
-        );
+        let started = Instant::now();
+        let key = key.map_or_else(|| uuid::Uuid::now_v7().to_string(), str::to_owned);
         let mut defects = 0;
         loop {
             let failures = self.failures.load(Ordering::Relaxed);
@@ -69,6 +67,7 @@ impl Endpoints {
             if let Some((media_type, body)) = &body {
                 request = request.header(CONTENT_TYPE, *media_type).body(body.clone());
             }
+
             let cause = match request.send().await {
                 Ok(response)
                     if !response.status().is_server_error()
@@ -82,11 +81,13 @@ impl Endpoints {
                 }
                 Err(error) => chain(&error),
             };
+
             if started.elapsed() > RETRY_FOR || defects > DEFECTS_MAX {
                 return Err(Error(format!(
                     "{method} {url}{path} keeps failing: {cause}"
                 )));
             }
+
             self.failures.store(failures + 1, Ordering::Relaxed);
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -116,6 +117,7 @@ impl Endpoints {
     ) -> Result<T, Error> {
         let body = serde_json::to_vec(body).map_err(|error| error.to_string())?;
         let body = (method != Method::GET).then_some(("application/json", body));
+
         // A response can be cut off by the failure that the retries are for.
         let mut attempts = 0..2;
         loop {
@@ -139,7 +141,8 @@ impl Endpoints {
 }
 
 async fn describe(response: Response) -> String {
-    let (status, path) = (response.status(), response.url().path().to_owned());
+    let status = response.status();
+    let path = response.url().path().to_owned();
     response.json::<Problem>().await.map_or_else(
         |_| format!("{path} responds with {status}"),
         |problem| problem.detail,

@@ -189,6 +189,7 @@ impl Dataset {
             CodePage::load(self.code_page.unwrap_or(37))?,
             &options,
         )?;
+
         let format = match (
             self.records.as_deref().unwrap_or("fixed"),
             self.record_length,
@@ -203,6 +204,7 @@ impl Dataset {
             ("bdw", _) => RecordFormat::Blocked,
             _ => return Err("records: must be fixed, rdw or bdw".to_owned()),
         };
+
         Ok((
             codec,
             Framing {
@@ -225,6 +227,7 @@ impl Mapping {
         let mut mapping: Self = serde_saphyr::from_str(&text(path)?)
             .map_err(|error| format!("{}: {error}", path.display()))?;
         let copybooks = RefCell::new(std::mem::take(&mut mapping.copybooks));
+
         for Dataset { copybook, .. } in mapping.datasets.values() {
             let file = path.with_file_name(copybook);
             let library = |member: &str| {
@@ -234,12 +237,14 @@ impl Mapping {
                     .insert(member.to_owned(), text.clone());
                 Some(text)
             };
+
             if !copybooks.borrow().contains_key(copybook) {
                 let text = text(&file)?;
                 Layout::parse(copybook, &text, &library).map_err(|error| error.to_string())?;
                 copybooks.borrow_mut().insert(copybook.clone(), text);
             }
         }
+
         mapping.copybooks = copybooks.into_inner();
         mapping
             .validate()
@@ -259,6 +264,7 @@ impl Mapping {
             .copybooks
             .get(&dataset.copybook)
             .ok_or_else(|| format!("copybooks lacks {:?}", dataset.copybook))?;
+
         let layout = Layout::parse(&dataset.copybook, text, &|member| {
             self.copybooks.get(member).cloned()
         });
@@ -279,12 +285,13 @@ impl Mapping {
         };
         let missing: Vec<&str> = types
             .iter()
-            .map(|it| it.name.as_str())
+            .map(|record_type| record_type.name.as_str())
             .filter(is_missing)
             .collect();
         if missing.is_empty() {
             return Ok(());
         }
+
         Err(format!(
             "the mapping has no rule for the record types {}; add rules, or give the reasons under `omitted`",
             missing.join(", ")
@@ -306,6 +313,7 @@ impl Mapping {
             .values()
             .flat_map(|total| &total.items)
             .filter_map(|item| Some(item.rsplit_once('.')?.0));
+
         self.records
             .iter()
             .map(|rule| rule.dataset.as_str())
@@ -337,6 +345,7 @@ impl Mapping {
             .flat_map(Template::inputs)
             .flat_map(|(_, tables)| tables)
             .collect();
+
         self.lookups
             .iter()
             .filter(|(name, _)| used.contains(&name.as_str()))
@@ -358,6 +367,7 @@ impl Mapping {
             self.check_template(text, rows.as_deref())
                 .map_err(|error| format!("{place}: {error}"))?;
         }
+
         Ok(())
     }
 
@@ -378,6 +388,7 @@ impl Mapping {
             let Some(format) = elementary_item(rows, without_subscripts(item))?.number else {
                 continue;
             };
+
             let mut keys = self.lookups[table].values.keys();
             if let Some(key) = keys.find(|key| *key != ANY_KEY && !has_format(key, format)) {
                 let form = match format {
@@ -396,12 +407,14 @@ impl Mapping {
         if total.items.is_empty() || total.fields.is_empty() {
             return Err(Error("needs `items` and `fields`".to_owned()));
         }
+
         for item in &total.items {
             let (dataset, name) = item
                 .rsplit_once('.')
                 .ok_or_else(|| format!("write {item:?} as DATASET.ITEM"))?;
             elementary_item(&self.layout(dataset)?.1.rows(), name)?;
         }
+
         Ok(())
     }
 
@@ -419,6 +432,7 @@ impl Mapping {
             }
             self.open(name)?;
         }
+
         for (name, table) in &self.lookups {
             self.check(
                 &format!("lookups.{name}"),
@@ -426,6 +440,7 @@ impl Mapping {
                 table.when.keys().chain([&table.key, &table.value]),
             )?;
         }
+
         for (index, rule) in self.records.iter().enumerate() {
             self.check(
                 &format!("records[{index}]"),
@@ -435,24 +450,29 @@ impl Mapping {
             self.conditions(&rule.dataset, &rule.when)
                 .map_err(|error| format!("records[{index}]: {error}"))?;
         }
+
         for (name, total) in &self.control_totals {
             self.check_control_total(total)
                 .map_err(|error| format!("control_totals.{name}: {error}"))?;
         }
+
         if let Some(rule) = &self.fallback {
             self.check("fallback", Some(&rule.dataset), [])?;
             self.check("fallback", None, rule.fields.values())?;
         }
+
         if let Some(rule) = &self.replay {
             self.check("replay", Some(&rule.dataset), rule.templates())?;
         }
-        let is_invalid = |it: &BreakExplanation| {
-            it.reason.trim().is_empty()
-                || it
+
+        let is_invalid = |explanation: &BreakExplanation| {
+            explanation.reason.trim().is_empty()
+                || explanation
                     .up_to
                     .as_ref()
                     .is_some_and(|limit| Decimal::parse(limit).is_none())
         };
+
         match self.explained.iter().position(is_invalid) {
             Some(index) => Err(format!(
                 "explained[{index}]: needs a reason, and `up_to` must be a decimal"
@@ -470,7 +490,7 @@ impl ReplayRule {
         let requests = self
             .requests
             .iter()
-            .flat_map(|it| it.when.keys().chain([&it.path, &it.body]));
+            .flat_map(|request| request.when.keys().chain([&request.path, &request.body]));
         [&self.id, &self.outcome, &self.affects]
             .into_iter()
             .chain(requests)

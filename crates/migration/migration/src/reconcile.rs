@@ -95,6 +95,7 @@ impl Reconciliation {
             "{} unexplained, {} explained",
             self.unexplained, self.explained
         );
+
         let counts = self.counts.iter().map(|(kind, (read, found))| {
             verdict(
                 format!("{kind} records"),
@@ -105,6 +106,7 @@ impl Reconciliation {
                 ),
             )
         });
+
         let residuals = self
             .residuals
             .iter()
@@ -125,6 +127,7 @@ impl Reconciliation {
                 )
             },
         );
+
         std::iter::once(verdict(
             "no unexplained break".to_owned(),
             self.unexplained == 0,
@@ -164,20 +167,21 @@ impl Comparison<'_> {
             .explained
             .iter()
             .filter(|_| is_explainable)
-            .find(|it| {
+            .find(|explanation| {
                 let is_within =
                     |limit: &String| difference.is_some() && difference <= Decimal::parse(limit);
-                (&it.kind, &it.field) == (&found.kind, &found.field)
-                    && it.key.as_ref().is_none_or(|key| *key == found.key)
-                    && it.up_to.as_ref().is_none_or(is_within)
+                (&explanation.kind, &explanation.field) == (&found.kind, &found.field)
+                    && explanation.key.as_ref().is_none_or(|key| *key == found.key)
+                    && explanation.up_to.as_ref().is_none_or(is_within)
             });
+
         *if explanation.is_some() {
             &mut self.result.explained
         } else {
             &mut self.result.unexplained
         } += 1;
         self.observer.found(Break {
-            explanation: explanation.map(|it| it.reason.clone()),
+            explanation: explanation.map(|explanation| explanation.reason.clone()),
             ..found
         })
     }
@@ -218,7 +222,7 @@ impl Comparison<'_> {
                 field: field.to_owned(),
                 source: source_text.to_owned(),
                 target: target.to_owned(),
-                difference: difference.map(|it| it.to_string()),
+                difference: difference.map(|difference| difference.to_string()),
                 explanation: None,
             };
         self.add_to_totals((index, kind), 0, source);
@@ -244,6 +248,7 @@ impl Comparison<'_> {
             if actual == expected {
                 continue;
             }
+
             let is_number = kind.amounts.contains(name) || kind.numbers.contains(name);
             let difference = Decimal::parse(actual)
                 .zip(Decimal::parse(expected))
@@ -332,6 +337,7 @@ impl Comparison<'_> {
             if !is_defective {
                 self.result.totals.push(total.clone());
             }
+
             if is_defective || source != target {
                 let Total {
                     kind,
@@ -367,16 +373,15 @@ impl Comparison<'_> {
             counts.1 + found as u64,
         );
         self.observer.progress(&kind.name, counts.0);
+
         for rejection in &chunk.rejections {
             let key = rejection
                 .key
                 .clone()
                 .unwrap_or_else(|| format!("{}#{}", chunk.dataset, rejection.record));
-            let (kind, field, source) = (
-                kind.name.clone(),
-                RECORD.to_owned(),
-                rejection.reason.clone(),
-            );
+            let kind = kind.name.clone();
+            let field = RECORD.to_owned();
+            let source = rejection.reason.clone();
             self.report(
                 Break {
                     kind,
@@ -389,6 +394,7 @@ impl Comparison<'_> {
                 true,
             )?;
         }
+
         Ok(())
     }
 
@@ -399,14 +405,13 @@ impl Comparison<'_> {
         types: &[RecordType],
         mut expected: BTreeMap<(usize, String), Fields>,
     ) -> Result<(), Error> {
-        let (mut actual, mut residuals) = (
-            BTreeMap::<_, Fields>::new(),
-            BTreeMap::<String, Decimal>::new(),
-        );
+        let mut actual = BTreeMap::<_, Fields>::new();
+        let mut residuals = BTreeMap::<String, Decimal>::new();
         let number = |text: &str| {
             Decimal::parse(text)
                 .ok_or_else(|| format!("the application reports the invalid total {text:?}"))
         };
+
         for unit in target.totals().await? {
             for (name, share) in &unit.residuals {
                 *residuals.entry(name.clone()).or_default() += number(share)?;
@@ -428,11 +433,13 @@ impl Comparison<'_> {
                 }
             }
         }
+
         for (key, record) in &actual {
             expected
                 .entry(key.clone())
                 .or_insert_with(|| key_fields(&types[key.0], record));
         }
+
         for (key, source) in expected {
             let kind = &types[key.0];
             let zeros = || {
@@ -451,9 +458,11 @@ impl Comparison<'_> {
                 Some(&actual.remove(&key).unwrap_or_else(zeros)),
             )?;
         }
+
         for (name, sum) in residuals {
             if sum != Decimal::default() {
-                let (kind, target) = ("residual".to_owned(), sum.to_string());
+                let kind = "residual".to_owned();
+                let target = sum.to_string();
                 self.report(
                     Break {
                         kind,
@@ -468,6 +477,7 @@ impl Comparison<'_> {
             }
             self.result.residuals.insert(name, sum.to_string());
         }
+
         Ok(())
     }
 
@@ -477,10 +487,12 @@ impl Comparison<'_> {
         for (kind, count) in target.counts().await?.into_iter().flatten() {
             *stored.entry(kind).or_default() += count;
         }
+
         for (kind, count) in stored {
             let matched = self.result.counts.get(&kind).map_or(0, |(_, found)| *found);
             if count > matched {
-                let (field, difference) = ("count".to_owned(), Some((count - matched).to_string()));
+                let field = "count".to_owned();
+                let difference = Some((count - matched).to_string());
                 self.report(
                     Break {
                         kind,
@@ -494,6 +506,7 @@ impl Comparison<'_> {
                 )?;
             }
         }
+
         Ok(())
     }
 
@@ -554,12 +567,11 @@ pub async fn reconcile(
         stored_sums: FieldSums::default(),
         sums: BTreeMap::new(),
     };
-    let (mut chunks, mut totals) = (extract.stream(&types), BTreeMap::new());
+    let mut chunks = extract.stream(&types);
+    let mut totals = BTreeMap::new();
     while let Some(chunk) = chunks.recv().await.transpose()? {
-        let (kind, records) = (
-            &types[chunk.kind],
-            chunk.records.iter().map(|(_, record)| record),
-        );
+        let kind = &types[chunk.kind];
+        let records = chunk.records.iter().map(|(_, record)| record);
         match kind.role {
             RecordRole::Total | RecordRole::Transient if scope == Scope::Records => {}
             RecordRole::Total => {

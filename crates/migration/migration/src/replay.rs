@@ -64,16 +64,12 @@ struct Transaction {
 
 /// Maps the whole file before anything is sent, because a skipped transaction would falsify all later ones.
 fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String> {
-    let (tables, mut transactions, mut ids) = (
-        extract.tables(rule.templates())?,
-        Vec::new(),
-        BTreeSet::new(),
-    );
-    let (id, outcome, affects) = (
-        Template::parse(&rule.id)?,
-        Template::parse(&rule.outcome)?,
-        Template::parse(&rule.affects)?,
-    );
+    let tables = extract.tables(rule.templates())?;
+    let mut transactions = Vec::new();
+    let mut ids = BTreeSet::new();
+    let id = Template::parse(&rule.id)?;
+    let outcome = Template::parse(&rule.outcome)?;
+    let affects = Template::parse(&rule.affects)?;
     let requests = rule.requests.iter().map(|request| {
         let when = extract.mapping.conditions(&rule.dataset, &request.when)?;
         Ok((
@@ -82,6 +78,7 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
             Template::parse(&request.body)?,
         ))
     });
+
     let requests = requests.collect::<Result<Vec<_>, String>>()?;
     let escape = |value: &str, out: &mut String| {
         let quoted = serde_json::Value::from(value).to_string();
@@ -121,13 +118,16 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
                 body,
             })
         };
+
         let transaction = map().map_err(|cause| format!("record {record}: {cause}"))?;
         if !ids.insert(transaction.legacy.id.clone()) {
             return Err(format!("record {record}: its ID duplicates an earlier one"));
         }
+
         transactions.push(transaction);
         Ok(())
     })?;
+
     Ok(transactions)
 }
 
@@ -145,10 +145,9 @@ pub async fn replay(
         .replay
         .as_ref()
         .ok_or_else(|| "the mapping has no `replay`".to_owned())?;
-    let (mut report, mut causes_by_key) = (
-        ReplayReport::default(),
-        BTreeMap::<String, BTreeSet<String>>::new(),
-    );
+    let mut report = ReplayReport::default();
+    let mut causes_by_key = BTreeMap::<String, BTreeSet<String>>::new();
+
     for Transaction { legacy, path, body } in read(extract, rule)? {
         let key = format!("{day}-{}", legacy.id);
         let response = target
@@ -160,6 +159,7 @@ pub async fn replay(
                 Some(("application/json", body.into_bytes())),
             )
             .await?;
+
         let outcome = match response.status() {
             status if status.is_success() => POSTED.to_owned(),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
@@ -172,6 +172,7 @@ pub async fn replay(
                 .await
                 .map_or_else(|_| status.to_string(), |problem| problem.code),
         };
+
         observer.progress("transaction", legacy.record);
         *report.legacy.entry(legacy.legacy.clone()).or_default() += 1;
         *report.target.entry(outcome.clone()).or_default() += 1;
@@ -188,8 +189,10 @@ pub async fn replay(
             });
         }
     }
+
     reconcile(extract, target, Scope::Records, &mut report.breaks).await?;
     report.breaks.retain(|found| found.explanation.is_none());
+
     let none = BTreeSet::from([NO_CAUSE.to_owned()]);
     for found in &report.breaks {
         for cause in causes_by_key
@@ -201,5 +204,6 @@ pub async fn replay(
         }
         observer.found(found.clone())?;
     }
+
     Ok(report)
 }

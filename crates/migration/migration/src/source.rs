@@ -127,6 +127,7 @@ impl Chunk {
                 rejections: Vec::new(),
             });
         }
+
         Ok(chunks)
     }
 }
@@ -172,12 +173,14 @@ impl Extract {
         dataset: &str,
         mut visit: impl FnMut(u64, Result<&Values, Reject>) -> Result<(), String>,
     ) -> Result<(), String> {
-        let ((codec, framing), path) = (self.mapping.open(dataset)?, self.dir.join(dataset));
+        let (codec, framing) = self.mapping.open(dataset)?;
+        let path = self.dir.join(dataset);
         let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
         let file = File::open(&path).map_err(|error| failed(&error))?;
         framing
             .check_size(file.metadata().map_err(|error| failed(&error))?.len())
             .map_err(|error| failed(&error))?;
+
         let flattener = Flattener::new(&self.mapping.layout(dataset)?.1);
         let mut values = Values::new();
         let result = for_each_record(
@@ -188,6 +191,7 @@ impl Extract {
                 visit(number, record.map(|()| &values)).map_err(io::Error::other)
             },
         );
+
         result.map_err(|error| failed(&error))
     }
 
@@ -197,13 +201,12 @@ impl Extract {
         &self,
         templates: impl Iterator<Item = &'t String>,
     ) -> Result<Tables, String> {
-        let (mut tables, none) = (Tables::new(), Tables::new());
+        let mut tables = Tables::new();
+        let none = Tables::new();
         for (name, table) in self.mapping.tables_of(templates) {
-            let (mut entries, key, value) = (
-                Values::new(),
-                Template::parse(&table.key)?,
-                Template::parse(&table.value)?,
-            );
+            let mut entries = Values::new();
+            let key = Template::parse(&table.key)?;
+            let value = Template::parse(&table.value)?;
             if let Some(dataset) = &table.dataset {
                 let conditions = self.mapping.conditions(dataset, &table.when)?;
                 self.read(dataset, |number, values| {
@@ -217,6 +220,7 @@ impl Extract {
                     {
                         return Ok(());
                     }
+
                     let value = value.render(values, &none).map_err(failed)?;
                     let earlier =
                         entries.insert(key.render(values, &none).map_err(failed)?, value.clone());
@@ -229,21 +233,26 @@ impl Extract {
                         })
                 })?;
             }
+
             entries.extend(table.values.clone());
             tables.insert(name.clone(), entries);
         }
+
         Ok(tables)
     }
 
     /// Starts a thread that maps the extract. An error is its last item.
     pub(crate) fn stream(&self, types: &[RecordType]) -> mpsc::Receiver<Result<Chunk, Error>> {
-        let ((sender, receiver), extract, types) = (mpsc::channel(2), self.clone(), types.to_vec());
+        let (sender, receiver) = mpsc::channel(2);
+        let extract = self.clone();
+        let types = types.to_vec();
         tokio::task::spawn_blocking(move || {
             let emit = |chunk| {
                 sender
                     .blocking_send(Ok(chunk))
                     .map_err(|_| "the pass was cancelled".to_owned())
             };
+
             // A panic must not look like the end of the extract.
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                 extract.map(&types, &emit)
@@ -254,6 +263,7 @@ impl Extract {
                 let _ = sender.blocking_send(Err(Error(error)));
             }
         });
+
         receiver
     }
 
@@ -286,6 +296,7 @@ impl Extract {
                 fields: parse_fields(fields)?,
             });
         }
+
         rules.sort_by_key(|rule| rule.kind);
         Ok(rules)
     }
@@ -448,6 +459,7 @@ impl KeySets {
         if self.seen.entry(kind.name.clone()).or_default().insert(hash) {
             return Ok(());
         }
+
         Err(Error(format!(
             "{}: duplicates an earlier record",
             kind.key.join("/")

@@ -36,6 +36,7 @@ impl Target {
         if units.is_empty() {
             return Err(Error("the application has no unit".to_owned()));
         }
+
         if import.is_empty()
             || !import
                 .bytes()
@@ -45,6 +46,7 @@ impl Target {
                 "the name of an import has only letters, digits and '-', unlike {import:?}"
             )));
         }
+
         Ok(Self {
             gateways,
             units,
@@ -233,6 +235,7 @@ impl Target {
             shares[unit.ok_or_else(|| format!("no unit owns slot {}", slot.get()))?]
                 .push((index, record));
         }
+
         let each = |(unit, mut share): (usize, Vec<(usize, Fields)>)| async move {
             let mut responses = Vec::new();
             while !share.is_empty() {
@@ -247,8 +250,10 @@ impl Target {
                     self.call(unit, Method::POST, suffix, &batch).await?,
                 ));
             }
+
             Ok::<_, Error>(responses)
         };
+
         Ok(try_join_all(shares.into_iter().enumerate().map(each))
             .await?
             .into_iter()
@@ -272,6 +277,7 @@ impl Target {
                 .into_iter()
                 .filter_map(move |(index, reason)| Some((*indexes.get(index)?, reason)))
         });
+
         Ok(rejected.collect())
     }
 
@@ -291,6 +297,7 @@ impl Target {
                 .zip(found)
                 .for_each(|(index, record)| stored[index] = record);
         }
+
         Ok(stored)
     }
 }

@@ -101,6 +101,7 @@ impl Template {
             ));
             text = after;
         }
+
         parts.extend((!text.is_empty()).then(|| Part::Text(text.to_owned())));
         Ok(Self(parts))
     }
@@ -111,13 +112,15 @@ impl Template {
             let Part::Field(name, filters) = part else {
                 return None;
             };
-            let tables = filters.iter().filter_map(|it| {
-                if let Filter::Lookup(table) = it {
+
+            let tables = filters.iter().filter_map(|filter| {
+                if let Filter::Lookup(table) = filter {
                     Some(table.as_str())
                 } else {
                     None
                 }
             });
+
             Some((name.as_str(), tables.collect()))
         })
     }
@@ -175,6 +178,7 @@ impl Template {
                 }
             }
         }
+
         Ok(out)
     }
 }
@@ -197,6 +201,7 @@ mod tests {
             ("E", "20240229"),
             ("N", "7"),
         ]);
+
         let tables = Tables::from([
             ("t".to_owned(), pairs(&[("7", "seven")])),
             ("u".to_owned(), pairs(&[(ANY_KEY, "other")])),
@@ -218,7 +223,8 @@ mod tests {
             ("${B}", Err("B: is not part of this record")),
             ("${A", Err("a `${` lacks its `}`")),
         ] {
-            let actual = Template::parse(template).and_then(|it| it.render(&values, &tables));
+            let actual =
+                Template::parse(template).and_then(|template| template.render(&values, &tables));
             assert_eq!(
                 actual.as_deref().map_err(String::as_str),
                 expected,

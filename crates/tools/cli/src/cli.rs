@@ -167,7 +167,9 @@ struct Cli {
 /// Builds the command tree. clap has no headings for subcommands, so the help template lists them itself.
 pub fn command() -> clap::Command {
     let cli = Cli::command();
-    let (header, mut list, mut previous) = (*cli.get_styles().get_header(), String::new(), "");
+    let header = *cli.get_styles().get_header();
+    let mut list = String::new();
+    let mut previous = "";
     for (subcommand, &(heading, _)) in cli
         .get_subcommands()
         .zip(HEADINGS)
@@ -183,6 +185,7 @@ pub fn command() -> clap::Command {
             subcommand.get_about().unwrap_or_default()
         );
     }
+
     cli.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\n{header}Global options:{header:#}\n{{options}}{{after-help}}"
     ))
@@ -196,6 +199,7 @@ pub fn main() -> ExitCode {
     {
         return exit_code;
     }
+
     let cli = Cli::from_arg_matches(&command().get_matches_from(args))
         .unwrap_or_else(|error| error.exit());
     let Err(failure) =
@@ -203,12 +207,15 @@ pub fn main() -> ExitCode {
     else {
         return ExitCode::SUCCESS;
     };
-    let (paint, mut stderr) = (Paint::stderr(), std::io::stderr());
+
+    let paint = Paint::stderr();
+    let mut stderr = std::io::stderr();
     if !failure.message().is_empty() {
         let _ = writeln!(stderr, "{} {failure}", paint.red("error:"));
     }
     if let Some(hint) = &failure.hint {
         let _ = writeln!(stderr, "{} {hint}", paint.cyan("hint:"));
     }
+
     ExitCode::from(failure.exit_code)
 }

@@ -73,10 +73,12 @@ impl Context {
         if self.globals.control.is_empty() && !is_installed_host(&self.data) {
             return Ok(self.data.clone());
         }
+
         let dir = xdg_dir("XDG_STATE_HOME", ".local/state")?;
         for path in ["run", "evidence"].map(|name| dir.join(name)) {
             std::fs::create_dir_all(&path).map_err(Failure::file("create", &path))?;
         }
+
         Ok(dir)
     }
 
@@ -185,5 +187,5 @@ fn run<T>(
 /// Completes on SIGTERM or SIGINT. Must be called within a runtime.
 pub fn shutdown_signal() -> Result<impl Future<Output = ()> + Send, Failure> {
     dujiang_service::shutdown_signal()
-        .map_err(|e| Failure::because("cannot install signal handlers", &e))
+        .map_err(|error| Failure::because("cannot install signal handlers", &error))
 }

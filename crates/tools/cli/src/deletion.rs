@@ -36,13 +36,14 @@ pub(crate) async fn delete(
         .precondition(revision.map(Precondition::Revision))
         .send()
         .await?;
+
     let outcome = match response.status() {
         StatusCode::ACCEPTED if args.dry_run => "requires approval",
         StatusCode::ACCEPTED => {
             let pending = response
                 .json()
                 .await
-                .map_err(|e| Failure::because("cannot decode the response", &e))?;
+                .map_err(|error| Failure::because("cannot decode the response", &error))?;
             return args
                 .output
                 .print(&pending, || operations::print(&pending, Format::Table));
@@ -50,6 +51,7 @@ pub(crate) async fn delete(
         StatusCode::OK => "is marked for deletion",
         _ => "deleted",
     };
+
     let result: Value =
         json!({"kind": plural, "name": name, "deleted": outcome == "deleted" && !args.dry_run});
     args.output.print(&result, || {

@@ -12,8 +12,8 @@ pub(crate) async fn operations_of(
     is_wanted: impl Fn(&OperationSpec) -> bool,
 ) -> Result<Vec<Operation>, Failure> {
     let mut all = client.resources::<OperationSpec>().list(None).await?;
-    all.retain(|it| it.spec.target.name == pipeline && is_wanted(&it.spec));
-    all.sort_by_key(|it| it.metadata.created_at);
+    all.retain(|operation| operation.spec.target.name == pipeline && is_wanted(&operation.spec));
+    all.sort_by_key(|operation| operation.metadata.created_at);
     Ok(all)
 }
 

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use dujiang_install::Failure;
 use dujiang_diskimage::{Level, Target};
 use dujiang_iaas::kinds::MachineType;
+use dujiang_install::Failure;
 use tempfile::TempDir;
 
 use crate::output::Paint;
@@ -24,19 +24,18 @@ pub(crate) fn convert(
     gib_max: u64,
 ) -> Result<Converted, Failure> {
     let directory = tempfile::tempdir()
-        .map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
-    let (progress, target) = (
-        Progress::new(),
-        if kind == MachineType::Container {
-            Target::Container
-        } else {
-            Target::VirtualMachine
-        },
-    );
+        .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
+    let progress = Progress::new();
+    let target = if kind == MachineType::Container {
+        Target::Container
+    } else {
+        Target::VirtualMachine
+    };
     let prepared =
         dujiang_diskimage::prepare(source, target, gib_max << 30, directory.path(), &|step| {
             progress.update(step);
         });
+
     let prepared = prepared.map_err(|error| {
         Failure::usage(format!(
             "{}: {}",
@@ -45,12 +44,14 @@ pub(crate) fn convert(
         ))
     })?;
     progress.clear();
+
     let mut table = Table::new(&["CHECK", "RESULT", "DETAIL"]);
     table.row([
         "format".into(),
         Cell::new("pass", Tone::Good),
         prepared.report.format.as_str().into(),
     ]);
+
     for check in &prepared.report.checks {
         let result = match check.level {
             Level::Pass => Cell::new("pass", Tone::Good),
@@ -59,12 +60,14 @@ pub(crate) fn convert(
         };
         table.row([check.name.into(), result, check.detail.as_str().into()]);
     }
+
     eprint!("{}", table.wrapped(100).render(Paint::stderr()));
     if !prepared.report.passed() {
         return Err(Failure::rejected(
             "the preflight checks failed; nothing was changed",
         ));
     }
+
     Ok(Converted {
         file: prepared.file,
         _directory: directory,

@@ -27,6 +27,7 @@ pub(crate) async fn edit<K: Kind>(
             .map(|old| old.metadata.labels.clone())
             .unwrap_or_default();
         let document = json!({"metadata": {"labels": labels}, "spec": change(old)?});
+
         match client
             .dynamic(K::PLURAL)
             .put(name, &document, Some(precondition))

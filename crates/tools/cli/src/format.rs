@@ -64,6 +64,7 @@ mod tests {
             [0, 1023, 1024, 5 << 20, 3 << 40].map(bytes),
             ["0 B", "1023 B", "1 KiB", "5 MiB", "3 TiB"]
         );
+
         let value = ReplicationLag {
             bytes: 2_048,
             lag_ms: 1_450,
@@ -77,8 +78,13 @@ mod tests {
             }),
             "2 KiB, 1.4 s"
         );
-        let ages = [10, 119, 600, 7_200, -50]
-            .map(|s| age(Timestamp::from_second(s).unwrap(), Timestamp::UNIX_EPOCH));
+
+        let ages = [10, 119, 600, 7_200, -50].map(|seconds| {
+            age(
+                Timestamp::from_second(seconds).unwrap(),
+                Timestamp::UNIX_EPOCH,
+            )
+        });
         assert_eq!(ages, ["10 s", "119 s", "10 min", "2 h", "0 s"]);
     }
 }

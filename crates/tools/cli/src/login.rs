@@ -36,14 +36,16 @@ pub fn http(ca_file: Option<&Path>) -> Result<reqwest::ClientBuilder, Failure> {
     let Some(file) = ca_file else {
         return Ok(plain_http_client());
     };
-    let file_error = |e: &dyn std::error::Error| {
+
+    let file_error = |error: &dyn std::error::Error| {
         Failure::because(
             format!("cannot load the CA certificate {}", file.display()),
-            e,
+            error,
         )
     };
-    let text = std::fs::read_to_string(file).map_err(|e| file_error(&e))?;
-    anonymous_http_client(&text).map_err(|e| file_error(&e))
+    let text = std::fs::read_to_string(file).map_err(|error| file_error(&error))?;
+
+    anonymous_http_client(&text).map_err(|error| file_error(&error))
 }
 
 impl std::fmt::Debug for Login {
@@ -72,14 +74,16 @@ impl Login {
         let Ok(file) = Self::file() else {
             return Ok(None);
         };
-        let file_error = |e: &dyn std::error::Error| {
-            Failure::because(format!("cannot read {}", file.display()), e)
+
+        let file_error = |error: &dyn std::error::Error| {
+            Failure::because(format!("cannot read {}", file.display()), error)
         };
         let mode = match std::fs::metadata(&file) {
             Ok(metadata) => metadata.permissions().mode(),
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(file_error(&error)),
         };
+
         if mode & OTHERS != 0 {
             return Err(Failure::usage(format!(
                 "{} contains a token and is accessible to other users",
@@ -87,29 +91,30 @@ impl Login {
             ))
             .hint("run `dujiang logout`, then `dujiang login`"));
         }
-        let bytes = std::fs::read(&file).map_err(|e| file_error(&e))?;
+
+        let bytes = std::fs::read(&file).map_err(|error| file_error(&error))?;
         serde_json::from_slice(&bytes)
             .map(Some)
-            .map_err(|e| file_error(&e))
+            .map_err(|error| file_error(&error))
     }
 
     /// Stores the login.
     pub fn write(&self) -> Result<(), Failure> {
         let file = Self::file()?;
-        let file_error = |e: &dyn std::error::Error| {
-            Failure::because(format!("cannot write {}", file.display()), e)
+        let file_error = |error: &dyn std::error::Error| {
+            Failure::because(format!("cannot write {}", file.display()), error)
         };
-        let text = serde_json::to_vec_pretty(self).map_err(|e| file_error(&e))?;
+        let text = serde_json::to_vec_pretty(self).map_err(|error| file_error(&error))?;
         let dir = files::parent(&file);
         files::create_private_dir(dir)
             .and_then(|()| files::write_durably(&file, &text, files::MODE_SECRET))
-            .map_err(|e| file_error(&e))
+            .map_err(|error| file_error(&error))
     }
 
     /// Deletes the login file.
     pub fn delete() -> Result<(), Failure> {
         let file = Self::file()?;
         files::remove_file(&file)
-            .map_err(|e| Failure::because(format!("cannot delete {}", file.display()), &e))
+            .map_err(|error| Failure::because(format!("cannot delete {}", file.display()), &error))
     }
 }

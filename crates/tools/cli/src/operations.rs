@@ -65,12 +65,14 @@ pub(crate) fn start(
     options: &StartOptions,
     context: &Context,
 ) -> Result<(), Failure> {
-    let (client, format) = (context.client()?, options.follow.output);
+    let client = context.client()?;
+    let format = options.follow.output;
     let path = if options.dry_run {
         "/v1/operations?dry_run=true"
     } else {
         "/v1/operations"
     };
+
     context.block_on(async {
         let response: OperationResponse = client.post(path, spec).await?;
         let needs_approval = response.operation.status.state == OperationState::Awaiting;
@@ -81,6 +83,7 @@ pub(crate) fn start(
                 "be accepted"
             };
             output::line(format_args!("{} would {outcome} (dry run)", spec.kind))?;
+
             let summary = response
                 .operation
                 .status
@@ -110,7 +113,7 @@ pub(crate) async fn run_inline<T: DeserializeOwned>(
     let result = serde_json::from_value(operation.status.result.clone().unwrap_or_default());
     Ok((
         operation,
-        result.map_err(|e| Failure::because("cannot decode the operation's result", &e))?,
+        result.map_err(|error| Failure::because("cannot decode the operation's result", &error))?,
     ))
 }
 
@@ -120,7 +123,9 @@ pub(crate) async fn follow(
     mut operation: Operation,
     options: &FollowOptions,
 ) -> Result<(), Failure> {
-    let (name, progress, started) = (operation.name().to_owned(), Progress::new(), Instant::now());
+    let name = operation.name().to_owned();
+    let progress = Progress::new();
+    let started = Instant::now();
     let mut printed = 0;
     loop {
         let status = &operation.status;
@@ -135,12 +140,14 @@ pub(crate) async fn follow(
             let label = Paint::stdout().cyan(format_args!("{}:", event.name));
             output::line(format_args!("{offset:>6} ms  {label} {}", event.reason))?;
         }
+
         printed = status.events.len();
         let awaits_user =
             status.paused && status.abort.is_none() && rollout_of(&operation.spec).is_some();
         if status.state.is_finished() || awaits_user {
             break;
         }
+
         if started.elapsed() > options.timeout {
             return Err(Failure::failed(format!(
                 "{name} has not finished after {} s",
@@ -148,9 +155,11 @@ pub(crate) async fn follow(
             ))
             .hint(format!("continue with `dujiang operation watch {name}`")));
         }
+
         progress.update(format_args!("{name} is {}", state(&operation)));
         tokio::time::sleep((started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
             .await;
+
         // An operation survives a restart of the control plane, so keep polling.
         match client
             .get(&format!("/v1/operations/{name}"))
@@ -161,10 +170,12 @@ pub(crate) async fn follow(
             response => operation = response?,
         }
     }
+
     progress.clear();
     if options.output == Format::Json {
         output::json(&operation)?;
     }
+
     if operation.status.state == OperationState::Failed {
         let reason = operation
             .status
@@ -173,6 +184,7 @@ pub(crate) async fn follow(
             .map_or("no reason was recorded", |event| &event.reason);
         return Err(Failure::failed(format!("{name} failed: {reason}")));
     }
+
     Ok(())
 }
 
@@ -194,10 +206,13 @@ pub(crate) fn print(response: &OperationResponse, format: Format) -> Result<(), 
     if format == Format::Json {
         return output::json(response);
     }
-    let (name, status) = (response.operation.name(), &response.operation.status);
+
+    let name = response.operation.name();
+    let status = &response.operation.status;
     if let Some(event) = status.events.last() {
         output::line(format_args!("{name} {}: {}", event.name, event.reason))?;
     }
+
     let pending_approval = status
         .approval
         .as_ref()
@@ -211,9 +226,11 @@ pub(crate) fn print(response: &OperationResponse, format: Format) -> Result<(), 
             "follow it with: dujiang operation watch {name}"
         ))?;
     }
+
     let Some(share) = &response.password_share else {
         return Ok(());
     };
+
     let position = if pending_approval.is_some() {
         "first"
     } else {
@@ -222,5 +239,6 @@ pub(crate) fn print(response: &OperationResponse, format: Format) -> Result<(), 
     output::line(format_args!(
         "{position} share of the one-time password, shown only once: {share}"
     ))?;
+
     output::line("the user signs in with both shares, joined by a hyphen")
 }

@@ -25,9 +25,9 @@ pub fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     stdout
         .write_all(bytes)
         .and_then(|()| stdout.flush())
-        .map_err(|e| match e.kind() {
+        .map_err(|error| match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::silent(0),
-            _ => Failure::because("cannot write to standard output", &e),
+            _ => Failure::because("cannot write to standard output", &error),
         })
 }
 
@@ -36,7 +36,7 @@ pub async fn response(mut response: reqwest::Response) -> Result<(), Failure> {
     while let Some(chunk) = response
         .chunk()
         .await
-        .map_err(|e| Failure::because("cannot read the response", &e))?
+        .map_err(|error| Failure::because("cannot read the response", &error))?
     {
         bytes(&chunk)?;
     }
@@ -52,20 +52,23 @@ pub fn line(text: impl Display) -> Result<(), Failure> {
 pub fn json(value: &impl Serialize) -> Result<(), Failure> {
     line(
         serde_json::to_string_pretty(value)
-            .map_err(|e| Failure::because("cannot encode JSON", &e))?,
+            .map_err(|error| Failure::because("cannot encode JSON", &error))?,
     )
 }
 
 /// Writes JSON on one line, for streams.
 pub fn json_line(value: &impl Serialize) -> Result<(), Failure> {
-    line(serde_json::to_string(value).map_err(|e| Failure::because("cannot encode JSON", &e))?)
+    line(
+        serde_json::to_string(value)
+            .map_err(|error| Failure::because("cannot encode JSON", &error))?,
+    )
 }
 
 /// Writes a YAML document.
 pub fn yaml(value: &impl Serialize) -> Result<(), Failure> {
     bytes(
         serde_saphyr::to_string(value)
-            .map_err(|e| Failure::because("cannot encode YAML", &e))?
+            .map_err(|error| Failure::because("cannot encode YAML", &error))?
             .as_bytes(),
     )
 }

@@ -34,7 +34,8 @@ impl Progress {
 
     /// Replaces the message.
     pub fn update(&self, message: impl Display) {
-        let (message, mut last) = (message.to_string(), self.last_logged.borrow_mut());
+        let message = message.to_string();
+        let mut last = self.last_logged.borrow_mut();
         if io::stderr().is_terminal() {
             let mut spinner = self.spinner.borrow_mut();
             let spinner = spinner.get_or_insert_with(|| {
@@ -75,7 +76,7 @@ pub fn prompt(label: &str) -> Result<String, Failure> {
     let mut line = String::new();
     io::stdin()
         .read_line(&mut line)
-        .map_err(|e| Failure::because("cannot read the input", &e))?;
+        .map_err(|error| Failure::because("cannot read the input", &error))?;
     Ok(line.trim().to_owned())
 }
 
@@ -86,6 +87,7 @@ pub fn confirm(question: &str) -> Result<(), Failure> {
             Failure::rejected("confirmation requires a terminal").hint("pass --yes to skip it")
         );
     }
+
     let confirmed = prompt(&format!("{question} Type yes: "))? == "yes";
     confirmed
         .then_some(())

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use dujiang_api::operation::{OperationResponse, OperationSpec};
 use dujiang_api::{Code, Kind};
 use dujiang_client::{Client, Error, Method, Precondition};
-use dujiang_install::Failure;
 use dujiang_iaas::billing::rating::Estimate;
+use dujiang_install::Failure;
 use serde_json::{Value, json};
 
 use crate::format::parse_duration;
@@ -77,8 +77,9 @@ impl WriteOptions {
         loop {
             let mut resource = client.resources::<K>().get(name).await?;
             change(&mut resource.spec);
-            let (document, revision) =
-                (json!({"spec": resource.spec}), resource.metadata.revision.0);
+
+            let document = json!({"spec": resource.spec});
+            let revision = resource.metadata.revision.0;
             let resources = client.dynamic(K::PLURAL).dry_run(self.dry_run);
             match resources
                 .put(name, &document, Some(Precondition::Revision(revision)))
@@ -97,10 +98,8 @@ impl WriteOptions {
         plural: &str,
         mut response: Value,
     ) -> Result<(), Failure> {
-        let (name, needs_approval) = (
-            text(&response["metadata"]["name"]),
-            awaits_approval(&response),
-        );
+        let name = text(&response["metadata"]["name"]);
+        let needs_approval = awaits_approval(&response);
         if self.dry_run && self.output == Format::Table {
             let outcome = if needs_approval {
                 "require approval"
@@ -109,17 +108,20 @@ impl WriteOptions {
             };
             return output::line(format_args!("the request would {outcome} (dry run)"));
         }
+
         if needs_approval {
             let pending: OperationResponse = serde_json::from_value(response)
-                .map_err(|e| Failure::because("cannot decode the response", &e))?;
+                .map_err(|error| Failure::because("cannot decode the response", &error))?;
             return operations::print(&pending, self.output);
         }
+
         if response["status"]["conditions"].is_array() {
             response = self.wait(client, plural, response).await?;
         }
         if self.output == Format::Json {
             return output::json(&response);
         }
+
         let state = response["status"]["state"].as_str().unwrap_or("created");
         let address = response["status"]["address"]
             .as_str()
@@ -137,24 +139,22 @@ impl WriteOptions {
         plural: &str,
         mut resource: Value,
     ) -> Result<Value, Failure> {
-        let (name, progress, started) = (
-            text(&resource["metadata"]["name"]),
-            Progress::new(),
-            Instant::now(),
-        );
+        let name = text(&resource["metadata"]["name"]);
+        let progress = Progress::new();
+        let started = Instant::now();
         let hint = format!("the platform keeps trying; see `dujiang describe {plural} {name}`");
         loop {
-            let (ready, state) = (
-                &resource["status"]["conditions"][0],
-                &resource["status"]["state"],
-            );
+            let ready = &resource["status"]["conditions"][0];
+            let state = &resource["status"]["state"];
             if self.dry_run || self.no_wait || ready["status"] == "True" {
                 return Ok(resource);
             }
+
             let message = format!("{name} is {}: {}", text(state), text(&ready["reason"]));
             if state == "failed" || started.elapsed() > self.timeout {
                 return Err(Failure::failed(message).hint(hint));
             }
+
             progress.update(message);
             tokio::time::sleep(
                 (started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX),
@@ -210,10 +210,8 @@ pub(crate) async fn announce_cost(client: &Client, flavor: Option<&str>, storage
 
 /// Sends a file to a `/content` endpoint.
 pub(crate) async fn upload(client: &Client, path: &str, file: &Path) -> Result<(), Failure> {
-    let (progress, size) = (
-        Progress::new(),
-        file.metadata().map_err(Failure::file("read", file))?.len(),
-    );
+    let progress = Progress::new();
+    let size = file.metadata().map_err(Failure::file("read", file))?.len();
     progress.update(format_args!("uploading {} MiB", size.div_ceil(1 << 20)));
     Ok(client
         .request(Method::PUT, path)

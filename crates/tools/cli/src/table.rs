@@ -56,6 +56,7 @@ impl Table {
         if !headings.is_empty() {
             table.set_header(headings);
         }
+
         Self(table)
     }
 
@@ -81,6 +82,7 @@ impl Table {
         for column in self.0.column_iter_mut() {
             column.set_padding((0, 2));
         }
+
         self.0
             .lines()
             .map(|line| line.trim_end().to_owned() + "\n")

@@ -37,18 +37,23 @@ pub(crate) fn convert(
             command.arg("-dc").stdin(file).stdout(pipe),
             work_dir,
         )?;
+
         // The command holds the write end of the pipe, which would never report the end of the data.
         drop(command);
+
         let meter = Meter::default();
         let result = copy(stdout, &meter, &mut writer, bytes_max);
+
         // If the data ended early, the decompressor knows why.
         if meter.ended.get() {
             process.wait()?.check()?;
         }
+
         result?;
     } else {
         copy(file, &Meter::default(), &mut writer, bytes_max)?;
     }
+
     let (tree, output) = writer.finish()?;
     preflight::run(&tree, Target::Container, &|_, offset, length| {
         read_at(&output, offset, length)
@@ -78,6 +83,7 @@ impl<R: Read> Read for Metered<'_, R> {
                 "headers or padding exceed {HEADER_BYTES_MAX} bytes"
             )));
         }
+
         let length = input.read(buffer)?;
         meter.position.set(meter.position.get() + length as u64);
         meter
@@ -90,22 +96,26 @@ impl<R: Read> Read for Metered<'_, R> {
 fn copy(input: impl Read, meter: &Meter, writer: &mut Writer, bytes_max: u64) -> Result<(), Error> {
     let mut input = Metered(BufReader::with_capacity(1 << 16, input), meter);
     meter.allow(HEADER_BYTES_MAX);
+
     let mut first = Vec::new();
     input
         .by_ref()
         .take(512)
         .read_to_end(&mut first)
         .map_err(Error::corrupt)?;
+
     if first.get(257..262) != Some(b"ustar") {
         return Err(Error::corrupt(
             "the data is not a tar archive (a disk must be decompressed first)",
         ));
     }
+
     let mut archive = Archive::new(first.as_slice().chain(&mut input));
     for entry in archive.entries().map_err(Error::corrupt)? {
         let mut entry = entry.map_err(Error::corrupt)?;
         meter.allow(entry.size());
         copy_entry(&mut entry, writer)?;
+
         // Dropped members and pax headers take more room in the input than in the output, but not without bounds.
         if meter.position.get() / 4 > bytes_max {
             return Err(Error::TooLarge {
@@ -113,27 +123,33 @@ fn copy(input: impl Read, meter: &Meter, writer: &mut Writer, bytes_max: u64) ->
                 bytes_max,
             });
         }
+
         meter.allow(HEADER_BYTES_MAX);
     }
+
     if meter.ended.get() {
         return Err(Error::corrupt("the end-of-archive marker is missing"));
     }
+
     // A decompressor verifies its checksum only at the end.
     let mut padding = Vec::new();
     input.read_to_end(&mut padding).map_err(Error::corrupt)?;
     if padding.iter().any(|byte| *byte != 0) {
         return Err(Error::corrupt("data follows the end-of-archive marker"));
     }
+
     Ok(())
 }
 
 fn copy_entry(entry: &mut Entry<impl Read>, writer: &mut Writer) -> Result<(), Error> {
     let header = entry.header().clone();
     let kind = header.entry_type();
+
     // `V` is a GNU volume label.
     if kind.is_pax_global_extensions() || kind.as_byte() == b'V' {
         return Ok(());
     }
+
     let path = normalize(&entry.path_bytes())?;
     let link = entry.link_name_bytes().unwrap_or_default().into_owned();
     let id = |id: io::Result<u64>| {
@@ -151,6 +167,7 @@ fn copy_entry(entry: &mut Entry<impl Read>, writer: &mut Writer) -> Result<(), E
             .filter(|mtime| i64::try_from(*mtime).is_ok())
             .unwrap_or(0),
     };
+
     let target;
     let member = match kind {
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse
@@ -173,6 +190,7 @@ fn copy_entry(entry: &mut Entry<impl Read>, writer: &mut Writer) -> Result<(), E
             ));
         }
     };
+
     let mut xattrs = false;
     for record in entry
         .pax_extensions()
@@ -189,10 +207,12 @@ fn copy_entry(entry: &mut Entry<impl Read>, writer: &mut Writer) -> Result<(), E
                 "sparse files are supported only in the GNU format, not in pax",
             ));
         }
+
         xattrs |= [&b"SCHILY.xattr."[..], b"SCHILY.acl.", b"RHT.security."]
             .iter()
-            .any(|p| key.starts_with(p));
+            .any(|prefix| key.starts_with(prefix));
     }
+
     writer.tree.xattrs += u64::from(xattrs);
     writer.append(
         &path,

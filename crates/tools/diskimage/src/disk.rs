@@ -51,6 +51,7 @@ impl<'a> Disk<'a> {
             "vmdk" => check_vmdk(path)?,
             _ => {}
         }
+
         let file_size = path.metadata().map_err(Error::io("read", path))?.len();
         let mut disk = Self {
             path,
@@ -60,22 +61,27 @@ impl<'a> Disk<'a> {
             work_dir,
             file_size,
         };
+
         let (exit, stdout) = disk.query("info")?;
         exit.check()?;
+
         let info: Info = serde_json::from_reader(BufReader::new(stdout)).map_err(Error::corrupt)?;
         if info.backing_filename.is_some() {
             return Err(Error::NotStandalone("a backing file"));
         }
+
         if info.virtual_size > bytes_max {
             return Err(Error::TooLarge {
                 what: format!("the virtual size of {} bytes", info.virtual_size),
                 bytes_max,
             });
         }
+
         disk.virtual_size = info.virtual_size;
         if driver != "raw" {
             disk.check_complete()?;
         }
+
         Ok(disk)
     }
 
@@ -86,6 +92,7 @@ impl<'a> Disk<'a> {
         if exit.status.code() != Some(3) {
             exit.check()?;
         }
+
         // `check` accepts a partial last cluster. `map` prints one array element per line.
         let (exit, stdout) = self.query("map")?;
         exit.check()?;
@@ -96,6 +103,7 @@ impl<'a> Disk<'a> {
             let end = mapping
                 .offset
                 .map_or(0, |offset| offset.saturating_add(mapping.length));
+
             if mapping.data && end > self.file_size {
                 return Err(Error::corrupt(format!(
                     "the image needs {end} bytes, but has {}",
@@ -103,6 +111,7 @@ impl<'a> Disk<'a> {
                 )));
             }
         }
+
         Ok(())
     }
 
@@ -115,6 +124,7 @@ impl<'a> Disk<'a> {
         command
             .args([subcommand, "--output=json", "-f", self.driver])
             .arg(self.path);
+
         process::output(QEMU_IMG, &mut command, self.work_dir)
     }
 
@@ -124,6 +134,7 @@ impl<'a> Disk<'a> {
             .args(["convert", "-f", self.driver, "-O", driver])
             .arg(self.path)
             .arg(output);
+
         let exit = Process::spawn(QEMU_IMG, &mut command, self.work_dir)?.wait()?;
         if exit.status.signal() == Some(SIGXFSZ) || exit.message.contains("File too large") {
             return Err(Error::TooLarge {
@@ -131,11 +142,13 @@ impl<'a> Disk<'a> {
                 bytes_max: self.bytes_max,
             });
         }
+
         if exit.message.contains("No space left on device") {
             return Err(Error::io("write", output)(
                 std::io::ErrorKind::StorageFull.into(),
             ));
         }
+
         exit.check()
     }
 }
@@ -161,6 +174,7 @@ fn check_vmdk(path: &Path) -> Result<(), Error> {
     let descriptor = String::from_utf8_lossy(&head[512..]);
     let single_file =
         ["monolithicSparse", "streamOptimized"].map(|kind| format!("createType=\"{kind}\""));
+
     // With a capacity of zero, QEMU opens the extents that the embedded descriptor names.
     if !head.starts_with(b"KDMV")
         || le(&head, 12, 8) == 0

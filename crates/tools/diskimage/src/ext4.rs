@@ -47,6 +47,7 @@ pub(crate) fn read(
         .name("ext4".to_owned())
         .spawn(work)
         .map_err(Error::io("read", raw))?;
+
     loop {
         let before = heartbeat.load(Ordering::Relaxed);
         match receiver.recv_timeout(STALL_TIMEOUT) {
@@ -99,12 +100,14 @@ fn read_root(
         };
         others.push(format!("{} {reason}", partition.name));
     }
+
     let Some((name, reader)) = roots.first() else {
         return Err(Error::FileSystem(format!(
             "found no readable {EXT} root file system: {}",
             others.join(", ")
         )));
     };
+
     reader.walk(&mut writer)?;
     let (tree, _) = writer.finish()?;
     let mut findings = preflight::run(&tree, target, &|path, _, length| {
@@ -116,11 +119,13 @@ fn read_root(
             .map_err(unreadable(path))?;
         Ok(data)
     })?;
+
     // Only regular files are counted, so the absence of extended attributes is never certain.
     if target == Target::Container && tree.xattrs == 0 {
         let detail = "extended attributes are not carried over; restore any ACLs of directories with setfacl";
         findings.checks.push(Check::warning("xattrs", detail));
     }
+
     findings.checks.push(match roots.len() {
         1 => Check::pass("root", format!("the root file system is on {name}")),
         count => Check::warning(
@@ -128,6 +133,7 @@ fn read_root(
             format!("the disk has {count} root file systems; {name} was read"),
         ),
     });
+
     Ok(findings)
 }
 
@@ -166,6 +172,7 @@ impl Reader {
             .fs
             .open(absolute(path).as_slice())
             .map_err(unreadable(path))?;
+
         // Only the `Debug` output has the inode number. The tests fail if its format changes.
         let debug = format!("{file:?}");
         let number = debug
@@ -177,6 +184,7 @@ impl Reader {
             Some(root) => Box::new(self.volume.content(&root).map_err(unreadable(path))?),
             None => Box::new(file),
         };
+
         Ok(OpenFile {
             number,
             linked: inode.links > 1,
@@ -189,6 +197,7 @@ impl Reader {
         let mut links = HashMap::new();
         let mut directory_bytes = 0_u64;
         self.copy(b"", writer, &mut links)?;
+
         // Depth first, so that a loop reaches the depth limit early.
         let mut pending = vec![(Vec::new(), 0)];
         while let Some((directory, depth)) = pending.pop() {
@@ -207,10 +216,12 @@ impl Reader {
                 if entry.file_name() == "." || entry.file_name() == ".." {
                     continue;
                 }
+
                 let path = normalize(entry.path().as_ref())?;
                 if writer.tree.get(&path).is_some() {
                     return Err(unreadable(&path)("the directory entry is duplicated"));
                 }
+
                 if let Some(size) = self.copy(&path, writer, &mut links)? {
                     // Directories that are each visited once fit in the file system.
                     directory_bytes = directory_bytes.saturating_add(size.max(1024));
@@ -221,6 +232,7 @@ impl Reader {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -243,10 +255,12 @@ impl Reader {
             gid: metadata.gid(),
             mtime: metadata.modified().seconds().try_into().unwrap_or(0),
         };
+
         let node = match metadata.file_type() {
             FileType::Regular => {
                 let mut file = self.open(path)?;
                 writer.tree.xattrs += u64::from(file.has_xattrs);
+
                 let first = if file.linked {
                     links.entry(file.number).or_insert_with(|| path.to_vec())
                 } else {
@@ -275,6 +289,7 @@ impl Reader {
             // The server that listens on a socket creates it again.
             FileType::Socket => return Ok(None),
         };
+
         writer.append(path, attributes, Member::Other(node))?;
         Ok(metadata.is_dir().then_some(metadata.len()))
     }

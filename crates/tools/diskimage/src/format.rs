@@ -29,11 +29,13 @@ impl Format {
             (257, b"ustar", Format::Tar(None)),
             (510, b"\x55\xaa", Format::Disk("raw")),
         ];
+
         let unknown = || Error::UnknownFormat(path.to_owned());
         // Opening a FIFO would block.
         if !path.is_file() {
             return Err(unknown());
         }
+
         let head = read_at(path, 0, HEAD_BYTES)?;
         find(SIGNATURES, &head)
             .or_else(|| volume_type(&head).map(|_| Self::Disk("raw")))
@@ -84,6 +86,7 @@ pub(crate) fn read_at(path: &Path, offset: u64, length: usize) -> Result<Vec<u8>
         .read_to_end(&mut data)
         .map_err(Error::io("read", path))?;
     data.resize(length, 0);
+
     Ok(data)
 }
 

@@ -60,6 +60,7 @@ impl Volume {
             length: *length,
             superblock: Rc::new([]),
         };
+
         volume.superblock = volume.bytes(1024, 1024).map_err(Error::corrupt)?.into();
         let field = |offset| le(&volume.superblock, offset, 4);
         if field(0x18) > 6 || field(0x20) < 256 || field(0x28) == 0 {
@@ -67,12 +68,14 @@ impl Volume {
                 "the superblock of {name} is invalid"
             )));
         }
+
         let size = (field(0x150) << 32 | field(0x4)).saturating_mul(volume.block_size());
         if size > *length {
             return Err(Error::corrupt(format!(
                 "the file system needs {size} bytes, but {name} has {length}"
             )));
         }
+
         Ok(volume)
     }
 
@@ -101,13 +104,15 @@ impl Volume {
 
     pub(crate) fn inode(&self, number: u32) -> io::Result<Inode> {
         let field = |offset, length| le(&self.superblock, offset, length);
-        let (block_size, per_group, inode_size) =
-            (self.block_size(), field(0x28, 4), field(0x58, 2));
+        let block_size = self.block_size();
+        let per_group = field(0x28, 4);
+        let inode_size = field(0x58, 2);
         let descriptor_size = if field(0x60, 4) & INCOMPAT_64BIT == 0 {
             32
         } else {
             field(0xfe, 2)
         };
+
         let index = u64::from(number.saturating_sub(1));
         // The group descriptors start in the block after the superblock.
         let descriptor = self.bytes(
@@ -120,6 +125,7 @@ impl Volume {
             table.saturating_add(index % per_group * inode_size),
             inode_size,
         )?;
+
         let xattrs = 128 + usize::try_from(le(&data, 0x80, 2)).map_err(io::Error::other)?;
         Ok(Inode {
             links: le(&data, 0x1a, 2),
@@ -142,6 +148,7 @@ impl Volume {
             &mut 0,
         )?;
         extents.reverse();
+
         Ok(Content {
             volume: self.clone(),
             extents,
@@ -160,6 +167,7 @@ impl Volume {
         if le(node, 0, 2) != EXTENT_MAGIC || le(node, 6, 2) != depth || *nodes > EXTENT_NODES_MAX {
             return Err(io::Error::other("the extent tree is invalid"));
         }
+
         let block_size = self.block_size();
         for (entry, _) in node.chunks_exact(12).skip(1).zip(0..le(node, 2, 2)) {
             if depth > 0 {
@@ -173,6 +181,7 @@ impl Volume {
                 {
                     return Err(io::Error::other("the extents overlap"));
                 }
+
                 let physical = (le(entry, 6, 2) << 32 | le(entry, 8, 4)) * block_size;
                 extents.push(Extent {
                     logical,
@@ -181,6 +190,7 @@ impl Volume {
                 });
             }
         }
+
         Ok(())
     }
 }
@@ -209,6 +219,7 @@ impl Read for Content {
             .pop_if(|extent| extent.logical + extent.length <= self.position)
             .is_some()
         {}
+
         let (end, physical) = match self.extents.last() {
             Some(extent) if extent.logical > self.position => (extent.logical, None),
             Some(extent) => (
@@ -221,6 +232,7 @@ impl Read for Content {
             ),
             None => (u64::MAX, None),
         };
+
         let length = usize::try_from(end - self.position)
             .unwrap_or(usize::MAX)
             .min(buffer.len());
@@ -228,6 +240,7 @@ impl Read for Content {
             Some(offset) => self.volume.read_at(offset, &mut buffer[..length])?,
             None => buffer[..length].fill(0),
         }
+
         self.position += length as u64;
         Ok(length)
     }

@@ -122,6 +122,7 @@ fn convert_disk(
         copy.path()
     };
     progress("reading the root file system");
+
     let partitions = partition::list(raw, disk.work_dir)?;
     if target == Target::Container {
         return ext4::read(
@@ -130,6 +131,7 @@ fn convert_disk(
             Some(Writer::create(output, disk.bytes_max)?),
         );
     }
+
     let firmware = partition::firmware(&partitions);
     let mut findings = match ext4::read(raw, partitions, None) {
         // The guest's own kernel reads the disk, so it may have any file system.
@@ -143,6 +145,7 @@ fn convert_disk(
         }
         result => result?,
     };
+
     findings.checks.push(firmware);
     drop(copy);
     progress("converting the disk to qcow2");

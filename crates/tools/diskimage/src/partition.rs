@@ -33,11 +33,13 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
             "-",
         ])
         .arg(raw);
+
     let (exit, stdout) = process::output("partx", &mut command, work_dir)?;
     // This is how partx reports a disk without a partition table.
     if !exit.message.contains("failed to read partition table") {
         exit.check()?;
     }
+
     let partition = |name: String, start: u64, length: u64, efi_system| {
         let end = start.saturating_add(length);
         if end > size {
@@ -45,6 +47,7 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
                 "{name} ends at byte {end}, but the disk has {size}"
             )));
         }
+
         Ok(Partition {
             name,
             start,
@@ -53,13 +56,15 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
             efi_system,
         })
     };
+
     let bytes = |sectors: &str| {
         sectors
             .parse::<u64>()
-            .map(|n| n.saturating_mul(512))
+            .map(|count| count.saturating_mul(512))
             .map_err(Error::corrupt)
     };
     let mut partitions = Vec::new();
+
     for line in io::read_to_string(stdout).map_err(Error::corrupt)?.lines() {
         if let [number, start, sectors, kind] = line.split(' ').collect::<Vec<_>>()[..] {
             let efi_system = EFI_SYSTEM_TYPES.contains(&kind);
@@ -71,6 +76,7 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
             )?);
         }
     }
+
     if partitions.is_empty() {
         // partx ignores a GPT whose last usable sector is beyond the end of the disk.
         if read_at(raw, 512, 8)? == b"EFI PART" {
@@ -80,6 +86,7 @@ pub(crate) fn list(raw: &Path, work_dir: &Path) -> Result<Vec<Partition>, Error>
         }
         partitions.push(partition("the disk".to_owned(), 0, size, false)?);
     }
+
     Ok(partitions)
 }
 

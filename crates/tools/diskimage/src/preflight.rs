@@ -62,6 +62,7 @@ pub(crate) fn run(tree: &Tree, target: Target, read: ReadFile) -> Result<Finding
             "cloud-init is not installed; configure users and the network by hand",
         ),
     });
+
     if target == Target::Container {
         checks.extend([image.fstab()?, image.network()?]);
         let devices = tree
@@ -74,6 +75,7 @@ pub(crate) fn run(tree: &Tree, target: Target, read: ReadFile) -> Result<Finding
                 format!("device nodes dropped: {devices}; Incus populates /dev"),
             ));
         }
+
         if tree.xattrs > 0 {
             let remedy = "restore file capabilities and ACLs with setcap and setfacl";
             let detail = format!(
@@ -83,6 +85,7 @@ pub(crate) fn run(tree: &Tree, target: Target, read: ReadFile) -> Result<Finding
             checks.push(Check::warning("xattrs", detail));
         }
     }
+
     Ok(Findings { os, checks })
 }
 
@@ -150,6 +153,7 @@ impl Image<'_> {
                 ),
             }]);
         };
+
         let mut program = self.bytes(b"/sbin/init")?;
         if let Some(script) = program.strip_prefix(b"#!") {
             program = self.bytes(
@@ -160,11 +164,13 @@ impl Image<'_> {
                     .unwrap_or_default(),
             )?;
         }
+
         let architecture = if program.starts_with(b"\x7fELF") && program.len() >= 20 {
             // `EI_DATA` is 2 for big-endian.
             if program[5] == 2 {
                 program.swap(18, 19);
             }
+
             let machine = le(&program, 18, 2);
             let name = MACHINES
                 .iter()
@@ -183,6 +189,7 @@ impl Image<'_> {
                 format!("{path} is neither an ELF program nor a script for one; reinstall it"),
             )
         };
+
         Ok(vec![Check::pass("init", path), architecture])
     }
 
@@ -193,11 +200,12 @@ impl Image<'_> {
                 && (kind == "swap"
                     || ["/dev/", "UUID=", "LABEL=", "PARTUUID=", "PARTLABEL="]
                         .iter()
-                        .any(|p| source.starts_with(p)))
+                        .any(|prefix| source.starts_with(prefix)))
             {
                 mounts.insert(format!("{source} on {directory}"));
             }
         }
+
         Ok(if mounts.is_empty() {
             Check::pass("fstab", "no block devices")
         } else {
@@ -220,15 +228,17 @@ impl Image<'_> {
                 .any(|prefix| path.starts_with(prefix.as_bytes()))
                 && !path.ends_with(b"/ifcfg-lo")
         });
+
         for path in paths.take(NETWORK_FILES_MAX) {
             for line in self.lines(path)? {
                 let words: Vec<_> = line
-                    .split(|c| " =:\"',[]{}".contains(c))
+                    .split(|character| " =:\"',[]{}".contains(character))
                     .filter(|word| !word.is_empty())
                     .collect();
                 if is_static_address(&words) {
                     problems.insert(format!("a static address in /{}", printable(path)));
                 }
+
                 if let Some(name) = interface(&words)
                     .filter(|name| !matches!(*name, "eth0" | "lo") && !name.contains('*'))
                 {
@@ -236,6 +246,7 @@ impl Image<'_> {
                 }
             }
         }
+
         Ok(if problems.is_empty() {
             Check::pass(
                 "network",
@@ -281,7 +292,8 @@ fn interface<'a>(words: &[&'a str]) -> Option<&'a str> {
                 .iter()
                 .any(|prefix| name.starts_with(prefix)) =>
         {
-            name.contains(|c: char| c.is_ascii_digit()).then_some(name)
+            name.contains(|character: char| character.is_ascii_digit())
+                .then_some(name)
         }
         _ => None,
     }

@@ -27,6 +27,7 @@ pub(crate) fn command(program: &str, work_bytes: u64, file_bytes_max: u64) -> Co
         .env("LC_ALL", "C")
         .stdin(Stdio::null())
         .stdout(Stdio::null());
+
     command
 }
 
@@ -84,11 +85,13 @@ impl Process {
             .rewind()
             .and_then(|()| (&self.stderr).take(4096).read_to_end(&mut stderr))
             .map_err(failed)?;
+
         let reason = printable(stderr.trim_ascii());
         // prlimit exits with these codes if it cannot execute the program.
         if matches!(status.code(), Some(126 | 127)) {
             return Err(Error::Program { program, reason });
         }
+
         Ok(Exit {
             status,
             message: format!("{program} failed ({status}): {reason}"),

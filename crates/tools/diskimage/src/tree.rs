@@ -39,6 +39,7 @@ pub(crate) fn normalize(path: &[u8]) -> Result<Vec<u8>, Error> {
     if parts.contains(&&b".."[..]) {
         return Err(Error::entry(path, "the path contains `..`"));
     }
+
     if path.len() > PATH_BYTES_MAX
         || parts
             .iter()
@@ -49,6 +50,7 @@ pub(crate) fn normalize(path: &[u8]) -> Result<Vec<u8>, Error> {
             "the path is too long or contains a null byte",
         ));
     }
+
     Ok(parts.join(&b'/'))
 }
 
@@ -94,6 +96,7 @@ impl Tree {
                 format!("its parent \"{}\" is {kind}", printable(parent)),
             ));
         }
+
         missing.reverse();
         Ok(missing)
     }
@@ -109,6 +112,7 @@ impl Tree {
                 ));
             }
         }
+
         if let Node::Symlink(target) = &node {
             if target.is_empty() || target.len() > PATH_BYTES_MAX || target.contains(&0) {
                 return Err(Error::entry(
@@ -118,6 +122,7 @@ impl Tree {
             }
             self.memory_bytes += target.len();
         }
+
         self.memory_bytes += path.len() + 128;
         if self.memory_bytes > MEMORY_BYTES_MAX {
             return Err(Error::entry(
@@ -125,6 +130,7 @@ impl Tree {
                 format!("{} files are too many; remove some", self.nodes.len()),
             ));
         }
+
         self.nodes.insert(path.to_vec(), node);
         Ok(())
     }
@@ -139,12 +145,14 @@ impl Tree {
                 resolved.pop();
                 continue;
             }
+
             resolved.push(part);
             if let Node::Symlink(target) = self.get(&resolved.join(&b'/'))? {
                 symlinks += 1;
                 if symlinks > SYMLINKS_MAX {
                     return None;
                 }
+
                 resolved.truncate(if target.starts_with(b"/") {
                     0
                 } else {
@@ -153,6 +161,7 @@ impl Tree {
                 pending.extend(components(target).rev());
             }
         }
+
         let path = resolved.join(&b'/');
         self.get(&path).map(|node| (path, node))
     }

@@ -77,9 +77,11 @@ impl Writer {
                 b"",
             )?;
         }
+
         for parent in self.tree.missing_parents(path)? {
             self.node(parent, IMPLIED, Node::Directory)?;
         }
+
         match member {
             Member::Other(node) => self.node(path, attributes, node),
             Member::File(size, data) => {
@@ -93,6 +95,7 @@ impl Writer {
                         executable,
                     },
                 )?;
+
                 self.data(path, size, data)
             }
             Member::HardLink(target) => match self.tree.get(target).cloned() {
@@ -159,6 +162,7 @@ impl Writer {
             b""
         };
         let name = [b"./", path, slash].concat();
+
         for (extension, value) in [
             (EntryType::GNULongLink, link),
             (EntryType::GNULongName, &name),
@@ -169,6 +173,7 @@ impl Writer {
                 self.data(path, length, &mut value.chain(&[0][..]))?;
             }
         }
+
         self.write(block(&name, kind, attributes, size, link).as_bytes())
     }
 
@@ -176,6 +181,7 @@ impl Writer {
         if self.output.is_none() {
             return Ok(());
         }
+
         if size > self.bytes_max - self.position {
             let what = format!("the archive with \"{}\" of {size} bytes", printable(path));
             return Err(Error::TooLarge {
@@ -183,8 +189,10 @@ impl Writer {
                 bytes_max: self.bytes_max,
             });
         }
+
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.resize(1 << 17, 0);
+
         let mut remaining = size;
         while remaining > 0 {
             let length = usize::try_from(remaining)
@@ -197,6 +205,7 @@ impl Writer {
             self.write(&buffer[..length])?;
             remaining -= length as u64;
         }
+
         self.buffer = buffer;
         self.write(&END_OF_ARCHIVE[..(size.wrapping_neg() % BLOCK) as usize])
     }
@@ -204,15 +213,18 @@ impl Writer {
     fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.heartbeat.fetch_add(1, Ordering::Relaxed);
         self.position += bytes.len() as u64;
+
         let Some((path, file)) = &mut self.output else {
             return Ok(());
         };
+
         if self.position > self.bytes_max {
             return Err(Error::TooLarge {
                 what: "the archive".to_owned(),
                 bytes_max: self.bytes_max,
             });
         }
+
         file.write_all(bytes).map_err(Error::io("write", path))
     }
 }
@@ -224,6 +236,7 @@ fn block(name: &[u8], kind: EntryType, attributes: Attributes, size: u64, link: 
         let length = value.len().min(field.len());
         field[..length].copy_from_slice(&value[..length]);
     }
+
     header.set_entry_type(kind);
     header.set_mode(attributes.mode & 0o7777);
     header.set_uid(attributes.uid.into());
@@ -231,5 +244,6 @@ fn block(name: &[u8], kind: EntryType, attributes: Attributes, size: u64, link: 
     header.set_mtime(attributes.mtime);
     header.set_size(size);
     header.set_cksum();
+
     header
 }

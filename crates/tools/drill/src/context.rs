@@ -119,10 +119,12 @@ impl DrillContext<'_> {
             )
             .send()
             .await?;
+
         let injected_at = Instant::now() + delay;
         if !delay.is_zero() {
             sleep_until(injected_at + KILL_TIME).await;
         }
+
         self.fault.dead_us = now_us();
         Ok(injected_at)
     }
@@ -139,17 +141,20 @@ impl DrillContext<'_> {
             .collect::<Vec<_>>()
             .join(" and ");
         let failed = |error| Failure::because(format!("cannot power off {names}"), &error);
+
         // Count first, because the supervisor kills them too.
         for dc in &data_centers {
             self.report.killed += processes::find(&self.environment.data, Some(dc))
                 .map_err(failed)?
                 .len();
         }
+
         self.event(
             operation,
             "injected",
             &format!("killing the {} processes of {names}", self.report.killed),
         );
+
         let injected_at = Instant::now();
         self.fault.injected_us = now_us();
         self.power_failure =

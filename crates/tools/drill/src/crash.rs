@@ -59,6 +59,7 @@ pub(crate) async fn dc_loss(
         objectives.dc_loss
     });
     context.fault.dc = Some(dc.clone());
+
     let injected_at = if is_local(&context.environment.data) {
         context.power_off(operation, vec![dc.clone()])?
     } else {
@@ -71,6 +72,7 @@ pub(crate) async fn dc_loss(
             .inject_through_api(operation, HostFault::POWER_OFF_DELAY)
             .await?
     };
+
     await_failover(context, operation, before, injected_at, |unit| {
         before.units[unit].unit.status.home == *dc
     })
@@ -90,6 +92,7 @@ pub(crate) async fn primary_crash(
         "injected",
         &format!("killing the primary of {unit} in {home}"),
     );
+
     if is_local(&context.environment.data) {
         let failed = |error: io::Error| {
             Failure::because(
@@ -107,6 +110,7 @@ pub(crate) async fn primary_crash(
             .inject_through_api(operation, Duration::ZERO)
             .await?;
     }
+
     context.report.killed = 1;
     context.report.limit_ms = Some(Objectives::of(context.report.timing).primary_crash);
     await_failover(context, operation, before, Instant::now(), |name| {
@@ -138,6 +142,7 @@ async fn await_failover(
             },
         );
     }
+
     // Units appear to serve until the control plane detects the fault, so wait for a new epoch too.
     let unmet = |now: &Status| {
         let epoch =
@@ -150,6 +155,7 @@ async fn await_failover(
             .map(|name| format!("{name} has not failed over yet"))
             .or_else(|| Goal::Serving.unmet(now))
     };
+
     let serving = context
         .options
         .cancel
@@ -167,6 +173,7 @@ async fn await_failover(
             &format!("all units served after {seconds:.1} s"),
         );
     }
+
     context.sleep_until(injected_at + context.duration).await;
     Ok(())
 }
@@ -193,5 +200,6 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<(), Failur
             ..outage
         };
     }
+
     Ok(())
 }

@@ -168,8 +168,9 @@ impl Environment {
         } else {
             let issuer = CaDirectory::of(data).token_issuer();
             let token = issuer.and_then(|issuer| issuer.issue(name, &hooks.token.request(SUBJECT)));
-            Some(token.map_err(|e| Failure::because("cannot issue an access token", &e))?)
+            Some(token.map_err(|error| Failure::because("cannot issue an access token", &error))?)
         };
+
         let cli = RunState::read(data).map_or_else(
             |_| std::env::current_exe().unwrap_or_default(),
             |state| state.program,
@@ -236,6 +237,7 @@ fn units(
             unit.replicas.insert(file.dc.clone(), replica);
         }
     }
+
     Ok(units)
 }
 
@@ -245,6 +247,7 @@ fn applications(data: &Path) -> Result<BTreeMap<String, ApplicationSpec>, Failur
     struct ResourceCache {
         applications: Vec<Application>,
     }
+
     let caches = agent_files::<ResourceCache>(data, "resource-cache.json")?;
     let mut all: Vec<_> = caches
         .into_iter()
@@ -268,9 +271,11 @@ fn agent_files<T: serde::de::DeserializeOwned>(data: &Path, name: &str) -> Resul
         let path = dir.join(name);
         files.extend(read_json::<T>(&path).map_err(Failure::file("read", &path))?);
     }
+
     if files.is_empty() {
         return Err(no_platform(data));
     }
+
     Ok(files)
 }
 
@@ -284,6 +289,7 @@ pub fn subdirs(dir: &Path) -> io::Result<Vec<PathBuf>> {
     };
     paths.retain(|path| path.is_dir());
     paths.sort_unstable();
+
     Ok(paths)
 }
 
@@ -318,13 +324,17 @@ mod tests {
             )
             .unwrap();
         }
+
         fs::create_dir(data.join("dc/b")).unwrap();
         fs::write(data.join("secret"), "s3cret\n").unwrap();
+
         let units = |application| units(data, application, units_files(data).unwrap()).unwrap();
         assert_eq!((units("shop").len(), units("other").len()), (1, 0));
+
         let replicas = units("shop").pop_first().unwrap().1.replicas;
         let replica = &replicas[&DcId::new("c").unwrap()];
         assert_eq!((replicas.len(), replica.host.as_str()), (2, "127.0.13.1"));
+
         // printf unit-1/dujiang | openssl dgst -sha256 -hmac s3cret
         assert_eq!(
             replica.password.0,

@@ -10,11 +10,11 @@ use dujiang_api::UnitId;
 use dujiang_api::drill::Drill;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_client::Client;
-use dujiang_install::{Failure, current_user};
 use dujiang_evidence::{
     Digest, Envelope, EvidenceList, FORMAT, Hasher, Kind, Load, Outcome, PublicKey, Report,
     Verification, html,
 };
+use dujiang_install::{Failure, current_user};
 use dujiang_service::files;
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
@@ -86,12 +86,15 @@ pub(crate) async fn submit(
 
 /// Writes a signed report to `dir` as `ID.json` and `ID.html`, and returns the path of the latter.
 pub fn export_report(dir: &Path, id: &str, envelope: &Envelope) -> Result<PathBuf, Failure> {
-    let page =
-        html::page(envelope).map_err(|e| Failure::because("cannot render the report", &e))?;
+    let page = html::page(envelope)
+        .map_err(|error| Failure::because("cannot render the report", &error))?;
     let path = dir.join(format!("{id}.html"));
     files::write_json(&dir.join(format!("{id}.json")), envelope)
         .and_then(|()| files::write_durably(&path, page.as_bytes(), files::MODE_PUBLIC))
-        .map_err(|e| Failure::because(format!("cannot export {id} to {}", dir.display()), &e))?;
+        .map_err(|error| {
+            Failure::because(format!("cannot export {id} to {}", dir.display()), &error)
+        })?;
+
     Ok(path)
 }
 
@@ -103,7 +106,8 @@ pub(crate) async fn submit_drill(
     started_at: Timestamp,
     unit: Option<&UnitId>,
 ) -> Result<PathBuf, Failure> {
-    let (drill, findings) = (&context.report, &context.report.verification);
+    let drill = &context.report;
+    let findings = &context.report.verification;
     let mut report = new_report(
         id.to_owned(),
         drill.subject.clone(),
@@ -159,7 +163,7 @@ pub(crate) async fn submit_drill(
 
     let list: EvidenceList = client.get("/v1/evidence").await?;
     let key = PublicKey::from_pem(&list.key)
-        .map_err(|e| Failure::because("the platform's evidence key is invalid", &e))?;
+        .map_err(|error| Failure::because("the platform's evidence key is invalid", &error))?;
     let path = &context.options.journal;
     let (journal, journal_bytes) =
         digest(Hasher::new(key.algorithm()), path).map_err(Failure::file("read", path))?;
@@ -215,11 +219,14 @@ fn is_related(operation: &Operation, since: Timestamp, unit: Option<&UnitId>) ->
 
 /// A file's digest and length.
 fn digest(mut hasher: Hasher, path: &Path) -> io::Result<(Digest, u64)> {
-    let (mut file, mut buffer, mut total) = (File::open(path)?, vec![0; 1 << 16], 0);
+    let mut file = File::open(path)?;
+    let mut buffer = vec![0; 1 << 16];
+    let mut total = 0;
     while let length @ 1.. = file.read(&mut buffer)? {
         hasher.update(&buffer[..length]);
         total += length as u64;
     }
+
     Ok((hasher.finish(), total))
 }
 
@@ -239,6 +246,7 @@ mod tests {
         let move_unit = json!({"type": "move", "params": {"unit": "unit-1", "to": "b"}});
         let change_user =
             json!({"type": "change-user", "params": {"user": "li", "change": {"to": "reset"}}});
+
         for (spec, second, scope, expected) in [
             (&move_unit, 10, None, true),
             (&move_unit, 10, Some(&unit), true),

@@ -48,6 +48,7 @@ impl PowerFailure {
             .data_centers
             .iter()
             .try_for_each(|dc| processes::kill_all(data, Some(dc)).map(drop))?;
+
         Ok(failure)
     }
 }

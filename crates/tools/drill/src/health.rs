@@ -36,6 +36,7 @@ impl Goal {
         if unit.is_some() || self == Self::Serving {
             return unit;
         }
+
         let agents = status
             .agents
             .iter()
@@ -47,18 +48,21 @@ impl Goal {
         let (process, dc, _) = agents
             .chain(gateways)
             .find(|(_, _, reporting)| !reporting)?;
+
         Some(format!("the {process} of {dc} is not reporting"))
     }
 
     /// The first reason why one unit is not in this state, if any.
     pub fn unmet_by(self, view: &UnitView) -> Option<String> {
-        let (spec, status) = (&view.unit.spec, &view.unit.status);
+        let spec = &view.unit.spec;
+        let status = &view.unit.status;
         if status.phase != Phase::Serving {
             return Some(format!("is {}", status.phase));
         }
         if self == Self::Serving {
             return None;
         }
+
         let home = view
             .replicas
             .get(&status.home)
@@ -66,6 +70,7 @@ impl Goal {
         let state = home
             .and_then(|replica| replica.report.as_ref())
             .map(|report| &report.state);
+
         let Some(ReplicaState::Primary {
             epoch,
             open: true,
@@ -78,9 +83,11 @@ impl Goal {
                 status.home
             ));
         };
+
         if *epoch != status.epoch || confirmed.as_ref() != status.desired_set() {
             return Some("has an unconfirmed sync set".to_owned());
         }
+
         let in_sync = |dc: &DcId| {
             standbys.get(dc).is_some_and(|standby| standby.streaming)
                 && confirmed
@@ -91,6 +98,7 @@ impl Goal {
             .replicas
             .iter()
             .find(|dc| **dc != status.home && !in_sync(dc));
+
         absent.map(|dc| format!("is waiting for its replica in {dc}"))
     }
 }
@@ -141,12 +149,14 @@ pub trait ClientExt {
                 },
                 Err(failure) => failure.message().to_owned(),
             };
+
             if Instant::now() >= deadline {
                 return Err(Failure::failed(format!(
                     "timed out after {} s: {reason}",
                     timeout.as_secs()
                 )));
             }
+
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -53,7 +53,7 @@ impl Hook {
             name,
             Command::new(resolve(&environment.cli, command)).args(args),
         )
-        .map_err(|e| Failure::because(format!("cannot run the {name} hook {command}"), &e))
+        .map_err(|error| Failure::because(format!("cannot run the {name} hook {command}"), &error))
     }
 
     fn spawn(name: &'static str, command: &mut Command) -> io::Result<Self> {
@@ -62,6 +62,7 @@ impl Hook {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(stderr.try_clone()?);
+
         // Its own process group lets the hook survive the Ctrl-C that cancels a drill.
         let mut child = command.process_group(0).kill_on_drop(true).spawn()?;
         let (stdin, stdout) = child
@@ -69,6 +70,7 @@ impl Hook {
             .take()
             .zip(child.stdout.take())
             .ok_or(io::ErrorKind::BrokenPipe)?;
+
         Ok(Self {
             name,
             timeout: RESPONSE_TIMEOUT,
@@ -96,6 +98,7 @@ impl Hook {
                     .read_at(&mut tail, size.saturating_sub(STDERR_BYTES as u64))
                     .unwrap_or(0);
                 let stderr = String::from_utf8_lossy(&tail[..length]);
+
                 Failure::failed(format!(
                     "the {} hook failed ({error}): {}",
                     self.name,
@@ -108,6 +111,7 @@ impl Hook {
         self.stdin
             .write_all((serde_json::to_string(request)? + "\n").as_bytes())
             .await?;
+
         let mut line = String::new();
         if (&mut self.stdout)
             .take(RESPONSE_BYTES_MAX)
@@ -117,6 +121,7 @@ impl Hook {
         {
             return Err(io::Error::other("no response"));
         }
+
         Ok(serde_json::from_str(&line)?)
     }
 }
@@ -136,12 +141,15 @@ pub async fn smoke_test(
         else {
             continue;
         };
+
         let environment = Environment::new(data, name.as_str(), spec.clone())?;
         let mut hook = Hook::start(&environment, "smoke_test", &hooks.smoke_test)?;
         hook.timeout = SMOKE_TEST_TIMEOUT;
+
         let SmokeResult { summary, example } = hook.call(&SmokeRequest { environment }).await?;
         results.push(format!("{summary}\n{example}"));
     }
+
     Ok((!results.is_empty()).then(|| results.join("\n")))
 }
 

@@ -174,6 +174,7 @@ impl JournalWriter {
             .append(true)
             .open(path)
             .map_err(fail)?;
+
         terminate_last_line(&mut file).map_err(fail)?;
         let writer = Self {
             path: path.to_owned(),
@@ -186,6 +187,7 @@ impl JournalWriter {
             at: Timestamp::now(),
         };
         writer.write(&Line::Header(header))?;
+
         Ok(writer)
     }
 
@@ -197,8 +199,9 @@ impl JournalWriter {
                 &error,
             )
         };
-        let mut text = serde_json::to_vec(line).map_err(|e| fail(e.into()))?;
+        let mut text = serde_json::to_vec(line).map_err(|error| fail(error.into()))?;
         text.push(b'\n');
+
         // One write per line, so that lines do not interleave and a kill truncates only the last.
         lock(&self.file).write_all(&text).map_err(fail)
     }
@@ -209,6 +212,7 @@ fn terminate_last_line(file: &mut File) -> io::Result<()> {
     if file.metadata()?.len() == 0 {
         return Ok(());
     }
+
     file.seek(SeekFrom::End(-1))?;
     let mut last = [0];
     file.read_exact(&mut last)?;
@@ -230,11 +234,13 @@ pub fn scan(path: &Path, mut visit: impl FnMut(Line)) -> Result<(), Failure> {
     let mut reader = BufReader::new(File::open(path).map_err(fail)?);
     let mut truncated: Option<(usize, serde_json::Error)> = None;
     let mut text = Vec::new();
+
     for number in 1.. {
         text.clear();
         if reader.read_until(b'\n', &mut text).map_err(fail)? == 0 {
             break;
         }
+
         let parsed = serde_json::from_slice::<Line>(&text);
         if let Some((line, source)) = truncated.take()
             && !matches!(parsed, Ok(Line::Header(_)))
@@ -244,11 +250,13 @@ pub fn scan(path: &Path, mut visit: impl FnMut(Line)) -> Result<(), Failure> {
                 &source,
             ));
         }
+
         match parsed {
             Ok(line) => visit(line),
             Err(source) => truncated = Some((number, source)),
         }
     }
+
     Ok(())
 }
 
@@ -263,11 +271,9 @@ pub(crate) mod tests {
         (sent_us, at_us): (u64, u64),
         outcome: Outcome,
     ) -> [Line; 2] {
-        let (unit, at, gateway) = (
-            UnitId::new("unit-1").unwrap(),
-            Timestamp::UNIX_EPOCH,
-            DcId::new("a").ok(),
-        );
+        let unit = UnitId::new("unit-1").unwrap();
+        let at = Timestamp::UNIX_EPOCH;
+        let gateway = DcId::new("a").ok();
         let sent = Sent {
             key: key.into(),
             attempt,
@@ -277,6 +283,7 @@ pub(crate) mod tests {
             at,
             at_us: sent_us,
         };
+
         let ended = Ended {
             key: key.into(),
             attempt,
@@ -288,6 +295,7 @@ pub(crate) mod tests {
             at_us,
             outcome,
         };
+
         [Line::Sent(sent), Line::Ended(ended)]
     }
 

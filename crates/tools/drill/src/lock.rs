@@ -41,6 +41,7 @@ impl DrillLock {
             .append(true)
             .open(data.join(LOCK_FILE))
             .map_err(failed)?;
+
         match file.try_lock() {
             // The previous drill may have ended before it saw a stop request.
             Ok(()) => files::remove_file(&data.join(STOP_FILE))
@@ -58,15 +59,15 @@ pub async fn run_exclusive<T>(
     drills: impl AsyncFnOnce(&CancellationToken) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let _lock = DrillLock::acquire(data)?;
-    let listen =
-        |kind| signal(kind).map_err(|e| Failure::because("cannot install a signal handler", &e));
-    let (mut interrupt, mut terminate) = (
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::terminate())?,
-    );
+    let listen = |kind| {
+        signal(kind).map_err(|error| Failure::because("cannot install a signal handler", &error))
+    };
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     let cancel = CancellationToken::new();
     let mut drills = Box::pin(drills(&cancel));
     let mut signals = 0;
+
     while signals < 2 {
         tokio::select! {
             result = &mut drills => return result,
@@ -78,6 +79,7 @@ pub async fn run_exclusive<T>(
             cancel.cancel();
         }
     }
+
     Err(Failure::failed(
         "the drill was aborted: the fault is healed, and there is no report",
     ))
@@ -92,5 +94,5 @@ pub fn request_stop(data: &Path) -> Result<(), Failure> {
         )));
     }
     fs::write(data.join(STOP_FILE), "")
-        .map_err(|e| Failure::because("cannot write the stop request", &e))
+        .map_err(|error| Failure::because("cannot write the stop request", &error))
 }

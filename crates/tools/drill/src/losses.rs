@@ -86,6 +86,7 @@ impl LossReport {
             unreachable,
         } = request.json().await?;
         let (files, manifests): (Vec<_>, Vec<_>) = manifests.into_iter().unzip();
+
         let uncovered = unverified.iter().filter(|interval| {
             !manifests.iter().any(|manifest| {
                 manifest.dc == interval.dc && manifest.epoch == Some(interval.epoch)
@@ -97,6 +98,7 @@ impl LossReport {
                 .iter()
                 .map(|(host, cause)| format!("{host} may have loss manifests: {cause}")),
         );
+
         for (file, manifest) in files.iter().zip(&manifests) {
             if let Some(reason) = &manifest.incomplete {
                 unknown.push(format!("{file} is incomplete: {reason}"));
@@ -106,6 +108,7 @@ impl LossReport {
                 ));
             }
         }
+
         let mut result = DecodedLosses::default();
         if !decoder.is_empty() {
             let request = DecodeRequest {
@@ -117,6 +120,7 @@ impl LossReport {
                 .call(&request)
                 .await?;
         }
+
         let mut responses = Responses::default();
         if !result.records.is_empty() {
             for host in client.resources::<HostSpec>().list(None).await? {
@@ -130,6 +134,7 @@ impl LossReport {
                 }
             }
         }
+
         let lost = responses.assess(result.records);
         Ok(Self {
             manifests: files,
@@ -153,6 +158,7 @@ impl LossReport {
             &self.columns,
             ["acknowledged", "present", "action", "correction"],
         )];
+
         for LostWrite {
             record,
             acknowledged,
@@ -173,6 +179,7 @@ impl LossReport {
                 ],
             ));
         }
+
         rows
     }
 
@@ -188,6 +195,7 @@ impl LossReport {
                 }
             }))?;
         }
+
         writer.into_inner().map_err(csv::IntoInnerError::into_error)
     }
 }
@@ -223,9 +231,10 @@ impl Responses {
             .timeout(READ_TIMEOUT);
         let journal = request.send().await?.text().await;
         self.add(
-            &journal.map_err(|e| Failure::because("the download failed", &e))?,
+            &journal.map_err(|error| Failure::because("the download failed", &error))?,
             unit,
         );
+
         Ok(())
     }
 
@@ -259,9 +268,11 @@ impl Responses {
         {
             return Acknowledged::Yes;
         }
+
         let Some(key) = &record.key else {
             return Acknowledged::Unknown;
         };
+
         // Responses that the gateway produced itself, such as timeouts, are journaled without the caller's scope.
         let unscoped = self.statuses.get(client_key(key));
         let rejected =
@@ -284,6 +295,7 @@ impl Responses {
         // A restarted rewind writes a second manifest with the same records.
         let mut ids = BTreeSet::new();
         records.retain(|record| ids.insert(record.id.clone()));
+
         let assess = |mut record: LostRecord| {
             let acknowledged = self.acknowledged(&record);
             let action = match (record.present, acknowledged) {
@@ -294,12 +306,14 @@ impl Responses {
                     Action::None
                 }
             };
+
             LostWrite {
                 record,
                 acknowledged,
                 action,
             }
         };
+
         records.into_iter().map(assess).collect()
     }
 }
@@ -345,7 +359,8 @@ mod tests {
 
     #[test]
     fn proposes_action_for_each_lost_record() {
-        let (unit, mut responses) = (UnitId::new("unit-1").unwrap(), Responses::default());
+        let unit = UnitId::new("unit-1").unwrap();
+        let mut responses = Responses::default();
         let bulk_id = "0190a1b2-c3d4-7e5f-8a6b-7c8d9e0f0001";
         let line = |key: &str, status: u16| {
             let written = (key == "bulk").then_some(&bulk_id[..ID_PREFIX]);
@@ -353,6 +368,7 @@ mod tests {
                 .to_string()
         };
         responses.add(&line("ok", 504), &unit);
+
         let lines = [
             line("ok", 201),
             line("rejected", 422),
@@ -361,11 +377,13 @@ mod tests {
             "{partial".into(),
         ];
         responses.add(&lines.join("\n"), &unit);
+
         let mut records = Vec::from(
             ["ok", "ok", "rejected", "timeout", "unjournaled", "retried"]
                 .map(|key| record(key, key)),
         );
         records.push(record(bulk_id, "item-1"));
+
         let lost = responses.assess(records);
         assert_eq!(
             lost.iter()
@@ -384,6 +402,7 @@ mod tests {
                 (Acknowledged::Yes, Action::Reapply, "fix"),
             ]
         );
+
         let csv = LossReport {
             columns: vec!["text".into()],
             lost,

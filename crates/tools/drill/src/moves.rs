@@ -39,6 +39,7 @@ pub(crate) async fn run(
         .cycle()
         .skip_while(|dc| **dc != resource.status.home)
         .skip(1);
+
     let mut notification = Some(WorkloadRequest::AfterFault);
     for (number, to) in (1..=count).zip(targets) {
         context.event(
@@ -46,6 +47,7 @@ pub(crate) async fn run(
             "moving",
             &format!("move {number} of {count}: {unit} from {home} to {to}"),
         );
+
         let requested_us = now_us();
         let mut aborted = 0;
         while let Err(failure) = move_once(context, unit, to, &mut notification).await {
@@ -56,9 +58,11 @@ pub(crate) async fn run(
                     &failure,
                 ));
             }
+
             (context.progress)(failure.message());
             context.sleep_until(Instant::now() + context.duration).await;
         }
+
         context
             .report
             .moves
@@ -68,10 +72,12 @@ pub(crate) async fn run(
             .wait_for(WAIT_TIMEOUT, |status| Goal::Healthy.unmet(status))
             .await?;
         context.sleep_until(Instant::now() + context.duration).await;
+
         if context.options.cancel.is_cancelled() {
             break;
         }
     }
+
     Ok(())
 }
 
@@ -85,6 +91,7 @@ async fn move_once(
     if let Some(request) = notification.take() {
         context.notify_workload(request).await?;
     }
+
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while Instant::now() < deadline {
         // The move continues across a restart of the control plane.
@@ -103,6 +110,7 @@ async fn move_once(
             _ => sleep(POLL_INTERVAL).await,
         }
     }
+
     Err(Failure::failed(format!(
         "{name} did not finish within {} s",
         WAIT_TIMEOUT.as_secs()
@@ -110,11 +118,9 @@ async fn move_once(
 }
 
 fn unmeasured(from: &DcId, to: &DcId, interval_us: (u64, u64), aborted: u32) -> MoveOutcome {
-    let (from, to, duration_ms) = (
-        from.clone(),
-        to.clone(),
-        elapsed_ms(interval_us.0, interval_us.1),
-    );
+    let from = from.clone();
+    let to = to.clone();
+    let duration_ms = elapsed_ms(interval_us.0, interval_us.1);
     MoveOutcome {
         from,
         to,
@@ -144,6 +150,7 @@ pub(crate) fn measure(context: &mut DrillContext<'_>, unit: &UnitId) -> Result<(
             .collect(),
     );
     report.limit_ms = Some(HOLD_LIMIT_MS);
+
     Ok(())
 }
 
@@ -171,6 +178,7 @@ fn measure_holds(
                 };
                 outcome.failed_requests +=
                     u64::from(overlap_ms(ended.sent_us).is_some() && ended.outcome.is_failure());
+
                 if let Some(sent_us) = write {
                     outcome.longest_hold_ms = outcome
                         .longest_hold_ms
@@ -180,6 +188,7 @@ fn measure_holds(
                         .max(last_write_us.and_then(overlap_ms).unwrap_or(0.0));
                 }
             }
+
             last_write_us = last_write_us.max(write.map(|_| ended.at_us));
         }
         _ => {}
@@ -227,6 +236,7 @@ mod tests {
                 journal.write(&line).unwrap();
             }
         }
+
         let dc = DcId::new("a").unwrap();
         let mut moves = [(1_000_000, 1_300_000), (5_050_000, 5_200_000)]
             .map(|interval| unmeasured(&dc, &dc, interval, 0));

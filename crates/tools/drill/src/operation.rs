@@ -39,6 +39,7 @@ pub async fn request_and_run(
         let requested = request(client, &environment.data, &params).await?;
         operation = Some(await_approval(client, requested, &options.cancel).await?);
     }
+
     workflow::execute(
         environment,
         scenario,
@@ -73,6 +74,7 @@ pub async fn execute(
                 .and(Err(failure));
         }
     };
+
     let options = Options {
         load,
         duration,
@@ -106,6 +108,7 @@ async fn request(client: &Client, data: &Path, params: &Drill) -> Result<Operati
             _ => {}
         }
     }
+
     match awaiting {
         Some(operation) => Ok(operation),
         None => client.submit(params).await,
@@ -126,6 +129,7 @@ async fn await_approval(
     else {
         return Ok(operation);
     };
+
     eprintln!(
         "The drill starts when another operator approves it, before {expires_at:.0}:\n  dujiang approve {name}"
     );
@@ -135,6 +139,7 @@ async fn await_approval(
                 "{name} was not approved in time; no fault was injected"
             )));
         }
+
         if cancel
             .run_until_cancelled(sleep(POLL_INTERVAL))
             .await
@@ -146,11 +151,14 @@ async fn await_approval(
                 .await?;
             return Err(Failure::rejected(cancelled_early().message()));
         }
+
         operation = client.operation(&name).await?;
     }
+
     if operation.status.state == OperationState::Pending {
         return Ok(operation);
     }
+
     let reason = operation
         .status
         .events

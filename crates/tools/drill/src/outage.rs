@@ -67,12 +67,14 @@ pub(crate) fn by_unit(
         Line::Ended(ended) if ended.key.starts_with(run) => scan.ended(ended, fault),
         Line::Header(_) | Line::Sent(_) | Line::Ended(_) => {}
     })?;
+
     let Scan {
         mut units, gaps, ..
     } = scan;
     for (unit, gap) in gaps.last() {
         units.entry(unit).or_default().record_gap(gap, fault);
     }
+
     Ok(units)
 }
 
@@ -89,6 +91,7 @@ impl Scan {
         if ended.at_us >= fault.injected_us {
             outage.attempt(&ended, fault);
         }
+
         if self.writes.contains(&ended.key) && matches!(ended.outcome, Outcome::Acknowledged(_)) {
             if (fault.injected_us..fault.healed_us).contains(&ended.at_us) {
                 outage.acknowledged += 1;
@@ -118,6 +121,7 @@ impl UnitOutage {
         if gap.until_us <= fault.injected_us {
             return;
         }
+
         let gap_ms = milliseconds(gap.length());
         if gap.from_us >= fault.healed_us {
             self.recovery_gap_ms = self.recovery_gap_ms.max(gap_ms);
@@ -167,6 +171,7 @@ mod tests {
         let fault = fault();
         let mut scan = Scan::default();
         scan.writes.insert("r-1".into());
+
         let mut record = |dc, times, outcome, write| {
             let key = String::from(if write { "r-1" } else { "r-2" });
             scan.ended(
@@ -179,12 +184,14 @@ mod tests {
         };
         record("alive", (0, 100), acknowledged(), true);
         record("alive", (0, 150), reset(), true);
+
         // A gap before the fault is ignored.
         record("alive", (890, 990), acknowledged(), true);
         record("dead", (990, 1_010), reset(), true);
         record("dead", (1_060, 1_070), reset(), true);
         record("alive", (1_020, 1_030), rejected(true), true);
         record("alive", (1_020, 1_030), rejected(false), true);
+
         // A read does not end a gap.
         record("alive", (2_000, 2_010), acknowledged(), false);
         record("alive", (1_100, 3_500), acknowledged(), true);
@@ -192,6 +199,7 @@ mod tests {
         record("alive", (3_500, 8_900), acknowledged(), true);
         record("alive", (9_000, 9_100), acknowledged(), true);
         record("alive", (9_000, 9_400), acknowledged(), true);
+
         let outage = &scan.units[&UnitId::new("unit-1").unwrap()];
         assert!((outage.outage_ms - 5_400.0).abs() < 0.1, "{outage:?}");
         assert!((outage.outage_start_ms - 2_500.0).abs() < 0.1, "{outage:?}");
@@ -213,11 +221,9 @@ mod tests {
         let journal = JournalWriter::open(&path, "r", 1).unwrap();
         let sent = |unit: &str, attempt: u32, at_ms: u64| {
             let request = serde_json::Value::Null;
-            let (key, unit, at) = (
-                format!("r-{unit}"),
-                UnitId::new(unit).unwrap(),
-                Timestamp::UNIX_EPOCH,
-            );
+            let key = format!("r-{unit}");
+            let unit = UnitId::new(unit).unwrap();
+            let at = Timestamp::UNIX_EPOCH;
             let at_us = at_ms * 1000;
             journal
                 .write(&Line::Sent(Sent {
@@ -231,10 +237,12 @@ mod tests {
                 }))
                 .unwrap();
         };
+
         let acknowledge = |unit: &str, at_ms: u64| {
             sent(unit, 1, at_ms);
             let outcome = acknowledged();
-            let (key, unit) = (format!("r-{unit}"), UnitId::new(unit).unwrap());
+            let key = format!("r-{unit}");
+            let unit = UnitId::new(unit).unwrap();
             let ended = Ended {
                 key,
                 unit,
@@ -242,12 +250,15 @@ mod tests {
             };
             journal.write(&Line::Ended(ended)).unwrap();
         };
+
         acknowledge("unit-1", 900);
         for at_ms in [900, 3_000, 6_000] {
             acknowledge("unit-2", at_ms);
         }
+
         sent("unit-1", 2, 30_000);
         sent("unit-3", 1, 2_000);
+
         let units = by_unit(&path, "r", &fault()).unwrap();
         let outage_ms = |unit: &str| units[&UnitId::new(unit).unwrap()].outage_ms;
         assert!((outage_ms("unit-1") - 5_100.0).abs() < 0.1, "{units:?}");

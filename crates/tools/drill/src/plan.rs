@@ -107,16 +107,18 @@ impl Plan {
 
     fn parse(text: &str) -> Result<Self, String> {
         let PlanFile { name, load, steps } =
-            serde_saphyr::from_str(text).map_err(|e| e.to_string())?;
+            serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
         if !(1..=STEPS_MAX).contains(&steps.len()) {
             return Err(format!(
                 "a plan must have 1 to {STEPS_MAX} steps, not {}",
                 steps.len()
             ));
         }
+
         if load.rate == 0 {
             return Err("load.rate: must be at least 1".to_owned());
         }
+
         let steps = (1_u32..).zip(steps).map(|(number, entry)| {
             entry
                 .into_step()
@@ -145,6 +147,7 @@ impl Plan {
                 reason: None,
                 evidence: None,
             };
+
             if !cancel.is_cancelled() && results.iter().all(StepResult::passed) {
                 progress(&format!(
                     "step {} of {}: {step}",
@@ -163,13 +166,15 @@ impl Plan {
                         }
                     }
                     Err(failure) => {
-                        (result.outcome, result.reason) =
-                            ("failed", Some(failure.message().to_owned()));
+                        result.outcome = "failed";
+                        result.reason = Some(failure.message().to_owned());
                     }
                 }
             }
+
             results.push(result);
         }
+
         results
     }
 
@@ -195,6 +200,7 @@ impl Plan {
                     skip_test_promotion: *mode == ReadinessMode::SkipTestPromotion,
                     ..Default::default()
                 };
+
                 // The agent finishes and removes a test promotion that is in progress.
                 let report = cancel
                     .run_until_cancelled(readiness::run(client, data, &scope, progress))
@@ -216,6 +222,7 @@ impl Plan {
                 let report =
                     request_and_run(client, &environment, scenario, &options, progress).await?;
                 evidence.clone_from(&report.evidence);
+
                 if report.passed() {
                     Ok(report.is_within_limits())
                 } else {
@@ -238,11 +245,10 @@ impl Entry {
                 take_duration(&mut self.outage)?,
             ));
         }
+
         if let Some(region) = self.region_loss {
-            let (lag, approver) = (
-                take_duration(&mut self.lag)?.unwrap_or(Scenario::LAG),
-                self.approver.take(),
-            );
+            let lag = take_duration(&mut self.lag)?.unwrap_or(Scenario::LAG);
+            let approver = self.approver.take();
             steps.push(Step::Drill(
                 Scenario::RegionLoss {
                     region,
@@ -252,22 +258,26 @@ impl Entry {
                 take_duration(&mut self.outage)?,
             ));
         }
+
         if let Some(unit) = self.primary_crash {
             steps.push(Step::Drill(
                 Scenario::PrimaryCrash(unit),
                 take_duration(&mut self.watch)?,
             ));
         }
+
         if let Some(unit) = self.moves {
             match self.count.take().unwrap_or(Scenario::MOVES) {
                 0 => return Err("count: must be at least 1".to_owned()),
                 count => steps.push(Step::Drill(Scenario::Moves(unit, count), None)),
             }
         }
+
         let Ok([step]) = <[Step; 1]>::try_from(steps) else {
             return Err("set exactly one of readiness, dc-loss, region-loss, primary-crash, moves and pause"
                 .to_owned());
         };
+
         let unused = [
             self.outage.map(|_| "outage"),
             self.lag.map(|_| "lag"),
@@ -275,6 +285,7 @@ impl Entry {
             self.watch.map(|_| "watch"),
             self.count.map(|_| "count"),
         ];
+
         unused
             .into_iter()
             .flatten()
@@ -331,6 +342,7 @@ mod tests {
                 Some(Duration::from_secs(20))
             )
         );
+
         let region = Scenario::RegionLoss {
             region: "chengdu".parse().unwrap(),
             lag: Duration::from_secs(2),

@@ -9,8 +9,8 @@ use dujiang_api::readiness::{
 };
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
-use dujiang_install::Failure;
 use dujiang_evidence::{Report, Verdict};
+use dujiang_install::Failure;
 use dujiang_unit::readiness::{check_certificates, check_test_promotion};
 use jiff::Timestamp;
 use serde::Serialize;
@@ -64,6 +64,7 @@ impl Candidate {
                 seconds(stats.promoted_ms),
             )
         };
+
         let (copy, promotion) = self.promotion().map(times).unwrap_or_default();
         [
             unit.to_string(),
@@ -132,6 +133,7 @@ pub async fn run(
         (scope.units.is_empty() || scope.units.contains(&replica.unit))
             && (scope.data_centers.is_empty() || scope.data_centers.contains(&replica.dc))
     };
+
     let mut candidates = Vec::new();
     for FailoverReadiness { unit, dc, .. } in list().await?.filter(in_scope) {
         // Refresh, because the previous checks may have taken minutes.
@@ -141,6 +143,7 @@ pub async fn run(
         else {
             continue;
         };
+
         let mut findings = None;
         if !readiness.home {
             match preflight(client, &readiness, !scope.skip_test_promotion, progress).await {
@@ -163,17 +166,20 @@ pub async fn run(
                 }
             }
         }
+
         candidates.push(Candidate {
             ready: !readiness.home && readiness.is_ready(),
             readiness,
             findings,
         });
     }
+
     if candidates.is_empty() {
         return Err(not_found(
             "a replica of the selected units in the selected data centers",
         ));
     }
+
     progress("submitting the evidence");
     let report = evidence_report(started_at, scope, &candidates);
     let page = evidence::submit(client, data, &report).await;
@@ -201,6 +207,7 @@ async fn preflight(
     {
         return Err(Failure::failed(&check.detail));
     }
+
     let request = PreflightRequest {
         unit: replica.unit.clone(),
         dc: replica.dc.clone(),
@@ -208,6 +215,7 @@ async fn preflight(
     };
     let PreflightStatus { id, .. } = client.post("/v1/preflight-checks", &request).await?;
     let deadline = Instant::now() + PREFLIGHT_TIMEOUT;
+
     while Instant::now() < deadline {
         match client
             .get_opt(&format!("/v1/preflight-checks/{id}"))
@@ -229,6 +237,7 @@ async fn preflight(
         }
         sleep(POLL_INTERVAL).await;
     }
+
     Err(Failure::failed(format!(
         "timed out after {} s",
         PREFLIGHT_TIMEOUT.as_secs()
@@ -240,10 +249,8 @@ fn evidence_report(started_at: Timestamp, scope: &Scope, candidates: &[Candidate
         .iter()
         .filter(|candidate| !candidate.readiness.home)
         .collect();
-    let (ready, total) = (
-        standbys.iter().filter(|candidate| candidate.ready).count(),
-        standbys.len(),
-    );
+    let ready = standbys.iter().filter(|candidate| candidate.ready).count();
+    let total = standbys.len();
     let subject = format!("readiness of {total} failover candidates");
     let conclusion = format!("{ready} of {total} failover candidates are ready");
     let mut report = evidence::new_report(
@@ -253,6 +260,7 @@ fn evidence_report(started_at: Timestamp, scope: &Scope, candidates: &[Candidate
         conclusion,
         started_at,
     );
+
     for candidate in standbys {
         let FailoverReadiness {
             unit, dc, checks, ..
@@ -263,6 +271,7 @@ fn evidence_report(started_at: Timestamp, scope: &Scope, candidates: &[Candidate
             unknown: false,
             detail: check.detail.clone(),
         }));
+
         if let Some(stats) = candidate.promotion() {
             let times = [
                 ("copy", stats.copied_ms),
@@ -273,17 +282,20 @@ fn evidence_report(started_at: Timestamp, scope: &Scope, candidates: &[Candidate
                 times.map(|(phase, ms)| count(format!("{unit} in {dc}: {phase} time"), ms, "ms")),
             );
         }
+
         if !candidate.ready {
             report
                 .remarks
                 .push(format!("{unit} in {dc}: {}", candidate.failed_checks()));
         }
     }
+
     if scope.skip_test_promotion {
         report
             .remarks
             .push("test promotions were skipped on request".to_owned());
     }
+
     report
 }
 
@@ -305,6 +317,7 @@ mod tests {
             home: passed.is_none(),
             checks,
         };
+
         let stats = PromotionStats {
             timeline: 3,
             bytes: 50 << 20,
@@ -317,6 +330,7 @@ mod tests {
             certificates: Vec::new(),
             test_promotion: Some(TestPromotion::Promoted(stats)),
         });
+
         Candidate {
             readiness,
             ready,
@@ -341,6 +355,7 @@ mod tests {
             rows[2],
             ["unit-1", "c", "not ready", "-", "-", "replica: detail"]
         );
+
         let report = evidence_report(Timestamp::UNIX_EPOCH, &Scope::default(), &all);
         assert_eq!(
             (report.outcome, report.conclusion.as_str()),
@@ -354,6 +369,7 @@ mod tests {
             ),
             (2, 3, 1)
         );
+
         let report = evidence_report(Timestamp::UNIX_EPOCH, &Scope::default(), &all[..2]);
         assert_eq!(
             (report.outcome, report.remarks.len()),

@@ -64,6 +64,7 @@ impl Recorder {
                 Some(status) if latest != uploaded => self.put(status).await,
                 _ => self.client.operation(&self.name).await,
             };
+
             // A rejected upload must not hide a cancellation.
             let remote = if remote.is_ok() {
                 uploaded = latest;
@@ -71,6 +72,7 @@ impl Recorder {
             } else {
                 self.client.operation(&self.name).await
             };
+
             if let Ok(Operation { status, .. }) = remote {
                 self.paused.send_replace(status.paused);
                 if status.abort.is_some() {
@@ -85,6 +87,7 @@ impl Recorder {
         let Some(status) = self.status.borrow().clone() else {
             return;
         };
+
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         while let Err(failure) = self.put(&status).await {
             if !failure.is_unreachable() || Instant::now() >= deadline {
@@ -109,6 +112,7 @@ impl Recorder {
                 .map(|(_, c)| c)
                 .collect();
         }
+
         Ok(self
             .client
             .request(Method::PUT, &path)

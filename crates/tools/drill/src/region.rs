@@ -36,6 +36,7 @@ pub(crate) async fn partition(
         )
         .hint("`dujiang drill dc-loss` works on any platform"));
     }
+
     let manifest = DataDir::open(&context.environment.data)?.manifest()?;
     if manifest.access.production {
         return Err(Failure::rejected(
@@ -43,7 +44,9 @@ pub(crate) async fn partition(
         )
         .hint("`dujiang drill dc-loss` loses none"));
     }
-    let (mut lost, mut survivors) = (Vec::new(), Vec::new());
+
+    let mut lost = Vec::new();
+    let mut survivors = Vec::new();
     for dc in context
         .client
         .resources::<DataCenterSpec>()
@@ -57,17 +60,17 @@ pub(crate) async fn partition(
         }
         .extend(DcId::new(dc.metadata.name));
     }
+
     if lost.is_empty() {
         return Err(not_found(format_args!("region {region}")));
     }
     if survivors.is_empty() {
         return Err(Failure::usage(format!("{region} is the only region")));
     }
+
     let members = manifest.members();
-    let (total, inside) = (
-        members.len(),
-        members.keys().filter(|dc| lost.contains(dc)).count(),
-    );
+    let total = members.len();
+    let inside = members.keys().filter(|dc| lost.contains(dc)).count();
     if inside > 0 && 2 * inside >= total {
         return Err(Failure::rejected(format!(
             "etcd would lose its quorum: {inside} of {total} members are in {region}"
@@ -76,6 +79,7 @@ pub(crate) async fn partition(
             "add a witness to the manifest; without one, recovery needs `dujiang store recover`",
         ));
     }
+
     Ok((lost, survivors))
 }
 
@@ -87,7 +91,8 @@ pub(crate) async fn run(
     lag: Duration,
     approver: Option<&Path>,
 ) -> Result<(), Failure> {
-    let (data, cancel) = (&context.environment.data, &context.options.cancel);
+    let data = &context.environment.data;
+    let cancel = &context.options.cancel;
     let approver = approver.map(|file| connect(data, Some(file))).transpose()?;
     let (lost, survivors) = partition(context, region).await?;
     let affected: Vec<_> = before
@@ -104,7 +109,9 @@ pub(crate) async fn run(
     {
         let freeze = processes::replica(data, dc, unit).and_then(Freeze::inject);
         freezes.push(
-            freeze.map_err(|e| Failure::because(format!("cannot freeze {unit} in {dc}"), &e))?,
+            freeze.map_err(|error| {
+                Failure::because(format!("cannot freeze {unit} in {dc}"), &error)
+            })?,
         );
     }
     let still_synchronous = |status: &Status| {
@@ -155,6 +162,7 @@ async fn recover(
         Some(format!("{name}: {}", status.units[*name].waiting))
     };
     let status = context.wait_for(WAIT_TIMEOUT, not_blocked).await?;
+
     for &name in affected {
         let view = &status.units[name];
         let position = |dc| {
@@ -165,6 +173,7 @@ async fn recover(
                 .as_ref()?
                 .position
         };
+
         let candidate = survivors
             .iter()
             .filter_map(|dc| Some((position(dc)?, dc)))
@@ -180,6 +189,7 @@ async fn recover(
             approver,
         )
         .await?;
+
         let loss = context.report.losses.entry(name.clone()).or_default();
         loss.blocked_by.clone_from(&view.waiting);
         if let Some(data_loss) = promotion
@@ -187,15 +197,18 @@ async fn recover(
             .approval
             .and_then(|approval| approval.data_loss)
         {
-            (loss.estimate, loss.unreported_ms) = (data_loss.lag, data_loss.unreported_ms);
+            loss.estimate = data_loss.lag;
+            loss.unreported_ms = data_loss.unreported_ms;
         }
     }
+
     // A single data center has no standby to acknowledge commits.
     if survivors.len() == 1 {
         for name in status.units.keys() {
             submit_approved(context, &SuspendSync { unit: name.clone() }, approver).await?;
         }
     }
+
     let unmet = |status: &Status| {
         let blocked = status.units.iter().find(|(_, view)| {
             view.unit
@@ -207,6 +220,7 @@ async fn recover(
             .map(|(name, _)| format!("{name} is waiting for standbys"))
             .or_else(|| Goal::Serving.unmet(status))
     };
+
     context.wait_for(RECOVERY_TIMEOUT, unmet).await.map(drop)
 }
 
@@ -225,12 +239,14 @@ async fn submit_approved(
         }
     };
     let name = operation.metadata.name.clone();
+
     if let Some(approver) = approver {
         operation = approver
             .request(Method::POST, &format!("/v1/operations/{name}/approve"))
             .json()
             .await?;
     }
+
     let deadline = Instant::now() + APPROVAL_TIMEOUT;
     while operation.status.state == OperationState::Awaiting && Instant::now() < deadline {
         (context.progress)(&format!(
@@ -239,6 +255,7 @@ async fn submit_approved(
         sleep(POLL_INTERVAL).await;
         operation = context.client.operation(&name).await?;
     }
+
     if matches!(
         operation.status.state,
         OperationState::Awaiting | OperationState::Failed
@@ -247,6 +264,7 @@ async fn submit_approved(
             "{name} failed or was not approved"
         )));
     }
+
     context.report.approved_operations.push(name);
     Ok(operation)
 }
@@ -261,12 +279,15 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<S
             .failures
             .push("no write was acknowledged without the region".to_owned());
     }
+
     let mut keys = BTreeSet::new();
     for (name, view) in context.client.status().await?.units {
         let mut environment =
             Environment::fetch_for(&context.client, &context.environment.data, &name).await?;
+
         // The decoder is installed beside the drill's other hooks.
         environment.cli.clone_from(&context.environment.cli);
+
         let losses = LossReport::read(&context.client, &environment, &name, &[]).await?;
         if let Some(loss) = report.losses.get_mut(&name) {
             loss.home_after = Some(view.unit.status.home);
@@ -278,7 +299,9 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<S
                 .count() as u64;
             report.failures.extend(losses.unknown);
         }
+
         keys.extend(losses.lost.into_iter().filter_map(|lost| lost.record.key));
     }
+
     Ok(keys)
 }

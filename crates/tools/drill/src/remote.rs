@@ -24,7 +24,8 @@ impl Environment {
     /// are read-only, and it has no access token. Journals and evidence go to `data`.
     pub async fn fetch(client: &Client, data: &Path, name: Option<&str>) -> Result<Self, Failure> {
         let application = find_application(client, name).await?;
-        let (name, spec) = (application.name(), &application.spec);
+        let name = application.name();
+        let spec = &application.spec;
         let failed = |error| Failure::because("cannot create the database certificate", &error);
         let key = SigningRequest::new().map_err(failed)?;
         let request = DatabaseCredentialsRequest {
@@ -41,22 +42,23 @@ impl Environment {
             )
             .await?;
         let dir = tempfile::tempdir()
-            .map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
-        let (ca_file, identity) = (dir.path().join("ca.pem"), dir.path().join("database.pem"));
+            .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
+        let ca_file = dir.path().join("ca.pem");
+        let identity = dir.path().join("database.pem");
         std::fs::write(&ca_file, &ca_certificate).map_err(Failure::file("write", &ca_file))?;
         Bundle::from_response(&key, certificate, ca_certificate)
-            .and_then(|it| it.write(&identity))
+            .and_then(|issued| issued.write(&identity))
             .map_err(failed)?;
 
         let hosts = client.resources::<HostSpec>().list(None).await?;
         let mut gateways = Vec::new();
         for dc in client.resources::<DataCenterSpec>().list(None).await? {
-            let local = hosts
-                .iter()
-                .filter(|it| it.spec.dc.as_str() == dc.name() && it.status.phase.accepts_clients());
-            gateways.extend(local.map(|it| Gateway {
-                dc: it.spec.dc.clone(),
-                url: it.spec.gateway_url(&dc.spec.gateway),
+            let local = hosts.iter().filter(|host| {
+                host.spec.dc.as_str() == dc.name() && host.status.phase.accepts_clients()
+            });
+            gateways.extend(local.map(|host| Gateway {
+                dc: host.spec.dc.clone(),
+                url: host.spec.gateway_url(&dc.spec.gateway),
             }));
         }
         let addresses: BTreeMap<_, _> = hosts
@@ -80,6 +82,7 @@ impl Environment {
                     };
                     Some((dc, replica))
                 });
+
             let slots = Some(unit.spec.slots).filter(|slots| !slots.is_empty())?;
             Some((
                 id.clone(),
@@ -129,7 +132,7 @@ impl Environment {
     pub async fn with_token(mut self, client: &Client) -> Result<Self, Failure> {
         let token = if let Some(file) = &self.credentials.token_file {
             read_token_file(file)
-                .map_err(|e| Failure::because("cannot read auth.drill_token_file", &e))?
+                .map_err(|error| Failure::because("cannot read auth.drill_token_file", &error))?
         } else {
             let path = format!("/v1/applications/{}/tokens", self.application);
             let issued = client
@@ -140,6 +143,7 @@ impl Environment {
                 .map_err(|error| Failure::from(error).hint(hint))?
                 .access_token
         };
+
         self.credentials.token = Some(Secret(token));
         Ok(self)
     }
@@ -153,11 +157,12 @@ async fn find_application(client: &Client, name: Option<&str>) -> Result<Applica
         .into_iter();
     match name {
         Some(name) => all
-            .find(|it| it.name() == name)
+            .find(|application| application.name() == name)
             .ok_or_else(|| not_found(format_args!("application {name}"))),
         None => all
-            .find(|it| {
-                it.spec
+            .find(|application| {
+                application
+                    .spec
                     .hooks
                     .as_ref()
                     .is_some_and(|hooks| !hooks.workload.is_empty())

@@ -118,6 +118,7 @@ impl Report {
             }
             (violations, _) => return format!("{violations} invariant violations"),
         };
+
         let exceeded = self
             .measurements()
             .iter()
@@ -145,6 +146,7 @@ impl Report {
                 self.timing
             )
         });
+
         let hold = self
             .median_hold_ms
             .map(|ms| format!("median hold {ms:.1} ms; "));
@@ -163,6 +165,7 @@ impl Report {
             limit: Some(0.0),
             ..count(name, value, "requests")
         };
+
         let mut all = Vec::new();
         for (unit, outage) in &self.units {
             all.push(ms(
@@ -177,12 +180,14 @@ impl Report {
                 ));
             }
         }
+
         if let Some(median) = self.median_hold_ms {
             all.push(ms(
                 "median of the longest holds".to_owned(),
                 median,
                 self.limit_ms,
             ));
+
             let requests = self
                 .moves
                 .iter()
@@ -190,6 +195,7 @@ impl Report {
                 .sum();
             all.push(failed("failed requests during moves".to_owned(), requests));
         }
+
         for (
             number,
             MoveOutcome {
@@ -206,6 +212,7 @@ impl Report {
                 None,
             ));
         }
+
         for (unit, loss) in &self.losses {
             if let Some(lag) = loss.estimate {
                 let name = format!("{unit}: estimated data loss");
@@ -218,6 +225,7 @@ impl Report {
                         .map(|value| count(name, value, "transactions")),
                 );
             }
+
             all.push(count(
                 format!("{unit}: actual data loss"),
                 loss.lost,
@@ -229,6 +237,7 @@ impl Report {
                 "records",
             ));
         }
+
         all.extend(
             self.writes_without_region
                 .map(|value| count("acknowledged without the region", value, "writes")),
@@ -239,6 +248,7 @@ impl Report {
         ] {
             all.extend(seconds.map(|seconds| ms(name.to_owned(), seconds * 1000.0, None)));
         }
+
         all.extend(self.verification.measurements.iter().cloned());
         all
     }

@@ -51,6 +51,7 @@ fn apply(queue: &mut Queue, event: &Event) -> Result<(), dujiang_client::Error> 
         "delete" => drop(queue.remove(&event.json::<Deleted>()?.name)),
         _ => {}
     }
+
     let drills = operations.into_iter().filter(|operation| {
         operation
             .spec
@@ -59,6 +60,7 @@ fn apply(queue: &mut Queue, event: &Event) -> Result<(), dujiang_client::Error> 
     });
     queue.extend(drills.map(|operation| (operation.metadata.name, operation.status.state)));
     queue.retain(|_, state| matches!(state, OperationState::Pending | OperationState::Running));
+
     Ok(())
 }
 
@@ -69,10 +71,12 @@ async fn process(client: &Client, data: &Path, queue: &Mutex<Queue>) -> Infallib
         let Some((name, state)) = lock(queue).clone().pop_first() else {
             continue;
         };
+
         // A drill started on the command line holds the lock.
         let Ok(drill_lock) = DrillLock::acquire(data) else {
             continue;
         };
+
         if state == OperationState::Pending && name != last_started {
             drop(drill_lock);
             tracing::info!(operation = name, "starting a drill");
@@ -93,6 +97,7 @@ async fn process(client: &Client, data: &Path, queue: &Mutex<Queue>) -> Infallib
 async fn run_subprocess(data: &Path, name: &str) -> io::Result<()> {
     let log = File::create(data.join("log/drill.log"))?;
     let mut command = Command::new(std::env::current_exe()?);
+
     // The drill must not inherit the endpoint or certificate of the user who started the platform.
     command
         .args(["drill", "execute", name])

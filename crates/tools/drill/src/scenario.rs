@@ -125,6 +125,7 @@ impl Scenario {
             Self::RegionLoss { .. } => return None,
         };
         let seconds = u32::try_from(self.duration(options.duration).as_secs()).unwrap_or(u32::MAX);
+
         Some(Drill {
             kind,
             object,
@@ -147,6 +148,7 @@ impl Scenario {
         };
         let scenario =
             scenario.map_err(|error| Failure::usage(format!("{}: {error}", params.object)))?;
+
         let load = LoadSpec {
             rate: params.rate,
             keys: params.rate.clamp(KEYS_MIN, KEYS_MAX),
@@ -186,6 +188,7 @@ mod tests {
             rate: 40,
             attended: false,
         };
+
         for params in [
             drill(DrillTarget::DataCenter, "chengdu-1", None),
             drill(DrillTarget::Unit, "unit-1", None),
@@ -193,6 +196,7 @@ mod tests {
         ] {
             let (scenario, load, duration) = Scenario::from_params(&params).unwrap();
             assert_eq!(load.keys, 40);
+
             let options = Options {
                 load,
                 duration,
@@ -201,6 +205,7 @@ mod tests {
             };
             assert_eq!(scenario.to_params(&options), Some(params));
         }
+
         assert!(Scenario::from_params(&drill(DrillTarget::Unit, "NO NAME", None)).is_err());
     }
 }

@@ -128,6 +128,7 @@ impl Summary {
                 unit.longest_gap_ms,
             ]
             .map(|ms| format!("{ms:.1}"));
+
             [name.to_owned()]
                 .into_iter()
                 .chain(counts)
@@ -185,7 +186,7 @@ impl Scan {
         let rest = key
             .strip_prefix(&self.run)
             .and_then(|rest| rest.strip_prefix('-'));
-        rest.is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit()))
+        rest.is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_digit()))
     }
 
     fn take(&mut self, line: Line) {
@@ -204,6 +205,7 @@ impl Scan {
                 self.gaps.sent(scope, sent.attempt, sent.at_us);
             }
         }
+
         self.operations
             .entry(sent.key)
             .or_insert_with(|| PendingOperation {
@@ -220,6 +222,7 @@ impl Scan {
         let Some(operation) = self.operations.get_mut(&ended.key) else {
             return;
         };
+
         let is_write = operation.write && matches!(ended.outcome, Outcome::Acknowledged(_));
         let unit = self.units.entry(ended.unit.clone()).or_default();
         for (scope, accumulator) in [(None, &mut self.total), (Some(ended.unit.clone()), unit)] {
@@ -228,6 +231,7 @@ impl Scan {
                 accumulator.record_gap(self.gaps.acknowledged(scope, ended.at_us));
             }
         }
+
         operation.uncertain |= matches!(ended.outcome, Outcome::Unknown { .. });
         operation.last = Some((ended.at_us, ended.outcome));
     }
@@ -241,6 +245,7 @@ impl Scan {
                 accumulator.operation(&operation);
             }
         }
+
         for (scope, gap) in self.gaps.last() {
             let accumulator = match scope {
                 Some(unit) => self.units.entry(unit).or_default(),
@@ -248,6 +253,7 @@ impl Scan {
             };
             accumulator.record_gap(gap);
         }
+
         let started_at = self.first_us.unwrap_or_default();
         Summary {
             run: self.run,
@@ -306,6 +312,7 @@ impl Accumulator {
                 None
             }
         };
+
         if let Some(at_us) = ended_us {
             self.latency.record(Duration::from_micros(
                 at_us.saturating_sub(operation.first_sent_us),
@@ -352,6 +359,7 @@ mod tests {
         write(&mut scan, "r-3", 1, (3_020_000, 3_030_000), unknown());
         write(&mut scan, "r-3", 2, (3_030_000, 3_040_000), moved());
         write(&mut scan, "r-4", 1, (3_020_000, 3_030_000), moved());
+
         let summary = scan.summary();
         let total = &summary.total;
         assert_eq!(
@@ -394,6 +402,7 @@ mod tests {
                 },
             );
         }
+
         let summary = scan.summary();
         for unit in [
             &summary.total,

@@ -15,6 +15,7 @@ pub fn record<T: Debug>(violations: &[T]) {
     let Some(dir) = env::var_os(DIR_ENV).filter(|_| !violations.is_empty()) else {
         return;
     };
+
     let test = env::args().collect::<Vec<_>>().join(" ");
     let file = Path::new(&dir).join(Uuid::new_v4().to_string());
     if let Err(error) = fs::write(file, format!("{test}: {violations:#?}\n")) {

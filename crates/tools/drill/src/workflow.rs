@@ -74,6 +74,7 @@ pub async fn check(
     findings.violation_count = findings
         .violation_count
         .max(findings.violations.len() as u64);
+
     Ok(findings)
 }
 
@@ -105,8 +106,10 @@ pub(crate) async fn execute(
             started_at,
         )
     });
+
     // The recorder applies pauses between steps, so the engine never has to return early.
     operation.status.paused = false;
+
     let context = DrillContext {
         environment,
         options,
@@ -125,6 +128,7 @@ pub(crate) async fn execute(
             ..Report::default()
         },
     };
+
     let mut driver = DrillDriver {
         context,
         scenario,
@@ -143,6 +147,7 @@ pub(crate) async fn execute(
     } else {
         steps.await
     };
+
     if driver.verified {
         Ok(driver.context.report)
     } else {
@@ -177,6 +182,7 @@ impl Driver for DrillDriver<'_> {
                 .run_until_cancelled(recorder.wait_while_paused())
                 .await;
         }
+
         match step.id {
             DrillStep::Prepare => {
                 cancel
@@ -189,6 +195,7 @@ impl Driver for DrillDriver<'_> {
             DrillStep::Verify => self.verify(operation).await?,
             DrillStep::Report => self.report(operation).await?,
         }
+
         Ok(Progress::Done)
     }
 
@@ -212,7 +219,8 @@ impl Driver for DrillDriver<'_> {
 impl DrillDriver<'_> {
     async fn prepare(&mut self, operation: &mut Operation) -> Result<(), Failure> {
         let context = &mut self.context;
-        let (environment, load) = (context.environment, context.options.load);
+        let environment = context.environment;
+        let load = context.options.load;
         match self.scenario {
             Scenario::DcLoss(dc)
                 if !environment.gateways.iter().any(|gateway| gateway.dc == *dc) =>
@@ -230,16 +238,18 @@ impl DrillDriver<'_> {
             Scenario::RegionLoss { region, .. } => drop(region::partition(context, region).await?),
             _ => {}
         }
+
         context.event(
             operation,
             "preparing",
             "waiting until the platform is healthy",
         );
+
         let healthy = context
             .wait_for(WAIT_TIMEOUT, |status| Goal::Healthy.unmet(status))
             .await;
-        healthy.map_err(|e| {
-            Failure::because("the platform is not ready for a drill", &e)
+        healthy.map_err(|error| {
+            Failure::because("the platform is not ready for a drill", &error)
                 .hint("see `dujiang status`")
         })?;
         (context.progress)("starting the workload");
@@ -248,6 +258,7 @@ impl DrillDriver<'_> {
             "workload",
             &environment.hooks.workload,
         )?);
+
         let spec = WorkloadSpec {
             environment: environment.clone(),
             journal: context.options.journal.clone(),
@@ -266,6 +277,7 @@ impl DrillDriver<'_> {
             &format!("{} operations per second", load.rate),
         );
         sleep(WARM_UP).await;
+
         Ok(())
     }
 
@@ -283,6 +295,7 @@ impl DrillDriver<'_> {
             .run_until_cancelled(context.notify_workload(WorkloadRequest::BeforeFault))
             .await
             .ok_or_else(cancelled_early)??;
+
         match self.scenario {
             Scenario::DcLoss(dc) => crash::dc_loss(context, operation, &before, dc).await,
             Scenario::PrimaryCrash(unit) => {
@@ -317,11 +330,13 @@ impl DrillDriver<'_> {
         if matches!(self.scenario, Scenario::Moves(..)) {
             return;
         }
+
         let healed_at = Instant::now();
         context.fault.healed_us = journal::now_us();
         if context.power_failure.take().is_some() {
             context.event(operation, "healing", "power is restored");
         }
+
         let healthy = context
             .wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status))
             .await;
@@ -338,13 +353,15 @@ impl DrillDriver<'_> {
 
     async fn verify(&mut self, operation: &mut Operation) -> Result<(), Failure> {
         let context = &mut self.context;
-        let (environment, journal) = (context.environment, context.options.journal.clone());
+        let environment = context.environment;
+        let journal = context.options.journal.clone();
         sleep(COOL_DOWN).await;
         context.event(
             operation,
             "verifying",
             "stopping the workload and verifying the data against its journal",
         );
+
         let workload: Findings = context.call_workload(WorkloadRequest::Stop).await?;
         context.workload = None;
         context.report.load = summary::of_run(&journal, &context.run)?;
@@ -356,12 +373,14 @@ impl DrillDriver<'_> {
                 .failures
                 .push("the workload journaled no acknowledged operation".to_owned());
         }
+
         let mut lost = BTreeSet::new();
         match self.scenario {
             Scenario::DcLoss(_) | Scenario::PrimaryCrash(_) => crash::measure(context).await?,
             Scenario::Moves(unit, _) => moves::measure(context, unit)?,
             Scenario::RegionLoss { .. } => lost = region::measure(context).await?,
         }
+
         let mut findings = check(environment, Some(journal), lost).await?;
         findings.notes.extend(workload.notes);
         findings.measurements.extend(workload.measurements);
@@ -382,9 +401,11 @@ impl DrillDriver<'_> {
             let page =
                 evidence::submit_drill(client, context, operation.name(), self.started_at, unit)
                     .await;
-            context.report.evidence = context
-                .tolerate(page.map_err(|e| Failure::because("cannot submit the evidence", &e)));
+            context.report.evidence = context.tolerate(
+                page.map_err(|error| Failure::because("cannot submit the evidence", &error)),
+            );
         }
+
         let report = &context.report;
         if !report.passed() {
             return Err(Failure::failed(
@@ -395,6 +416,7 @@ impl DrillDriver<'_> {
                     .unwrap_or_else(|| report.conclusion()),
             ));
         }
+
         context.event(operation, "done", &report.summary());
         Ok(())
     }
@@ -451,7 +473,7 @@ impl Driver for Rollback<'_> {
             && faults::is_local(self.data)
         {
             faults::set_power(self.data, &dc, true)
-                .map_err(|e| Failure::because(format!("cannot power {dc} on"), &e))?;
+                .map_err(|error| Failure::because(format!("cannot power {dc} on"), &error))?;
         }
         Ok(())
     }

@@ -50,6 +50,7 @@ impl<K: Ord> WriteGaps<K> {
     pub fn acknowledged(&mut self, key: K, at_us: u64) -> WriteGap {
         let since_us = self.since_us.entry(key).or_insert(at_us);
         let from_us = *since_us;
+
         // Concurrent tasks may journal responses slightly out of order.
         *since_us = from_us.max(at_us);
         WriteGap {
@@ -102,8 +103,10 @@ mod tests {
             },
             "out of order"
         );
+
         gaps.sent("a", 1, 50);
         gaps.sent("b", 2, 90);
+
         let last: Vec<_> = gaps.last().collect();
         let until_end = |from_us| WriteGap {
             from_us,

@@ -28,6 +28,7 @@ pub async fn validate_batch(
                 .chain([kind.info.plural.as_str()]),
         );
     }
+
     let mut live = Vec::new();
     for plural in plurals {
         match client.dynamic(plural).list(None).await {
@@ -36,18 +37,17 @@ pub async fn validate_batch(
             items => live.extend(items?),
         }
     }
+
     let live: Result<ResourceSet, _> = live
         .into_iter()
         .map(serde_json::from_value::<Document>)
         .collect();
     let mut resources =
-        live.map_err(|e| Failure::because("cannot decode the live resources", &e))?;
+        live.map_err(|error| Failure::because("cannot decode the live resources", &error))?;
     let mut messages = Vec::new();
     let admit = |document: &Value| {
-        let (plural, name) = (
-            &kind_of(document)?.info.plural,
-            document["metadata"]["name"].as_str()?,
-        );
+        let plural = &kind_of(document)?.info.plural;
+        let name = document["metadata"]["name"].as_str()?;
         let result = registry.apply(&mut resources, document, Timestamp::now());
         result
             .map_err(|errors| {
@@ -59,10 +59,12 @@ pub async fn validate_batch(
             })
             .ok()
     };
+
     let admitted = documents.iter().map(admit).collect();
     if messages.is_empty() {
         return Ok(admitted);
     }
+
     Err(Failure::usage(messages.join("\n"))
         .hint("correct the file and try again; no resource was changed"))
 }

@@ -149,6 +149,7 @@ impl DataDir {
                 file.display()
             )));
         }
+
         let target = Self::create(path)?.join("secret");
         match files::if_exists(fs::read(&target)).map_err(io_error("read", &target))? {
             None => files::write_durably(&target, &secret, files::MODE_SECRET)
@@ -169,6 +170,7 @@ impl DataDir {
             .mode(MODE_DIR)
             .create(path)
             .map_err(io_error("create", path))?;
+
         let mut entries = fs::read_dir(path).map_err(io_error("read", path))?;
         // An interrupted first start can leave the marker's temporary file.
         let is_leftover = |name: &str| name.starts_with("dujiang.json.") || name == "lost+found";
@@ -184,10 +186,12 @@ impl DataDir {
                 .and_then(|()| files::write_json(&path.join(MARKER_FILE), &marker))
                 .map_err(io_error("initialize", path))?;
         }
+
         let data = Self::open(path)?;
         for dir in ["run/power-off", "log", "dc"].map(|dir| data.join(dir)) {
             fs::create_dir_all(&dir).map_err(io_error("create", &dir))?;
         }
+
         Ok(data)
     }
 
@@ -215,17 +219,17 @@ impl DataDir {
         if !path.exists() {
             return Ok(None);
         }
+
         let data = Self {
             path: fs::canonicalize(path).map_err(io_error("resolve", path))?,
         };
-        let (
-            Marker {
-                format,
-                version,
-                uid,
-            },
-            path,
-        ) = (data.marker()?, path.display());
+        let Marker {
+            format,
+            version,
+            uid,
+        } = data.marker()?;
+        let path = path.display();
+
         if format > FORMAT {
             return Err(Failure::failed(format!(
                 "{path} was created by dujiang {version}; this is {VERSION}"
@@ -234,6 +238,7 @@ impl DataDir {
                 "use dujiang {version} or later, or another directory with --data DIR"
             )));
         }
+
         if uid != Uid::effective().as_raw() {
             let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
             let owner = user.map_or_else(|| format!("uid {uid}"), |user| user.name);
@@ -243,6 +248,7 @@ impl DataDir {
                 ),
             );
         }
+
         Ok(Some(data))
     }
 
@@ -320,12 +326,14 @@ impl DataDir {
         let try_lock = || -> io::Result<_> {
             // An interrupted purge may have removed the directory.
             fs::create_dir_all(self.join("run"))?;
+
             let mut file = OpenOptions::new()
                 .read(true)
                 .write(true)
                 .create(true)
                 .truncate(false)
                 .open(&path)?;
+
             match file.try_lock() {
                 Ok(()) => {
                     file.set_len(0)?;
@@ -340,6 +348,7 @@ impl DataDir {
                 Err(TryLockError::Error(error)) => Err(error),
             }
         };
+
         try_lock().map_err(io_error("lock", &path))
     }
 
@@ -363,6 +372,7 @@ impl DataDir {
             self.replica_dirs()
                 .for_each(|dir| shared_memory::release_all(&installation, &dir));
         }
+
         for entry in fs::read_dir(&self.path).map_err(io_error("read", &self.path))? {
             let path = entry.map_err(io_error("read", &self.path))?.path();
             if !path.ends_with(MARKER_FILE) && !path.ends_with(PURGING) {
@@ -374,8 +384,10 @@ impl DataDir {
                 remove(&path).map_err(io_error("remove", &path))?;
             }
         }
+
         self.remove(PURGING)?;
         self.remove(MARKER_FILE)?;
+
         // A mount point cannot be removed; leaving it empty is enough.
         let _ = fs::remove_dir(&self.path);
         Ok(())
@@ -397,6 +409,7 @@ impl DataDir {
         if path.exists() {
             return Ok(());
         }
+
         if self.replica_dirs().next().is_some() {
             return Err(Failure::failed(format!(
                 "{} is missing, and database passwords depend on it",
@@ -406,6 +419,7 @@ impl DataDir {
                 "restore the file from a backup, or copy it from a control host of this platform",
             ));
         }
+
         let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; SECRET_BYTES]>());
         files::write_durably(&path, secret.as_bytes(), files::MODE_SECRET)
             .map_err(io_error("write", &path))
@@ -423,7 +437,8 @@ pub fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 fn io_error(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| {
-        let (kind, failure) = (error.kind(), Failure::file(action, path)(error));
+        let kind = error.kind();
+        let failure = Failure::file(action, path)(error);
         match kind {
             ErrorKind::PermissionDenied => failure
                 .hint("run this as the directory's owner, or select another one with --data DIR"),
@@ -466,8 +481,10 @@ pub(crate) mod tests {
         );
         assert_eq!(DataDir::prepare(&path).unwrap(), data);
         assert_eq!(fs::read_to_string(path.join("secret")).unwrap(), secret);
+
         let lock = data.lock().unwrap().unwrap();
         assert_eq!(data.lock().unwrap().unwrap_err(), std::process::id());
+
         drop(lock);
         assert!(data.lock().unwrap().is_ok());
     }
@@ -525,6 +542,7 @@ pub(crate) mod tests {
             .unwrap();
             assert_rejected(&path, expected);
         }
+
         DataDir::find(&path).unwrap().unwrap().purge().unwrap();
         assert!(!path.exists(), "an older format can be purged");
     }
@@ -536,6 +554,7 @@ pub(crate) mod tests {
         fs::write(path.join(PURGING), "").unwrap();
         fs::remove_dir_all(path.join("run")).unwrap();
         assert_rejected(&path, "removal was interrupted");
+
         let _lock = data.lock().unwrap().unwrap();
         data.purge().unwrap();
         assert!(!path.exists());

@@ -28,6 +28,7 @@ mod tests {
         let parsed = ["30", "5m", "2d", "250ms", "1.5s"]
             .map(|text| parse_duration(text).unwrap().as_millis());
         assert_eq!(parsed, [30_000, 300_000, 172_800_000, 250, 1_500]);
+
         for invalid in [
             "",
             "s",

@@ -30,16 +30,19 @@ pub fn load_or_generate(
             return Ok(signer);
         }
     }
+
     let signer = Signer::generate(algorithm.unwrap_or_default());
     let public = signer.public();
     let name = public.fingerprint().replace(':', "-");
     let dir = public_dir(data);
     fs::create_dir_all(&dir).map_err(Failure::file("create", &dir))?;
+
     let pem = |pem: Result<String, _>| pem.map_err(Failure::file("write", &path));
     let public_path = dir.join(format!("{name}.pem"));
     let write = |path: &Path, text: &str, mode| {
         files::write_durably(path, text.as_bytes(), mode).map_err(Failure::file("write", path))
     };
+
     // Write the public key first, so that nothing is signed with an unverifiable key.
     write(&public_path, &pem(public.to_pem())?, files::MODE_PUBLIC)?;
     write(&path, &pem(signer.to_pem())?, files::MODE_SECRET)?;
@@ -49,8 +52,8 @@ pub fn load_or_generate(
 /// Loads all current and former public keys.
 pub fn public_keys(data: &Path) -> Result<Vec<PublicKey>, Failure> {
     let dir = public_dir(data);
-    let entries = fs::read_dir(&dir).map_err(|e| {
-        Failure::file("read", &dir)(e)
+    let entries = fs::read_dir(&dir).map_err(|error| {
+        Failure::file("read", &dir)(error)
             .hint("pass the public key with --key FILE, or the data directory with --data DIR")
     })?;
     entries
@@ -85,9 +88,11 @@ mod tests {
             fs::metadata(key_path(dir.path())).unwrap().mode() & 0o777,
             0o600
         );
+
         let second = fingerprint(Some(SignatureAlgorithm::Sm2));
         assert!(second.starts_with("sm2:sm3:"), "{second}");
         assert_eq!(fingerprint(None), second);
+
         let mut fingerprints: Vec<String> = public_keys(dir.path())
             .unwrap()
             .iter()

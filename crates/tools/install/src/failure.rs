@@ -93,6 +93,7 @@ impl From<Problem> for Failure {
             &problem.detail
         };
         let message = format!("{detail} [{}]", problem.code);
+
         match problem.platform_code() {
             Some(
                 Code::Rejected

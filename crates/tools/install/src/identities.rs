@@ -38,13 +38,16 @@ impl Issuer {
         let prepared =
             CaDirectory::of(data.path()).prepare(&manifest.platform, manifest.identities);
         prepared.map_err(|error| Failure::because("cannot create the platform CA", &error))?;
-        let (issuer, path) = (Self::open(data)?, ca_file(data.path()));
+
+        let issuer = Self::open(data)?;
+        let path = ca_file(data.path());
         files::write_atomically(
             &path,
             issuer.ca.certificate().as_bytes(),
             files::MODE_PUBLIC,
         )
         .map_err(Failure::file("write", &path))?;
+
         Ok(issuer)
     }
 
@@ -52,7 +55,8 @@ impl Issuer {
     pub(crate) fn open(data: &DataDir) -> Result<Self, Failure> {
         let load = || {
             let ca_dir = CaDirectory::of(data.path());
-            let (ca, store_ca) = (Arc::new(ca_dir.platform()?), ca_dir.store()?);
+            let ca = Arc::new(ca_dir.platform()?);
+            let store_ca = ca_dir.store()?;
             let operator = SpiffeId::operator(ca.platform(), &certificate_name(&current_user()))?;
             Ok(Self {
                 ca,
@@ -105,18 +109,22 @@ impl Issuer {
         let failed = |error: &dyn std::error::Error| {
             Failure::because("cannot write an agent's certificate", error)
         };
-        let (dc, addresses) = (&host.dc, [host.address]);
+        let dc = &host.dc;
+        let addresses = [host.address];
         let identities = IdentityDir::of(data.path(), dc);
         identities.create().map_err(|error| failed(&error))?;
+
         let name_of = |role| SpiffeId::in_dc(self.ca.platform(), dc, role).on(name);
         let mut required = vec![(name_of(Role::Agent), &*self.ca)];
         if host.control {
             required.push((name_of(Role::Store), &self.store_ca));
         }
+
         for (name, ca) in required {
             renew(ca, &name, &addresses, &identities.file(&name))
                 .map_err(|error| failed(&error))?;
         }
+
         Ok(())
     }
 

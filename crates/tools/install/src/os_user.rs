@@ -23,9 +23,9 @@ pub fn current_user() -> String {
 /// Converts a user name into a valid certificate name: lowercase letters, digits and hyphens, starting with a
 /// letter.
 pub(crate) fn certificate_name(user: &str) -> String {
-    let sanitize = |c: char| {
-        if c.is_ascii_lowercase() || c.is_ascii_digit() {
-            c
+    let sanitize = |character: char| {
+        if character.is_ascii_lowercase() || character.is_ascii_digit() {
+            character
         } else {
             '-'
         }
@@ -36,8 +36,9 @@ pub(crate) fn certificate_name(user: &str) -> String {
         .map(sanitize)
         .take(NAME_LEN_MAX)
         .collect();
+
     let name = name.trim_matches('-');
-    if name.starts_with(|c: char| c.is_ascii_lowercase()) {
+    if name.starts_with(|character: char| character.is_ascii_lowercase()) {
         name.to_owned()
     } else {
         format!("u-{name}").trim_end_matches('-').to_owned()

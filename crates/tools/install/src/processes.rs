@@ -38,6 +38,7 @@ pub fn list(data: &Path, dc: Option<&DcId>) -> Vec<i32> {
                 .is_none_or(|variable| proc::has_env(pid, variable))
             && proc::is_alive(pid)
     };
+
     proc::pids()
         .unwrap_or_default()
         .into_iter()
@@ -55,13 +56,16 @@ pub fn kill_data_center(data: &Path, dc: &DcId) -> usize {
 pub(crate) async fn sweep(data: &Path, grace: Duration) -> usize {
     let mut pids = list(data, None);
     let count = pids.len();
+
     // On SIGTERM, each guard stops its own PostgreSQL server.
     pids.retain(|&pid| proc::name(pid).as_deref() != Some("postgres"));
     signal_all(&pids, Signal::SIGTERM);
+
     let deadline = Instant::now() + grace;
     while Instant::now() < deadline && !list(data, None).is_empty() {
         sleep(POLL_INTERVAL).await;
     }
+
     signal_all(&list(data, None), Signal::SIGKILL);
     count
 }

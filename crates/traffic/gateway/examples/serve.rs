@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [listen, instance, threads, dir] = &arguments[..] else {
         return Err("usage: serve LISTEN INSTANCE THREADS DIR".into());
     };
+
     let host = HostId::new("a")?;
     let application = AppId::new("shop")?;
     let key = KeySource::Header {
@@ -35,6 +36,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         instances: BTreeMap::from([(host.clone(), vec![instance.parse()?])]),
         ..ApplicationRoute::default()
     };
+
     let unit = |name: &str, slots: &str| -> Result<UnitRoute, Box<dyn Error>> {
         Ok(UnitRoute {
             database: None,
@@ -46,6 +48,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             slots: vec![slots.parse()?],
         })
     };
+
     let table = RoutingTable {
         version: Revision(1),
         units: vec![unit("unit-1", "0-8191")?, unit("unit-2", "8192-16383")?],
@@ -56,8 +59,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         revoked: [].into(),
         backends: Vec::new(),
     };
+
     let cache = Path::new(dir).join("routing.json");
     std::fs::write(&cache, serde_json::to_vec(&table)?)?;
+
     let identity = Identity::from_file(&Path::new(dir).join("gateway.pem"))?;
     let mut options = Options::new(host, identity, cache);
     options.listen = listen.parse()?;

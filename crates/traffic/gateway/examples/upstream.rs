@@ -20,6 +20,7 @@ async fn main() -> Result<Infallible, Box<dyn std::error::Error>> {
     let [address, dir] = &arguments[..] else {
         return Err("usage: upstream ADDRESS DIR".into());
     };
+
     let authority = TestCa::default();
     authority
         .bundle("dc/a/gateway")
@@ -28,6 +29,7 @@ async fn main() -> Result<Infallible, Box<dyn std::error::Error>> {
         Path::new(dir).join("authority.pem"),
         authority.ca().certificate(),
     )?;
+
     let instance = authority.identity("dc/a/application/shop");
     let acceptor = Acceptor::new(&instance, AllowedPeers::roles(&[Role::Gateway]))?;
     let listener = TcpListener::bind(address.parse::<SocketAddr>()?).await?;

@@ -25,6 +25,7 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
                 if let Some(host) = peer.name.host() {
                     client.host.get_or_init(|| host.clone());
                 }
+
                 if peer.name.role() == Role::Gateway {
                     client.mark_gateway();
                 } else {
@@ -32,6 +33,7 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
                         .application
                         .get_or_init(|| peer.name.subject().unwrap_or_default().to_owned());
                 }
+
                 Either::Right(Box::new(stream))
             }
             Err(error) => {
@@ -51,6 +53,7 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
     } else {
         Either::Left(stream)
     };
+
     let result = match stream {
         Either::Right(stream) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
             Box::pin(http2::serve(&worker, &client, stream))
@@ -65,6 +68,7 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
     if client.was_malformed() {
         worker.counts.malformed.add(1);
     }
+
     drop(guard);
 }
 
@@ -81,10 +85,13 @@ async fn serve_http1(
         .header_read_timeout(None) // enforced by the sweep
         .serve_connection(io, service);
     (&mut connection).await.map_err(io::Error::other)?;
+
     let Some(upstream) = client.tunnel.take() else {
         return Ok(());
     };
-    let (parts, mut upstream) = (connection.into_parts(), upstream.into_stream());
+
+    let parts = connection.into_parts();
+    let mut upstream = upstream.into_stream();
     let mut downstream = parts.io.into_inner();
     downstream.is_tunnel = true;
     upstream.write_all(&parts.read_buf).await?;
@@ -123,13 +130,15 @@ pub(crate) async fn run(
     listeners: [std::net::TcpListener; 2],
 ) -> std::io::Result<()> {
     let [clients, mesh] = listeners;
-    let (mut table, mut stop) = (config.table.clone(), config.stop.clone());
+    let mut table = config.table.clone();
+    let mut stop = config.stop.clone();
     let worker = Worker::new(config);
     let listeners = [(clients, false), (mesh, true)].map(|(listener, is_mesh)| {
         let worker = worker.clone();
         TcpListener::from_std(listener)
-            .map(|l| tokio::task::spawn_local(accept(worker, l, is_mesh)))
+            .map(|listener| tokio::task::spawn_local(accept(worker, listener, is_mesh)))
     });
+
     let [clients, mesh] = listeners;
     let listeners = [clients?, mesh?];
     let mut tick = tokio::time::interval(TICK);
@@ -139,15 +148,18 @@ pub(crate) async fn run(
         if let Some(newest) = newest.filter(|newest| newest.version != worker.counts.adopted()) {
             worker.adopt(newest);
         }
+
         tokio::select! {
             changed = table.changed() => if changed.is_err() { break },
             _ = stop.changed() => break,
             _ = tick.tick() => worker.sweep(),
         }
     }
+
     for listener in &listeners {
         listener.abort();
     }
+
     worker.drain().await;
     Ok(())
 }

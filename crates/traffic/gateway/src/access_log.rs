@@ -58,13 +58,16 @@ impl Entry {
             "upstream": self.upstream,
             "trace": self.trace.id(),
         });
+
         if self.suppressed > 0 {
             object["suppressed"] = self.suppressed.into();
         }
+
         if let Some((span, parent)) = self.trace.span() {
             object["span_id"] = span.into();
             object["parent_id"] = parent.into();
         }
+
         object.to_string()
     }
 }
@@ -100,6 +103,7 @@ pub(crate) fn open(
             )
         }
     };
+
     let (sender, receiver) = sync_channel(ACCESS_LOG_QUEUE * threads);
     Ok(Some((AccessLogQueue(sender), move || {
         write_all(&receiver, BufWriter::new(out))
@@ -117,12 +121,14 @@ fn write_all(entries: &Receiver<(SystemTime, Entry)>, mut out: BufWriter<Box<dyn
                 return;
             }
         };
+
         // Log a persistent failure, such as a full disk, only once.
         if let Err(error) = &result
             && !failing
         {
             tracing::error!(%error, "cannot write the access log");
         }
+
         failing = result.is_err();
     }
 }
@@ -151,8 +157,10 @@ mod tests {
             ),
             suppressed: 3,
         };
+
         let line = entry.line(SystemTime::UNIX_EPOCH);
         assert!(!line.contains('\n'));
+
         let value: serde_json::Value = serde_json::from_str(&line).unwrap();
         assert_eq!(value["at"], "1970-01-01T00:00:00Z");
         assert_eq!(

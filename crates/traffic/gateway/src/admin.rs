@@ -31,6 +31,7 @@ pub(crate) async fn serve(listener: TlsListener, metrics: Arc<Metrics>) {
         header_timeout: HEADER_READ_MAX,
         ..Limits::DEFAULT
     };
+
     Server::new(router, limits)
         .serve(listener, std::future::pending())
         .await;
@@ -61,6 +62,7 @@ async fn assignments(
             .is_some_and(|table| table.version != known.version)
     });
     drop(tokio::time::timeout(LONG_POLL_MAX, changed).await);
+
     match (
         tables.borrow().as_ref(),
         peer.name

@@ -17,6 +17,7 @@ pub(crate) fn assign_cores(threads: usize) -> Vec<usize> {
     if usize::try_from(allowed.count()) != Ok(threads) {
         return Vec::new();
     }
+
     (0..CpuSet::MAX_CPU)
         .filter(|core| allowed.is_set(*core))
         .collect()
@@ -42,6 +43,7 @@ mod tests {
         assert!(placed.is_sorted_by(|a, b| a < b), "cores are distinct");
         assert!(assign_cores(cores + 1).is_empty());
         assert!(assign_cores(0).is_empty());
+
         let core = placed[cores - 1];
         let seen = std::thread::spawn(move || {
             pin_current_thread(core);

@@ -35,7 +35,8 @@ impl RequestContext<'_> {
         alias: Range<usize>,
     ) -> AttemptResult {
         let request = outgoing.request;
-        let (prefix, rest) = (&request.path[..alias.start], &request.path[alias.end..]);
+        let prefix = &request.path[..alias.start];
+        let rest = &request.path[alias.end..];
         let lookup = format!("{ALIASES_PATH}{}?prefix={prefix}", &request.path[alias]);
         let key = match self.resolve(request, &route, &lookup).await {
             Ok(AliasTarget::Key(key)) => key,
@@ -43,7 +44,7 @@ impl RequestContext<'_> {
                 // Without a legacy system, the application reports the unknown key.
                 let backend = route
                     .application()
-                    .and_then(|it| route.view.compiled.legacy_backend(&it.id));
+                    .and_then(|application| route.view.compiled.legacy_backend(&application.id));
                 let target = backend.map_or(route.target, Target::Backend);
                 return self
                     .attempt_route(outgoing, &Route { target, ..route })
@@ -51,26 +52,32 @@ impl RequestContext<'_> {
             }
             Err(result) => return result,
         };
+
         let mut parts = request.parts.clone();
         let Ok(uri) = format!("{prefix}{key}{rest}").parse() else {
             return unresolved();
         };
+
         parts.uri = uri;
         let Some((rewritten, route)) = reroute(&parts, &route) else {
             return unresolved();
         };
+
         let mut inner = self.outgoing(
             &rewritten,
             &route,
             std::mem::replace(&mut outgoing.payload, Payload::None),
         );
         inner.unknown = outgoing.unknown;
+
         let result = self.attempt_route(&mut inner, &route).await;
-        (outgoing.payload, outgoing.unknown) = (inner.payload, inner.unknown);
+        outgoing.payload = inner.payload;
+        outgoing.unknown = inner.unknown;
         if matches!(result, AttemptResult::Response(_)) {
             // Metrics and the response journal name the unit that executed the request.
             self.route = Some(route);
         }
+
         result
     }
 
@@ -85,6 +92,7 @@ impl RequestContext<'_> {
         if let Some(key) = request.text(HEADER_IDEMPOTENCY_KEY) {
             lookup = lookup.header(HEADER_IDEMPOTENCY_KEY, key);
         }
+
         let (parts, ()) = lookup.body(()).map_err(|_| unresolved())?.into_parts();
         let (lookup, route) = reroute(&parts, route).ok_or_else(unresolved)?;
         let mut context = RequestContext {
@@ -94,6 +102,7 @@ impl RequestContext<'_> {
             ..*self
         };
         let mut outgoing = context.outgoing(&lookup, &route, Payload::None);
+
         let response = match context.attempt_route(&mut outgoing, &route).await {
             AttemptResult::Response(response) if response.status() == StatusCode::OK => response,
             AttemptResult::Response(response) if response.status() == StatusCode::NOT_FOUND => {
@@ -106,6 +115,7 @@ impl RequestContext<'_> {
             held @ AttemptResult::NotExecuted(_) => return Err(held),
             AttemptResult::Response(_) | AttemptResult::Unknown(_) => return Err(unresolved()),
         };
+
         let body = Limited::new(response.into_body(), PROBLEM_BYTES_MAX).collect();
         let body = tokio::time::timeout(STALL_MAX, body)
             .await

@@ -60,11 +60,10 @@ fn resolves_to_internal(path: &[u8]) -> bool {
     if segments.clone().any(|segment| segment == b"..") {
         return true;
     }
+
     let mut names = segments.filter(|segment| !matches!(segment, [] | [b'.']));
-    let (first, second) = (
-        names.next().unwrap_or_default(),
-        names.next().unwrap_or_default(),
-    );
+    let first = names.next().unwrap_or_default();
+    let second = names.next().unwrap_or_default();
     let is =
         |segment: &[u8], name: &str| before(segment, b".").eq_ignore_ascii_case(name.as_bytes());
     INTERNAL_ROOTS.iter().any(|root| is(first, root))
@@ -90,6 +89,7 @@ fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
         decoded.push(byte);
         rest = tail;
     }
+
     decoded
 }
 
@@ -105,6 +105,7 @@ mod tests {
         for path in internal.split(' ') {
             assert!(is_internal_path(path), "{path}");
         }
+
         for path in "/ /openapi.json /v1/customers/metrics /metrics-report /v1/orders/1/page.001 /% /%f /a..b"
             .split(' ')
         {

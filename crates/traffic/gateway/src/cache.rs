@@ -30,12 +30,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("gateway/routing.json");
         assert_eq!(read(&path), None);
+
         let table = RoutingTable {
             version: Revision(7),
             ..RoutingTable::default()
         };
         write(&path, &table).unwrap();
         assert_eq!(read(&path), Some(table));
+
         fs::write(&path, "{").unwrap();
         assert_eq!(read(&path), None);
     }

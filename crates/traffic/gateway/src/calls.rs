@@ -45,6 +45,7 @@ impl Edges {
                 created_at: Instant::now(),
             })
         });
+
         EdgeView {
             shard: edge.shards[thread].clone(),
             edge: edge.clone(),
@@ -75,6 +76,7 @@ impl EdgeView {
         self.retry_credit.update(|credit| {
             (credit + u32::from(is_allowed)).min(RETRY_BURST * REQUESTS_PER_RETRY)
         });
+
         is_allowed
     }
 

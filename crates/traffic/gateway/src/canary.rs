@@ -37,10 +37,11 @@ impl CanaryCounts {
             Some((
                 application.id.clone(),
                 all.remove(&application.id)
-                    .filter(|it| it.window == window)
+                    .filter(|samples| samples.window == window)
                     .unwrap_or_else(fresh),
             ))
         });
+
         *all = current.collect();
     }
 
@@ -95,5 +96,6 @@ fn sample(shards: &[Arc<Shard>]) -> TrackSample {
                 .or_default() += count.get();
         }
     }
+
     sample
 }

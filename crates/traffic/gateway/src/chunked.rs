@@ -63,6 +63,7 @@ impl ChunkedDecoder {
                     if input.is_empty() {
                         return Ok(DecodeStep::More);
                     }
+
                     let take = usize::try_from(remaining)
                         .unwrap_or(usize::MAX)
                         .min(input.len());
@@ -93,6 +94,7 @@ impl ChunkedDecoder {
                 if digits == SIZE_DIGITS_MAX {
                     return Err(ChunkError("chunk size too large"));
                 }
+
                 let digit = char::from(byte).to_digit(16).unwrap_or_default();
                 State::Size {
                     value: value * 16 + u64::from(digit),
@@ -142,7 +144,8 @@ mod tests {
 
     fn decode(pieces: &[&[u8]]) -> Result<(Vec<u8>, bool, usize), ChunkError> {
         let mut decoder = ChunkedDecoder::new();
-        let (mut input, mut out) = (BytesMut::new(), Vec::new());
+        let mut input = BytesMut::new();
+        let mut out = Vec::new();
         let mut ended = false;
         for piece in pieces {
             input.extend_from_slice(piece);
@@ -157,6 +160,7 @@ mod tests {
                 }
             }
         }
+
         Ok((out, ended, input.len()))
     }
 
@@ -193,6 +197,7 @@ mod tests {
                 String::from_utf8_lossy(bad)
             );
         }
+
         let long = [b"1;".as_slice(), &vec![b'a'; IGNORED_BYTES_MAX + 1]].concat();
         assert!(decode(&[&long]).is_err());
     }

@@ -143,6 +143,7 @@ impl RequestContext<'_> {
         {
             return Ok(route.clone());
         }
+
         let no_table =
             || problem::unavailable("This gateway has not received a routing table yet.");
         let view = self.worker.view().ok_or_else(no_table)?;
@@ -157,6 +158,7 @@ impl RequestContext<'_> {
                 "The caller's host was removed from the platform.",
             ));
         }
+
         let (owner, grant) = self.authorize(&view.compiled, request)?;
         let target = view
             .compiled
@@ -174,6 +176,7 @@ impl RequestContext<'_> {
                 }
             }
         }
+
         let application = view.compiled.application_of(target);
         let limits = application
             .map(|index| view.compiled.applications[index].limits(request.path))
@@ -188,6 +191,7 @@ impl RequestContext<'_> {
             customer,
             is_canary,
         };
+
         self.route = Some(route.clone());
         Ok(route)
     }
@@ -202,6 +206,7 @@ impl RequestContext<'_> {
         if table.canaries.is_empty() {
             return (None, false);
         }
+
         let baggage = request.text(BAGGAGE).filter(|_| !self.client.is_external);
         let address = self.client.peer.ip().to_string();
         let (customer, is_selected) = table.select_canary(
@@ -213,6 +218,7 @@ impl RequestContext<'_> {
         let forwarded = request
             .text(HEADER_CALLER)
             .filter(|_| self.client.is_gateway());
+
         let caller = self
             .client
             .application
@@ -221,6 +227,7 @@ impl RequestContext<'_> {
             .or(forwarded);
         let is_own =
             caller.is_some_and(|caller| table.application(caller) == table.application_of(target));
+
         (Some(customer), is_selected && !is_own)
     }
 
@@ -240,6 +247,7 @@ impl RequestContext<'_> {
                 .map(|grant| (Some(owner), Some(grant)))
                 .map_err(problem::from_rejection)
         };
+
         if self.client.is_external {
             return match request.text("host").and_then(|host| table.owner(host)) {
                 Some((owner, true)) => {
@@ -249,10 +257,12 @@ impl RequestContext<'_> {
                 owner => Ok((owner.map(|(owner, _)| owner), None)),
             };
         }
+
         let caller = self.client.application.get().map(String::as_str);
         let Some(service) = request.text(HEADER_SERVICE).or(caller) else {
             return Ok((None, None));
         };
+
         match (table.application(service), caller) {
             (Some(owner), Some(caller)) if caller != service => {
                 check(owner, Caller::Application(caller))
@@ -291,6 +301,7 @@ impl RequestContext<'_> {
             }
             PayloadError::Malformed => Problem::new(Code::RequestInvalid, "The body is malformed."),
         };
+
         let mut response = problem_response(&problem);
         // The rest of the body would be indistinguishable from the next request.
         response

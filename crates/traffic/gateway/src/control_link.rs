@@ -68,6 +68,7 @@ impl ControlLink {
         if self.publish(&table) {
             self.write_cache(table).await;
         }
+
         Ok(())
     }
 
@@ -80,16 +81,18 @@ impl ControlLink {
             }
             return false;
         }
+
         let compiled = CompiledTable::new(table, &self.host);
         let stable: Vec<_> = compiled
             .applications
             .iter()
-            .flat_map(|it| it.instances.clone())
+            .flat_map(|application| application.instances.clone())
             .collect();
         let canaries = compiled
             .applications
             .iter()
-            .flat_map(|it| it.canary_instances.clone());
+            .flat_map(|application| application.canary_instances.clone());
+
         let new = self
             .health
             .set_instances(&canaries.chain(stable.clone()).collect::<Vec<_>>());
@@ -98,6 +101,7 @@ impl ControlLink {
         for address in new {
             tokio::spawn(probe(self.health.clone(), self.probe.clone(), address));
         }
+
         tracing::info!(version = %table.version, "new routing table");
         self.table.send_replace(Some(Arc::new(compiled)));
         self.dns_table.send_if_modified(|dns_table| {
@@ -107,6 +111,7 @@ impl ControlLink {
             }
             changed
         });
+
         true
     }
 
@@ -133,6 +138,7 @@ impl ControlLink {
                 .timeout(REPORT_TIMEOUT)
                 .body(&body);
             let error = request.send().await.err();
+
             if let Some(error) = &error {
                 if !failing {
                     tracing::warn!(
@@ -141,13 +147,16 @@ impl ControlLink {
                         "cannot send the report"
                     );
                 }
+
                 // A server that responds with an error is still alive.
                 if error.status().is_none() {
                     server.report_failure();
                 }
             }
+
             failing = error.is_some();
             tokio::time::sleep(REPORT_GAP).await;
+
             let _ = tokio::time::timeout(REPORT_INTERVAL, changes.changed()).await;
         }
     }
@@ -166,6 +175,7 @@ impl ControlLink {
         let holding = units
             .filter(|unit| unit.destination == Destination::Hold)
             .map(|unit| unit.unit.clone());
+
         let in_flight = holding
             .map(|unit| {
                 let count = counts.get(&unit).map_or(0, UnitCounts::in_flight);
@@ -176,6 +186,7 @@ impl ControlLink {
         let stats = |counts: &UnitCounts| {
             cutover::report(counts.shards.iter().map(|shard| &shard.cutover), now_us)
         };
+
         let cutovers = counts
             .iter()
             .filter_map(|(unit, counts)| Some((unit.clone(), stats(counts)?)))
@@ -184,6 +195,7 @@ impl ControlLink {
             .iter()
             .map(|(unit, counts)| (unit.clone(), counts.totals()));
         let requests = requests.filter(|(_, totals)| totals.total > 0).collect();
+
         GatewayReport {
             table,
             in_flight,

@@ -45,6 +45,7 @@ impl CutoverCounters {
         if !recent {
             self.failed.set(0);
         }
+
         for count in [
             &self.routed_us,
             &self.first_success_us,
@@ -53,6 +54,7 @@ impl CutoverCounters {
         ] {
             count.set(0);
         }
+
         self.epoch.set(epoch.0);
     }
 
@@ -67,6 +69,7 @@ impl CutoverCounters {
         if epoch.0 > self.epoch.get() {
             self.begin(epoch, now_us());
         }
+
         if status >= 500 {
             let now_us = now_us();
             if now_us.saturating_sub(self.last_failure_us.replace(now_us)) > LOOKBACK_US {
@@ -76,6 +79,7 @@ impl CutoverCounters {
         } else if self.first_success_us.get() == 0 && epoch.0 == self.epoch.get() {
             self.first_success_us.set(now_us());
         }
+
         if !held.is_zero() {
             self.held.add(1);
             self.hold_longest_us
@@ -99,6 +103,7 @@ pub(crate) fn report<'a>(
         .into_iter()
         .filter(|stats| stats.epoch.get() == epoch)
         .collect();
+
     let earliest = |field: fn(&CutoverCounters) -> &Counter| {
         let times = current.iter().map(|stats| field(stats).get());
         times.filter(|us| *us > 0).min()
@@ -108,6 +113,7 @@ pub(crate) fn report<'a>(
     if routed.is_some_and(|routed| now_us.saturating_sub(routed) > retention_us) {
         return None;
     }
+
     let sum = |field: fn(&CutoverCounters) -> &Counter| {
         current.iter().map(|stats| field(stats).get()).sum()
     };
@@ -171,11 +177,9 @@ mod tests {
 
     #[test]
     fn merges_threads_and_expires() {
-        let (one, two, lagging) = (
-            CutoverCounters::default(),
-            CutoverCounters::default(),
-            CutoverCounters::default(),
-        );
+        let one = CutoverCounters::default();
+        let two = CutoverCounters::default();
+        let lagging = CutoverCounters::default();
         for (stats, us) in [(&one, START + 5), (&two, START)] {
             stats.record_response(Epoch(4), 200, Duration::from_millis(us - START + 1), || us);
         }

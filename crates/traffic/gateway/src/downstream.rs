@@ -208,12 +208,14 @@ impl ClientState {
             }
             return false;
         }
+
         if matches!(self.phase.get(), Phase::Responding(_)) {
             self.reset.set(true);
         }
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
+
         true
     }
 
@@ -240,6 +242,7 @@ pub(crate) async fn accept_tls(
     // The sweep closes a connection that sends nothing.
     let mut first = [0];
     stream.peek(&mut first).await?;
+
     // An HTTP method starts with a letter, a TLS record with a control character.
     if first[0].is_ascii_uppercase() {
         let problem = Problem::new(
@@ -250,6 +253,7 @@ pub(crate) async fn accept_tls(
         drain(Either::Left(stream), state.clone()).await;
         return Err(io::Error::other("the client sent plain HTTP"));
     }
+
     Ok(Either::Right(Box::new(acceptor.accept(stream).await?)))
 }
 
@@ -317,6 +321,7 @@ impl ClientIo {
             .unwrap_or_else(|| (parse_error_response(original), 0));
         self.state.malformed.set(true);
         self.state.linger();
+
         while written < replacement.len() {
             match self.stream()?.poll_write(cx, &replacement[written..]) {
                 Poll::Ready(result) => written += result?,
@@ -326,6 +331,7 @@ impl ClientIo {
                 }
             }
         }
+
         Poll::Ready(Ok(original.len()))
     }
 }
@@ -347,6 +353,7 @@ fn parse_error_response(original: &[u8]) -> Vec<u8> {
             "The request is not well-formed HTTP/1.1.",
         ),
     };
+
     let mut problem = Problem::new(code, detail);
     problem.status = status;
     problem::raw(&problem)
@@ -362,6 +369,7 @@ impl AsyncRead for ClientIo {
             self.send_timeout();
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
+
         let before = buf.filled().len();
         let result = self.stream()?.poll_read(cx, buf);
         match result {
@@ -373,6 +381,7 @@ impl AsyncRead for ClientIo {
             Poll::Ready(_) if self.is_tunnel => self.state.on_progress(),
             Poll::Ready(_) => {}
         }
+
         result
     }
 }
@@ -386,15 +395,18 @@ impl AsyncWrite for ClientIo {
         if self.state.expired.get() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
+
         // A write outside a request is hyper's response to a parse error.
         if matches!(self.state.phase.get(), Phase::Idle | Phase::Head) {
             return self.poll_reject(cx, buf);
         }
+
         let result = self.stream()?.poll_write(cx, buf);
         match result {
             Poll::Pending => self.state.register_waker(cx.waker()),
             Poll::Ready(_) => self.state.on_progress(),
         }
+
         result
     }
 
@@ -440,6 +452,7 @@ async fn drain(mut stream: ClientStream, _counted: Rc<ClientState>) {
                 read => remaining = remaining.saturating_sub(read),
             }
         }
+
         io::Result::Ok(())
     };
     let _ = tokio::time::timeout(LINGER_MAX, rest).await;

@@ -94,6 +94,7 @@ impl RequestContext<'_> {
                     ))
                     .await;
                 }
+
                 return result;
             }
             Target::Backend(backend) => {
@@ -109,17 +110,20 @@ impl RequestContext<'_> {
             }
             Target::Unit(unit) => &route.view.compiled.units[unit],
         };
+
         let Some(unit) = route.unit() else {
             return AttemptResult::Unknown("The route is not known.");
         };
         if compiled.destination == Destination::Hold {
             return AttemptResult::NotExecuted(problem::unavailable("The unit is moving."));
         }
+
         if unit.shard.in_flight.get() >= self.worker.limits.in_flight_per_unit_max {
             return AttemptResult::NotExecuted(problem::overloaded(
                 "Too many requests are in flight for this unit.",
             ));
         }
+
         in_flight = Some(self.worker.in_flight(&unit.shard));
         match &unit.mesh {
             None => {
@@ -171,10 +175,12 @@ impl RequestContext<'_> {
         in_flight: &mut Option<InFlight>,
     ) -> AttemptResult {
         let view = &route.view.applications[application];
-        for instance in view
-            .round_robin(route.is_canary)
-            .filter(|i| i.health.as_ref().is_none_or(|health| health.admits()))
-        {
+        for instance in view.round_robin(route.is_canary).filter(|instance| {
+            instance
+                .health
+                .as_ref()
+                .is_none_or(|health| health.admits())
+        }) {
             let track = view
                 .tracks
                 .as_ref()
@@ -189,6 +195,7 @@ impl RequestContext<'_> {
                 }
                 _ => {}
             }
+
             match result {
                 Ok((head, connection, fully_sent)) => {
                     // A sidecar reports its program's connection failures with these.
@@ -197,6 +204,7 @@ impl RequestContext<'_> {
                     } else {
                         instance.record_success();
                     }
+
                     return self
                         .handle_response(
                             outgoing,
@@ -219,6 +227,7 @@ impl RequestContext<'_> {
                 }
             }
         }
+
         AttemptResult::NotExecuted(problem::unavailable(
             "The application has no ready instance in this data center.",
         ))
@@ -246,6 +255,7 @@ impl RequestContext<'_> {
                 other => return other.map_err(|(failed, _)| failed),
             }
         }
+
         self.worker.counts.upstream_opened.add(1);
         let result = target.connect(self.worker.limits.connect_max).await;
         let connection = result.map_err(|error| {
@@ -271,6 +281,7 @@ impl RequestContext<'_> {
                 .unit()
                 .map(|unit| (&unit.headers[..], unit.mesh.is_some())),
         );
+
         let method = &outgoing.request.parts.method;
         let mut exchange = Exchange::new(
             &mut connection,
@@ -282,6 +293,7 @@ impl RequestContext<'_> {
             last_progress_at: Instant::now(),
             progress: 0,
         };
+
         let result = loop {
             if let Ok(result) = tokio::time::timeout(TICK, exchange.run()).await {
                 break result.map_err(|error| classify_error(&error, exchange.sent, target));
@@ -291,6 +303,7 @@ impl RequestContext<'_> {
                 break Err((failed, false));
             }
         };
+
         let (head, fully_sent) = result?;
         Ok((head, connection, fully_sent))
     }
@@ -378,13 +391,15 @@ impl RequestContext<'_> {
         let Some(protocol) = requested else {
             return AttemptResult::Unknown("The upstream response is invalid.");
         };
+
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static(protocol));
         self.client.tunnel.replace(Some(connection));
         self.client.on_stream_start();
+
         let mut response = Response::new(ResponseBody::buffered(Bytes::new()));
-        (*response.status_mut(), *response.headers_mut()) =
-            (StatusCode::SWITCHING_PROTOCOLS, headers);
+        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        *response.headers_mut() = headers;
         AttemptResult::Response(response)
     }
 }
@@ -445,6 +460,7 @@ async fn read_problem(
     if !small {
         return (Response::from_parts(parts, body), None);
     }
+
     let bytes = match body.as_buffered() {
         Some(bytes) => bytes.clone(),
         None => {
@@ -457,6 +473,7 @@ async fn read_problem(
             }
         }
     };
+
     let problem = serde_json::from_slice(&bytes).ok();
     (
         Response::from_parts(parts, ResponseBody::buffered(bytes)),
@@ -476,6 +493,7 @@ impl UpstreamRequest<'_> {
                 out.extend_from_slice(b": 1\r\n");
             }
         }
+
         // Writing to a vector cannot fail.
         let _ = match &self.payload {
             Payload::None if self.request.is_read() => out.write_all(b"\r\n"),
@@ -503,6 +521,7 @@ fn classify_error(broken: &ExchangeError, sent: u64, target: &Upstream) -> (Forw
             ForwardError::Sent("The upstream connection closed before the response.")
         }
     };
+
     (failed, closed)
 }
 
@@ -526,10 +545,12 @@ impl Watchdog {
             self.progress = exchange.progress;
             self.last_progress_at = Instant::now();
         }
+
         let stalled_for = self.last_progress_at.elapsed();
         if exchange.starved && stalled_for >= context.worker.limits.stall_max {
             return Some(ForwardError::Payload(PayloadError::TimedOut));
         }
+
         let failed = |reason| {
             if exchange.sent == 0 {
                 ForwardError::Unsent
@@ -538,6 +559,7 @@ impl Watchdog {
             }
         };
         let timeout = route.limits.timeout_s.map(seconds);
+
         if !exchange.starved
             && stalled_for >= timeout.unwrap_or(context.worker.limits.first_byte_max)
             || context.started.elapsed() >= TOTAL_MAX + timeout.unwrap_or_default()
@@ -549,6 +571,7 @@ impl Watchdog {
                 failed("Timed out waiting for the upstream response.")
             });
         }
+
         // A former home or a dead instance will not respond, so retry elsewhere if that is safe.
         let obsolete = context.has_moved(route)
             || target
@@ -565,10 +588,12 @@ impl RequestContext<'_> {
         let Target::Unit(unit) = route.target else {
             return false;
         };
+
         let original = &route.view.compiled.units[unit];
         let Some(view) = self.worker.view() else {
             return false;
         };
+
         view.compiled
             .units
             .iter()

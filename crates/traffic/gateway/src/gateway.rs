@@ -64,6 +64,7 @@ impl Sockets {
             mesh: mesh_address,
             admin: admin_address,
         };
+
         Ok(Self {
             clients,
             mesh,
@@ -85,6 +86,7 @@ impl Gateway {
         let canaries = Arc::<CanaryCounts>::default();
         let (table, table_rx) = watch::channel(None);
         let (dns_table, dns_table_rx) = watch::channel(None);
+
         // If a later step fails, dropping `gateway` stops the threads already started.
         let mut gateway = Self {
             addresses: sockets.addresses,
@@ -94,6 +96,7 @@ impl Gateway {
             event_tx,
             event_rx,
         };
+
         let log = gateway.start_log(&options.access_log, threads)?;
         let certificates = CertificateReloader::open(&options.certificates)?;
         let peers = TlsConfig {
@@ -106,6 +109,7 @@ impl Gateway {
                 AllowedPeers::roles(&[Role::Gateway]).or(expect_instances(&options.identity)),
             )?,
         };
+
         let admin = Acceptor::new(&options.identity, AllowedPeers::any())?;
         let journal = gateway.start_journal(options.response_journal.as_deref(), threads)?;
         let link = Arc::new(ControlLink {
@@ -119,7 +123,9 @@ impl Gateway {
             host: options.host.clone(),
             cache: options.cache,
         });
-        let (counts, metrics_table) = (gateway.counts.clone(), table_rx.clone());
+
+        let counts = gateway.counts.clone();
+        let metrics_table = table_rx.clone();
         let edges = Arc::<Edges>::default();
         let metrics = Arc::new(Metrics {
             counts,
@@ -128,6 +134,7 @@ impl Gateway {
             health: health.clone(),
             table: metrics_table,
         });
+
         let server = dns::Server {
             local_host: options.host,
             host: options.listen.ip(),
@@ -139,6 +146,7 @@ impl Gateway {
             stopped.clone(),
             &gateway.event_tx,
         )?);
+
         let background = threads::background(
             link,
             (sockets.admin, admin),
@@ -148,6 +156,7 @@ impl Gateway {
             &gateway.event_tx,
         )?;
         gateway.threads.push(background);
+
         let cores = affinity::assign_cores(threads);
         for (number, (clients, mesh)) in sockets.clients.into_iter().zip(sockets.mesh).enumerate() {
             let config = worker::WorkerConfig {
@@ -169,6 +178,7 @@ impl Gateway {
                 .threads
                 .push(threads::worker(config, [clients, mesh], &gateway.event_tx)?);
         }
+
         let Addresses {
             clients,
             mesh,
@@ -194,6 +204,7 @@ impl Gateway {
         let Some((queue, write)) = result else {
             return Ok(None);
         };
+
         self.threads
             .push(threads::spawn("gateway-log", &self.event_tx, write)?);
         Ok(Some(queue))
@@ -212,6 +223,7 @@ impl Gateway {
         })?;
         self.threads
             .push(threads::spawn("gateway-journal", &self.event_tx, write)?);
+
         Ok(Some(queue))
     }
 
@@ -253,10 +265,12 @@ pub fn run(options: Options) -> Result<(), Error> {
     let gateway = Gateway::start(options)?;
     let name = "gateway-signals";
     let event_tx = gateway.event_tx.clone();
+
     // A detached thread waits for signals, so this works both inside and outside a runtime.
     threads::spawn(name, &gateway.event_tx, move || {
         let _ = event_tx.send(Event::Signal(threads::wait_for_signal())); // fails only after shutdown
     })?;
+
     let result = match gateway.event_rx.recv() {
         Ok(Event::Signal(Ok(()))) => {
             tracing::info!("gateway stopping");
@@ -271,6 +285,7 @@ pub fn run(options: Options) -> Result<(), Error> {
             name: name.to_owned(),
         }),
     };
+
     gateway.stop();
     result
 }

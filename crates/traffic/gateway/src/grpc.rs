@@ -35,12 +35,11 @@ pub(crate) async fn call(
     let mut headers = vec![httparse::EMPTY_HEADER; 2 * HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
     parsed.parse(head)?;
-    let (mut request, mut host) = (
-        Request::builder()
-            .method(Method::POST)
-            .header(header::TE, "trailers"),
-        "",
-    );
+
+    let mut request = Request::builder()
+        .method(Method::POST)
+        .header(header::TE, "trailers");
+    let mut host = "";
     for line in &*parsed.headers {
         match HeaderName::from_bytes(line.name.as_bytes())? {
             header::HOST => host = std::str::from_utf8(line.value)?,
@@ -48,6 +47,7 @@ pub(crate) async fn call(
             name => request = request.header(name, HeaderValue::from_bytes(line.value)?),
         }
     }
+
     let request = request
         .uri(format!("http://{host}{}", parsed.path.unwrap_or("/")))
         .body(body)?;

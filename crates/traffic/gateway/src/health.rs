@@ -130,6 +130,7 @@ impl HealthRegistry {
     pub(crate) fn set_instances(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
         let mut instances = lock(&self.instances);
         instances.retain(|address, _| addresses.contains(address));
+
         let mut new = Vec::new();
         for address in addresses {
             instances.entry(*address).or_insert_with(|| {
@@ -137,6 +138,7 @@ impl HealthRegistry {
                 Arc::new(Health::new())
             });
         }
+
         new
     }
 
@@ -167,6 +169,7 @@ pub(crate) async fn probe(
         if health.is_stable.load(Ordering::Relaxed) {
             request = request.header(HEADER_STABLE, "1");
         }
+
         let response = request.send().await;
         let healthy = response
             .as_ref()
@@ -174,6 +177,7 @@ pub(crate) async fn probe(
         if health.record_probe(healthy) {
             tracing::info!(instance = %address, healthy, "instance readiness changed");
         }
+
         let delay = if healthy {
             PROBE_INTERVAL
         } else {
@@ -196,18 +200,22 @@ mod tests {
         health.record_failure();
         health.record_failure();
         assert!(health.admits(), "only consecutive failures count");
+
         health.record_failure();
         assert!(!health.is_healthy());
+
         let until = health.ejected_until_ms.load(Ordering::Relaxed);
         let later = Duration::from_millis(until);
         assert!(!health.half_open(until, Duration::from_millis(until - 1)));
         assert!(health.half_open(until, later));
         assert!(!health.half_open(until, later), "only one");
+
         let next = health.ejected_until_ms.load(Ordering::Relaxed);
         assert!(
             health.half_open(next, later + EJECTION_TIME),
             "a trial that never completes is followed by another"
         );
+
         health.record_success();
         assert!(health.is_healthy() && health.admits());
     }
@@ -224,11 +232,10 @@ mod tests {
     #[test]
     fn registry_tracks_routing_table() {
         let registry = HealthRegistry::default();
-        let (a, b) = (
-            SocketAddr::from(([127, 0, 0, 1], 1)),
-            SocketAddr::from(([127, 0, 0, 1], 2)),
-        );
+        let a = SocketAddr::from(([127, 0, 0, 1], 1));
+        let b = SocketAddr::from(([127, 0, 0, 1], 2));
         assert_eq!(registry.set_instances(&[a]), [a]);
+
         let before = registry.get_or_insert(a);
         assert_eq!(registry.set_instances(&[a, b]), [b]);
         assert!(Arc::ptr_eq(&before, &registry.get_or_insert(a)));

@@ -31,6 +31,7 @@ impl RequestContext<'_> {
                 AttemptResult::Unknown(reason) => {
                     // Reads have no side effects, so their outcome is never unknown.
                     outgoing.unknown |= !outgoing.request.is_read();
+
                     let has_budget = || {
                         self.route
                             .as_ref()
@@ -40,15 +41,19 @@ impl RequestContext<'_> {
                     if !(self.may_resend(outgoing.request) && has_budget()) {
                         break give_up(outgoing, &problem::unknown(reason));
                     }
+
                     problem::unavailable(reason)
                 }
             };
+
             if self.client.is_gateway() || !outgoing.payload.is_replayable() {
                 break give_up(outgoing, &problem);
             }
+
             let Ok(route) = self.route(outgoing.request) else {
                 break give_up(outgoing, &problem);
             };
+
             if route.unit().is_none() {
                 if !route.has_sidecars() || retry >= KEYLESS_RETRIES_MAX {
                     break give_up(outgoing, &problem);
@@ -57,9 +62,11 @@ impl RequestContext<'_> {
             } else if let Err(problem) = hold.wait(self, &route, problem, retry).await {
                 break give_up(outgoing, &problem);
             }
+
             retry += 1;
             outcome = self.attempt(outgoing).await;
         };
+
         self.stats.held = hold.finish();
         response
     }
@@ -97,6 +104,7 @@ impl Hold {
         let Some(unit) = route.unit() else {
             return Err(problem);
         };
+
         let worker = Rc::clone(context.worker);
         if self.permit.is_none() {
             let full = || problem::overloaded("Too many requests are held for this unit.");
@@ -107,6 +115,7 @@ impl Hold {
             );
             self.shard = Some(unit.shard.clone());
         }
+
         unit.shard.retries.add(1);
         let since = *self.since.get_or_insert_with(Instant::now);
         let until = (since + worker.limits.hold_max).min(context.started + TOTAL_MAX);
@@ -114,6 +123,7 @@ impl Hold {
         if remaining.is_zero() {
             return Err(problem);
         }
+
         let holds = match route.target {
             Target::Unit(unit) => route.view.compiled.units[unit].destination == Destination::Hold,
             Target::Application(_) | Target::Backend(_) => false,
@@ -123,11 +133,13 @@ impl Hold {
         } else {
             backoff(retry).min(remaining)
         };
+
         let changed = worker.changed.notified();
         if worker.is_current(&route.view) {
             // Retry after a timeout too; the next call checks the deadline.
             let _ = tokio::time::timeout(delay, changed).await;
         }
+
         Ok(())
     }
 

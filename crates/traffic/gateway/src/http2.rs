@@ -46,10 +46,12 @@ pub(crate) async fn serve(
             request,
         )
     });
+
     let mut builder = http2::Builder::new(LocalExecutor);
     builder
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
+
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         result = connection.as_mut() => return result,
@@ -88,6 +90,7 @@ async fn serve_stream(
             "The gateway has too many open streams.",
         ))
     };
+
     Ok(response.map(|body| StreamBody { body, stream }))
 }
 
@@ -96,19 +99,21 @@ fn translate_headers(request: &mut Request<Incoming>) {
     if let Some(authority) = request
         .uri()
         .authority()
-        .and_then(|it| HeaderValue::from_str(it.as_str()).ok())
+        .and_then(|authority| HeaderValue::from_str(authority.as_str()).ok())
     {
         request
             .headers_mut()
             .entry(header::HOST)
             .or_insert(authority);
     }
+
     let cookies: Vec<_> = request
         .headers()
         .get_all(header::COOKIE)
         .iter()
         .map(HeaderValue::as_bytes)
         .collect();
+
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {

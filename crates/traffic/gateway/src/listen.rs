@@ -24,6 +24,7 @@ pub(crate) fn shared(
         .and_then(|address| address.as_socket())
         .unwrap_or(address);
     drop(probe);
+
     let listeners = (0..threads).map(|_| bind(address, true).and_then(listen));
     Ok((
         listeners.collect::<Result<_, _>>().map_err(failed)?,
@@ -45,6 +46,7 @@ fn bind(address: SocketAddr, shared: bool) -> io::Result<Socket> {
         Type::STREAM,
         Some(Protocol::TCP),
     )?;
+
     // Allows binding while connections of a previous process are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shared)?;
@@ -74,6 +76,7 @@ mod tests {
         );
         assert!(matches!(shared(address, 2), Err(Error::Listen { .. })));
         assert!(matches!(exclusive(address), Err(Error::Listen { .. })));
+
         drop(listeners);
         assert!(shared(address, 2).is_ok());
     }

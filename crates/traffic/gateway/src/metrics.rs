@@ -61,6 +61,7 @@ impl Collector for Metrics {
             .all()
             .into_iter()
             .map(|(unit, counts)| (unit.to_string(), counts.shards));
+
         let units: Vec<_> = units
             .chain([(NO_UNIT.to_owned(), unrouted)])
             .map(|(unit, shards)| (vec![("unit", unit)], shards))
@@ -71,6 +72,7 @@ impl Collector for Metrics {
                 .zip(values)
                 .collect()
         };
+
         let edges: Vec<_> = self
             .edges
             .all()
@@ -94,22 +96,23 @@ impl Collector for Metrics {
             &edges,
             "call_duration_seconds",
             "Time to the response head.",
-            |s| &s.latency,
+            |series| &series.latency,
         )?;
         durations(
             &mut encoder,
             &units,
             "request_duration_seconds",
             "Time to the response head.",
-            |s| &s.latency,
+            |series| &series.latency,
         )?;
         durations(
             &mut encoder,
             &units,
             "hold_duration_seconds",
             "Time requests were held.",
-            |s| &s.holds,
+            |series| &series.holds,
         )?;
+
         let mut tracks = Vec::new();
         for (application, counts) in self.canaries.all() {
             let labels = |track: &str| {
@@ -120,6 +123,7 @@ impl Collector for Metrics {
             };
             tracks.extend(TRACKS.map(labels).into_iter().zip(counts.tracks));
         }
+
         responses(
             &mut encoder,
             &tracks,
@@ -131,10 +135,11 @@ impl Collector for Metrics {
             &tracks,
             "rollout_request_duration_seconds",
             "Time to the response head.",
-            |s| &s.latency,
+            |series| &series.latency,
         )?;
         self.holding(&mut encoder, &units)?;
         self.threads(&mut encoder)?;
+
         self.instances(&mut encoder)
     }
 }
@@ -159,6 +164,7 @@ fn responses(
             }
         }
     }
+
     Ok(())
 }
 
@@ -181,6 +187,7 @@ fn durations(
                 )
             })
             .collect();
+
         let count = buckets.iter().map(|(_, count)| count).sum();
         if count > 0 {
             let seconds = seconds(sum(shards, |shard| field(shard).sum_us.get()));
@@ -189,6 +196,7 @@ fn durations(
                 .encode_histogram::<[(&str, &str); 0]>(seconds, count, &buckets, None)?;
         }
     }
+
     Ok(())
 }
 
@@ -209,6 +217,7 @@ impl Metrics {
             ConstCounter::new(sum(shards, |shard| shard.retries.get()))
                 .encode(family.encode_family(labels)?)?;
         }
+
         let help = "Longest time a request was held.";
         let mut family = encoder.encode_descriptor(
             "hold_duration_max_seconds",
@@ -216,6 +225,7 @@ impl Metrics {
             None,
             MetricType::Gauge,
         )?;
+
         for (labels, shards) in units {
             let longest = shards
                 .iter()
@@ -224,6 +234,7 @@ impl Metrics {
                 .unwrap_or_default();
             ConstGauge::new(seconds(longest)).encode(family.encode_family(labels)?)?;
         }
+
         let all = self.counts.all();
         let help = "Requests waiting for their unit.";
         let mut family =
@@ -232,6 +243,7 @@ impl Metrics {
             ConstGauge::new(counts.waiting.get())
                 .encode(family.encode_family(&[("unit", unit.as_str())])?)?;
         }
+
         let help = "Requests in flight to upstreams.";
         let mut family =
             encoder.encode_descriptor("in_flight_requests", help, None, MetricType::Gauge)?;
@@ -239,6 +251,7 @@ impl Metrics {
             ConstGauge::new(counts.in_flight())
                 .encode(family.encode_family(&[("unit", unit.as_str())])?)?;
         }
+
         Ok(())
     }
 
@@ -248,49 +261,50 @@ impl Metrics {
             (
                 "client_connections_accepted",
                 "Client connections accepted.",
-                |t| &t.connections_total,
+                |totals| &totals.connections_total,
             ),
             (
                 "client_connections_expired",
                 "Client connections closed by a timeout.",
-                |t| &t.expired,
+                |totals| &totals.expired,
             ),
             (
                 "malformed_requests",
                 "Connections closed because of invalid HTTP.",
-                |t| &t.malformed,
+                |totals| &totals.malformed,
             ),
             (
                 "client_tls_handshakes_failed",
                 "Failed TLS handshakes on the client port.",
-                |t| &t.handshakes_failed,
+                |totals| &totals.handshakes_failed,
             ),
             (
                 "upstream_connections_opened",
                 "Connections to instances and gateways.",
-                |t| &t.upstream_opened,
+                |totals| &totals.upstream_opened,
             ),
             (
                 "upstream_connections_reused",
                 "Requests sent over a pooled connection.",
-                |t| &t.upstream_reused,
+                |totals| &totals.upstream_reused,
             ),
             (
                 "access_log_suppressed",
                 "Routine access log entries suppressed by the rate limit.",
-                |t| &t.log_suppressed,
+                |totals| &totals.log_suppressed,
             ),
             (
                 "access_log_dropped",
                 "Access log entries dropped by a full queue.",
-                |t| &t.log_dropped,
+                |totals| &totals.log_dropped,
             ),
             (
                 "response_journal_dropped",
                 "Journal entries dropped by a full queue.",
-                |t| &t.journal_dropped,
+                |totals| &totals.journal_dropped,
             ),
         ];
+
         let total = |field: Field| {
             self.counts
                 .threads
@@ -302,6 +316,7 @@ impl Metrics {
             let counter = ConstCounter::new(total(field));
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
+
         let gauges: [(&str, &str, u64); 4] = [
             (
                 "client_connections",
@@ -311,7 +326,7 @@ impl Metrics {
             (
                 "upstream_connections_idle",
                 "Idle pooled upstream connections.",
-                total(|t| &t.pool_idle),
+                total(|totals| &totals.pool_idle),
             ),
             (
                 "table_version",
@@ -324,6 +339,7 @@ impl Metrics {
                 self.received(),
             ),
         ];
+
         for (name, help, value) in gauges {
             ConstGauge::new(value).encode(encoder.encode_descriptor(
                 name,
@@ -332,6 +348,7 @@ impl Metrics {
                 MetricType::Gauge,
             )?)?;
         }
+
         Ok(())
     }
 
@@ -352,6 +369,7 @@ impl Metrics {
             ConstGauge::new(u64::from(health.is_healthy()))
                 .encode(family.encode_family(&labels)?)?;
         }
+
         Ok(())
     }
 }

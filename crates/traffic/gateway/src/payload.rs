@@ -106,12 +106,14 @@ impl Payload {
         if body.is_end_stream() {
             return Ok(Self::None);
         }
+
         let length = body.size_hint().exact();
         if length.is_some_and(|length| length > bytes_max) {
             return Err(PayloadError::TooLarge);
         }
-        let requested = length.map_or(REPLAY_BODY_BYTES_MAX, |n| {
-            usize::try_from(n).unwrap_or(usize::MAX)
+
+        let requested = length.map_or(REPLAY_BODY_BYTES_MAX, |length| {
+            usize::try_from(length).unwrap_or(usize::MAX)
         });
         let reservation = if requested > REPLAY_BODY_BYTES_MAX {
             None
@@ -128,9 +130,11 @@ impl Payload {
                 started: false,
             })
         };
+
         let Some(reservation) = reservation else {
             return Ok(stream(None, body));
         };
+
         let read = tokio::time::timeout(read_max, buffer(&mut body))
             .await
             .map_err(|_| PayloadError::TimedOut)??;
@@ -169,6 +173,7 @@ async fn buffer(body: &mut Incoming) -> Result<Read, PayloadError> {
         else {
             continue;
         };
+
         if first.is_empty() && more.is_empty() {
             first = data;
         } else {
@@ -177,6 +182,7 @@ async fn buffer(body: &mut Incoming) -> Result<Read, PayloadError> {
             }
             more.extend_from_slice(&data);
         }
+
         if first.len().max(more.len()) > REPLAY_BODY_BYTES_MAX {
             return Ok(Read::Partial(if more.is_empty() {
                 first
@@ -185,6 +191,7 @@ async fn buffer(body: &mut Incoming) -> Result<Read, PayloadError> {
             }));
         }
     }
+
     Ok(Read::Complete(if more.is_empty() {
         first
     } else {
@@ -213,6 +220,7 @@ impl PayloadStream {
                 }
             },
         };
+
         self.bytes += data.as_ref().map_or(0, |data| data.len() as u64);
         let result = if self.bytes > self.bytes_max {
             Err(PayloadError::TooLarge)

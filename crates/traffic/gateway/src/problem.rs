@@ -62,5 +62,6 @@ pub(crate) fn raw(problem: &Problem) -> Vec<u8> {
     )
     .into_bytes();
     bytes.extend_from_slice(&body);
+
     bytes
 }

@@ -53,6 +53,7 @@ pub(crate) async fn serve(
         route: None,
         stats: RequestStats::default(),
     };
+
     let mut response = match ValidRequest::new(&parts) {
         Ok(sanitized) => context.handle(&sanitized, body).await,
         Err(rejection) => context.reject_unread(&problem::from_rejection(rejection), &body),
@@ -63,10 +64,12 @@ pub(crate) async fn serve(
             .headers_mut()
             .insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
+
     if !client.is_gateway() {
         context.stats.written = response.headers_mut().remove(HEADER_WRITTEN);
         context.stats.key_scope = response.headers_mut().remove(HEADER_KEY_SCOPE);
     }
+
     context.record(&parts, response.status());
     Ok(response)
 }
@@ -99,12 +102,14 @@ impl RequestContext<'_> {
                 Err(error) => self.bad_payload(error),
             }
         };
+
         if let Some(sunset) = route
             .grant()
             .and_then(|(grant, _)| HeaderValue::from_str(grant.sunset.as_ref()?).ok())
         {
             response.headers_mut().insert("sunset", sunset);
         }
+
         response
     }
 
@@ -119,12 +124,14 @@ impl RequestContext<'_> {
                 "This path is not served on the client port.",
             ));
         }
+
         if request.parts.headers.contains_key(HEADER_AT_LEAST_ONCE) && !route.may_resend(request) {
             return Err(Problem::new(
                 Code::RouteUnknown,
                 "A message can arrive twice. Deduplicate by Idempotency-Key, and set `deduplicates: true` on the route.",
             ));
         }
+
         if route
             .grant()
             .is_some_and(|(grant, edge)| !edge.admit(grant.requests_per_second, self.started))
@@ -134,6 +141,7 @@ impl RequestContext<'_> {
                     .with_retry_after(1),
             );
         }
+
         Ok(route)
     }
 
@@ -157,11 +165,13 @@ impl RequestContext<'_> {
                 "This path does not serve gRPC.",
             ));
         }
+
         let mut outgoing = self.outgoing(request, route, Payload::None);
         let response = self.forward(&mut outgoing).await;
         let Some(tunnel) = self.client.tunnel.take() else {
             return response;
         };
+
         match tokio::time::timeout(
             route.stream_idle_max(),
             grpc::call(tunnel, &outgoing.head, body),
@@ -187,16 +197,18 @@ impl RequestContext<'_> {
         let origin = if self.client.is_gateway() {
             Origin::Gateway
         } else {
-            let (address, is_external) =
-                (self.client.peer.ip().to_string(), self.client.is_external);
+            let address = self.client.peer.ip().to_string();
+            let is_external = self.client.is_external;
             Origin::Client {
                 address,
                 is_external,
                 has_api_key: is_external && route.grant.is_some(),
             }
         };
+
         let mut head = Vec::with_capacity(HEAD_BYTES_TYPICAL);
         request.write(&mut head, &origin, &self.trace, route.customer.as_ref());
+
         let upgrade = request
             .upgrade(self.client.is_gateway())
             .filter(|_| matches!(payload, Payload::None));
@@ -204,6 +216,7 @@ impl RequestContext<'_> {
             .grant()
             .map(|(grant, _)| &grant.caller)
             .or(self.client.application.get());
+
         for (name, value) in [
             (
                 HEADER_SERVICE,
@@ -219,6 +232,7 @@ impl RequestContext<'_> {
                 line(&mut head, name.as_bytes(), value.as_bytes());
             }
         }
+
         UpstreamRequest {
             request,
             head_len: head.len(),
@@ -243,6 +257,7 @@ impl RequestContext<'_> {
         let unit = self.route.as_ref().and_then(Route::unit);
         let shard = unit.map_or(&self.worker.counts.unrouted, |unit| &unit.shard);
         shard.record_response(status.as_u16(), duration);
+
         // Mesh requests are counted by the first gateway.
         if !self.client.is_gateway()
             && let Some(Route {
@@ -260,6 +275,7 @@ impl RequestContext<'_> {
                 cutover::wall_us,
             );
         }
+
         let edge = self.route.as_ref().and_then(|route| {
             let anonymous = || {
                 Some(
@@ -273,6 +289,7 @@ impl RequestContext<'_> {
         if let Some(edge) = edge {
             edge.shard.record_response(status.as_u16(), duration);
         }
+
         self.journal(request, status);
         let Some(log) = &self.worker.log else { return };
         if self.is_routine(status, duration) && !self.worker.may_log(self.started + duration) {
@@ -280,6 +297,7 @@ impl RequestContext<'_> {
             self.worker.suppressed.update(|count| count + 1);
             return;
         }
+
         let unit = self.route.as_ref().and_then(|route| match route.target {
             Target::Unit(unit) => route.view.compiled.units.get(unit),
             Target::Application(_) | Target::Backend(_) => None,
@@ -298,6 +316,7 @@ impl RequestContext<'_> {
             trace: self.trace.clone(),
             suppressed: self.worker.suppressed.take(),
         };
+
         if !log.write(entry) {
             self.worker.counts.log_dropped.add(1);
         }
@@ -322,6 +341,7 @@ impl RequestContext<'_> {
         else {
             return;
         };
+
         let Some(Route {
             view,
             target: Target::Unit(unit),
@@ -330,9 +350,11 @@ impl RequestContext<'_> {
         else {
             return;
         };
+
         if request.method.is_safe() {
             return;
         }
+
         let key = request
             .headers
             .get(HEADER_IDEMPOTENCY_KEY)
@@ -340,6 +362,7 @@ impl RequestContext<'_> {
         let (Some(key), Some(unit)) = (key, view.compiled.units.get(*unit)) else {
             return;
         };
+
         let scope = self
             .stats
             .key_scope
@@ -358,6 +381,7 @@ impl RequestContext<'_> {
                 .and_then(|ids| ids.to_str().ok())
                 .map(str::to_owned),
         };
+
         if !journal.write(entry) {
             self.worker.counts.journal_dropped.add(1);
         }

@@ -86,8 +86,10 @@ impl ResponseBody {
             }
             return Self::buffered(bytes);
         }
+
         client.on_stream_start();
-        let (client, target) = (client.clone(), target.clone());
+        let client = client.clone();
+        let target = target.clone();
         let connection = Some(connection);
         Self(Inner::Stream(Box::new(StreamedResponse {
             connection,
@@ -105,6 +107,7 @@ impl StreamedResponse {
         let Some(connection) = &mut self.connection else {
             return Poll::Ready(None);
         };
+
         loop {
             match &mut self.remaining {
                 Remaining::Nothing => break,
@@ -113,10 +116,12 @@ impl StreamedResponse {
                         .unwrap_or(usize::MAX)
                         .min(connection.buffer.len());
                     *remaining -= take as u64;
+
                     let data = connection.buffer.split_to(take).freeze();
                     if *remaining == 0 {
                         self.remaining = Remaining::Nothing;
                     }
+
                     return Poll::Ready(Some(Ok(data)));
                 }
                 Remaining::Bytes(_) => {}
@@ -136,6 +141,7 @@ impl StreamedResponse {
                 Err(error) => return Poll::Ready(Some(Err(error))),
             }
         }
+
         self.finish();
         Poll::Ready(None)
     }
@@ -169,12 +175,14 @@ impl Body for ResponseBody {
                 if matches!(stream.remaining, Remaining::Nothing) {
                     stream.finish();
                 }
+
                 if let Some(Err(error)) = &data {
                     tracing::debug!(%error, upstream = %stream.target.address, "upstream response truncated");
                     stream.target.record_failure();
                     // Reset the connection so that the client detects the truncation.
                     stream.client.reset();
                 }
+
                 data.map(|data| data.map(Frame::data))
             }
         };
@@ -207,6 +215,7 @@ pub(crate) fn problem_response(problem: &Problem) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::buffered(document(problem)));
     *response.status_mut() =
         StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+
     let headers = response.headers_mut();
     headers.insert(
         header::CONTENT_TYPE,
@@ -215,5 +224,6 @@ pub(crate) fn problem_response(problem: &Problem) -> Response<ResponseBody> {
     if let Some(seconds) = problem.retry_after {
         headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     }
+
     response
 }

@@ -53,9 +53,11 @@ pub(crate) fn take_head(
                 Err(ResponseError::TooLarge)
             };
         };
+
         if end > RESPONSE_HEAD_BYTES_MAX {
             return Err(ResponseError::TooLarge);
         }
+
         let head = input.split_to(end + 4).freeze();
         let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
         let mut parsed = httparse::Response::new(&mut []);
@@ -66,6 +68,7 @@ pub(crate) fn take_head(
             Err(httparse::Error::TooManyHeaders) => return Err(ResponseError::TooLarge),
             Ok(_) | Err(_) => return Err(ResponseError::Malformed),
         }
+
         let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok());
         let status = status.ok_or(ResponseError::Malformed)?;
         if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
@@ -88,6 +91,7 @@ fn sanitize(
     };
     let mut headers = HeaderMap::with_capacity(raw.len());
     let mut connection: Option<Bytes> = None;
+
     for header in raw {
         let name =
             HeaderName::from_bytes(header.name.as_bytes()).map_err(|_| ResponseError::Malformed)?;
@@ -110,9 +114,11 @@ fn sanitize(
             }
         }
     }
+
     for name in connection.iter().flat_map(|value| nominated(value)) {
         headers.remove(name);
     }
+
     let bodiless = *method == Method::HEAD || matches!(status.as_u16(), 101 | 204 | 304);
     let framing = match (bodiless, framing_headers.chunked, framing_headers.length) {
         (true, ..) => {
@@ -127,6 +133,7 @@ fn sanitize(
         (false, false, Some(length)) => Framing::Length(length),
         (false, ..) => return Err(ResponseError::Framing),
     };
+
     Ok(ResponseHead {
         status,
         headers,
@@ -147,13 +154,14 @@ impl FramingHeaders {
     fn length(&mut self, value: &[u8]) -> Result<(), ResponseError> {
         let digits = std::str::from_utf8(value)
             .ok()
-            .filter(|text| text.bytes().all(|b| b.is_ascii_digit()));
+            .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
         let length = digits
             .and_then(|text| text.parse().ok())
             .ok_or(ResponseError::Framing)?;
         if self.length.is_some_and(|before| before != length) {
             return Err(ResponseError::Framing);
         }
+
         self.length = Some(length);
         Ok(())
     }
@@ -167,7 +175,7 @@ impl FramingHeaders {
     }
 
     fn connection(&mut self, value: &[u8]) {
-        for token in value.split(|b| *b == b',').map(<[u8]>::trim_ascii) {
+        for token in value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
             if token.eq_ignore_ascii_case(b"close") {
                 self.keep_alive = false;
             }
@@ -212,6 +220,7 @@ mod tests {
             take(text, &Method::POST).unwrap().unwrap().status,
             StatusCode::NO_CONTENT
         );
+
         let switching = "HTTP/1.1 101 Switching Protocols\r\nupgrade: x\r\n\r\n";
         assert_eq!(
             take(switching, &Method::GET).unwrap().unwrap().status,
@@ -255,6 +264,7 @@ mod tests {
                 "{bad:?}"
             );
         }
+
         assert_eq!(
             framing("HTTP/1.0 200 OK\r\ntransfer-encoding: chunked\r\n\r\n"),
             Err(ResponseError::Framing)
@@ -286,6 +296,7 @@ mod tests {
             ),
             (Framing::None, &b"10"[..])
         );
+
         let head = take(
             "HTTP/1.1 304 Not Modified\r\netag: \"1\"\r\n\r\n",
             &Method::GET,
@@ -293,6 +304,7 @@ mod tests {
         .unwrap()
         .unwrap();
         assert_eq!(head.framing, Framing::None);
+
         let head = take(
             "HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n",
             &Method::GET,
@@ -325,6 +337,7 @@ mod tests {
             take(&long, &Method::GET).unwrap_err(),
             ResponseError::TooLarge
         );
+
         let many = format!(
             "HTTP/1.1 200 OK\r\n{}\r\n",
             "a: b\r\n".repeat(HEADERS_MAX + 1)

@@ -66,6 +66,7 @@ impl Journal {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
         }
+
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
         Ok(Self {
@@ -83,12 +84,14 @@ impl Journal {
             for next in entries.try_iter().take(BATCH_MAX) {
                 lines.push_str(&line(&next));
             }
+
             let result = self.append(&lines);
             if let Err(error) = &result
                 && !self.failing
             {
                 tracing::error!(%error, "cannot write the response journal");
             }
+
             self.failing = result.is_err();
         }
     }
@@ -115,6 +118,7 @@ fn line(entry: &JournalEntry) -> String {
         status: entry.status,
         written: entry.written.clone(),
     };
+
     let mut line = serde_json::to_string(&record).unwrap_or_default();
     line.push('\n');
     line

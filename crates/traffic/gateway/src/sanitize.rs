@@ -36,7 +36,7 @@ pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
 /// Header names listed in a `Connection` value, except `Host` and the framing headers.
 pub(crate) fn nominated(value: &[u8]) -> impl Iterator<Item = HeaderName> + '_ {
     value
-        .split(|b| *b == b',')
+        .split(|byte| *byte == b',')
         .map(<[u8]>::trim_ascii)
         .filter(|token| {
             !token.eq_ignore_ascii_case(b"close") && !token.eq_ignore_ascii_case(b"keep-alive")
@@ -75,12 +75,14 @@ impl<'r> ValidRequest<'r> {
                 detail: "CONNECT and TRACE are not served.",
             });
         }
+
         let path = match parts.uri.path_and_query() {
             Some(path) if path.as_str().starts_with('/') => path.as_str(),
             _ => return invalid("The request target must be a path."),
         };
         check_host(parts)?;
         check_coding(&parts.headers)?;
+
         let lines = parts.headers.get_all(header::CONNECTION).into_iter();
         let nominated = lines.flat_map(|line| nominated(line.as_bytes())).collect();
         Ok(Self {
@@ -94,7 +96,9 @@ impl<'r> ValidRequest<'r> {
     pub(crate) fn header(&self, name: &str) -> HeaderText<'r> {
         let mut values = self.parts.headers.get_all(name).into_iter();
         match (values.next(), values.next()) {
-            (Some(_), _) if self.nominated.iter().any(|n| n.as_str() == name) => HeaderText::Absent,
+            (Some(_), _) if self.nominated.iter().any(|header| header.as_str() == name) => {
+                HeaderText::Absent
+            }
             (None, _) => HeaderText::Absent,
             (Some(value), None) => HeaderText::One(value.as_bytes()),
             (Some(_), Some(_)) => HeaderText::Many,
@@ -122,9 +126,9 @@ impl<'r> ValidRequest<'r> {
 
     pub(crate) fn is_grpc(&self) -> bool {
         self.parts.version == Version::HTTP_2
-            && self
-                .text("content-type")
-                .is_some_and(|it| it == "application/grpc" || it.starts_with("application/grpc+"))
+            && self.text("content-type").is_some_and(|media_type| {
+                media_type == "application/grpc" || media_type.starts_with("application/grpc+")
+            })
     }
 
     /// The protocol to which the upstream connection is to switch. A raw tunnel bypasses routing, so only a gateway
@@ -136,6 +140,7 @@ impl<'r> ValidRequest<'r> {
         if self.parts.version != Version::HTTP_11 || !self.nominated.contains(&header::UPGRADE) {
             return None;
         }
+
         match self.parts.headers.get(header::UPGRADE)?.as_bytes() {
             protocol
                 if protocol.eq_ignore_ascii_case(b"websocket")
@@ -163,6 +168,7 @@ impl<'r> ValidRequest<'r> {
         out.push(b' ');
         out.extend_from_slice(self.path.as_bytes());
         out.extend_from_slice(b" HTTP/1.1\r\n");
+
         let mut host = false;
         for (name, value) in headers {
             if self.drops(name, origin, trace) || customer.is_some() && name == BAGGAGE {
@@ -171,6 +177,7 @@ impl<'r> ValidRequest<'r> {
             host |= *name == header::HOST;
             line(out, name.as_str().as_bytes(), value.as_bytes());
         }
+
         if !host {
             // HTTP/1.0 may omit Host, but the upstream request is HTTP/1.1.
             let authority = self
@@ -180,6 +187,7 @@ impl<'r> ValidRequest<'r> {
                 .map_or("", http::uri::Authority::as_str);
             line(out, b"host", authority.as_bytes());
         }
+
         line(out, TRACEPARENT.as_bytes(), trace.header());
         if let Some(customer) = customer {
             let members = headers
@@ -194,6 +202,7 @@ impl<'r> ValidRequest<'r> {
             });
             line(out, BAGGAGE.as_bytes(), baggage.as_bytes());
         }
+
         if let Origin::Client { address, .. } = origin {
             line(out, b"x-forwarded-for", address.as_bytes());
         }
@@ -203,6 +212,7 @@ impl<'r> ValidRequest<'r> {
         if *name == header::CONTENT_LENGTH || *name == header::EXPECT || is_hop_by_hop(name) {
             return true;
         }
+
         let text = name.as_str();
         let reserved = matches!(
             text,
@@ -224,6 +234,7 @@ impl<'r> ValidRequest<'r> {
                     ..
                 }
             ) && text.starts_with("dujiang-");
+
         reserved || self.nominated.contains(name)
     }
 }
@@ -259,10 +270,11 @@ fn check_host(parts: &request::Parts) -> Result<(), Rejection> {
         (None, _) => return invalid("The Host header is missing."),
         (Some(_), Some(_)) => return invalid("The Host header occurs more than once."),
     };
-    let valid = |b: &u8| b.is_ascii_alphanumeric() || b"-._~:[]%!$&'()*+,;=".contains(b);
+    let valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~:[]%!$&'()*+,;=".contains(byte);
     if !host.iter().all(valid) {
         return invalid("The Host header is not a host with an optional port.");
     }
+
     match parts.uri.authority() {
         Some(authority) if !authority.as_str().as_bytes().eq_ignore_ascii_case(host) => {
             invalid("The host in the request target does not match the Host header.")

@@ -216,6 +216,7 @@ impl Counts {
         if let Some(counts) = units.get(unit) {
             return counts.clone();
         }
+
         let shards = self.threads.iter().map(|_| Arc::default()).collect();
         let counts = UnitCounts {
             waiting: Arc::default(),
@@ -278,6 +279,7 @@ mod tests {
         durations.add(Duration::from_micros(250));
         durations.add(Duration::from_micros(251));
         durations.add(Duration::from_secs(100));
+
         let counts: Vec<_> = durations.buckets.iter().map(Counter::get).collect();
         assert_eq!(
             (counts[0], counts[1], counts[LATENCY_BOUNDS.len() - 1]),
@@ -293,6 +295,7 @@ mod tests {
             counts.shards[shard].record_response(status, Duration::ZERO);
             counts.shards[shard].record_client_response(status);
         }
+
         counts.shards[0].record_response(500, Duration::ZERO);
         assert_eq!(
             counts.totals(),
@@ -316,18 +319,16 @@ mod tests {
 
     #[test]
     fn drained_unit_triggers_report() {
-        let (shard, changes) = (
-            Arc::new(Shard::default()),
-            Arc::new(ReportTrigger::default()),
-        );
-        let (a, b) = (
-            InFlight::new(&shard, &changes),
-            InFlight::new(&shard, &changes),
-        );
+        let shard = Arc::new(Shard::default());
+        let changes = Arc::new(ReportTrigger::default());
+        let a = InFlight::new(&shard, &changes);
+        let b = InFlight::new(&shard, &changes);
         shard.holding.store(true, Ordering::Relaxed);
+
         let receiver = changes.subscribe();
         drop(a);
         assert!(!receiver.has_changed().unwrap());
+
         drop(b);
         assert!(receiver.has_changed().unwrap());
     }

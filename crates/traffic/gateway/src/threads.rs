@@ -53,6 +53,7 @@ pub(crate) fn spawn(
         let _guard = guard;
         work();
     });
+
     started.map_err(|source| Error::Thread {
         name: name.to_owned(),
         source,
@@ -71,6 +72,7 @@ pub(crate) fn worker(
         if let Some(core) = config.core {
             affinity::pin_current_thread(core);
         }
+
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build_local(LocalOptions::default());
@@ -100,6 +102,7 @@ pub(crate) fn background(
         .enable_all()
         .build()
         .map_err(failed)?;
+
     let admin = {
         let _entered = runtime.enter();
         link.start_from_cache();
@@ -111,8 +114,10 @@ pub(crate) fn background(
             for server in link.control.per_endpoint() {
                 tokio::spawn(link.clone().report(server));
             }
+
             tokio::spawn(certificates.run());
             tokio::spawn(admin::serve(TlsListener::mutual(admin, acceptor), metrics));
+
             let _ = stopped.wait_for(|stopped| *stopped).await; // a closed channel also means shutdown
             drop(link); // workers exit when the link's table sender is dropped
         });
@@ -134,6 +139,7 @@ pub(crate) fn dns_server(
         .enable_all()
         .build()
         .map_err(failed)?;
+
     spawn(name, events, move || {
         runtime.block_on(async {
             tokio::select! {

@@ -34,6 +34,7 @@ impl TraceContext {
         let Some(text) = incoming else {
             return Self::new([random(), random(), random()], sample());
         };
+
         let mut trace = Self {
             text,
             parent: None,
@@ -44,6 +45,7 @@ impl TraceContext {
             trace.parent = trace.text[SPAN].try_into().ok();
             hex(random() | 1, &mut trace.text[SPAN]);
         }
+
         trace
     }
 
@@ -112,9 +114,9 @@ fn hex(mut value: u64, out: &mut [u8]) {
 fn is_traceparent(value: &[u8]) -> bool {
     let lower_hex = |part: &[u8]| {
         part.iter()
-            .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(b))
+            .all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(byte))
     };
-    let nonzero = |part: &[u8]| part.iter().any(|b| *b != b'0');
+    let nonzero = |part: &[u8]| part.iter().any(|byte| *byte != b'0');
     value.len() == LEN
         && value.starts_with(b"00-")
         && value[35] == b'-'

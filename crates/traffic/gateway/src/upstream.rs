@@ -76,6 +76,7 @@ impl Upstream {
         {
             return Ok(Either::Left(stream));
         }
+
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
         Ok(Either::Right(match &self.connector {
@@ -246,6 +247,7 @@ impl<'a> Exchange<'a> {
             {
                 return Poll::Ready(Ok((head, self.all_sent && self.send_error.is_none())));
             }
+
             let closed = match ready!(self.connection.poll_fill(cx)) {
                 Ok(0) => ExchangeError::Closed,
                 Ok(read) => {
@@ -270,19 +272,24 @@ impl<'a> Exchange<'a> {
                 if written == 0 {
                     return Poll::Ready(Err(ExchangeError::Io(io::ErrorKind::WriteZero.into())));
                 }
+
                 self.out_from += written;
                 self.sent += written as u64;
                 self.progress += written as u64;
             }
+
             // TLS may still buffer the written bytes.
             ready!(Pin::new(&mut self.connection.transport).poll_flush(cx))
                 .map_err(ExchangeError::Io)?;
+
             let Some(stream) = &mut self.stream else {
                 return Poll::Ready(Ok(()));
             };
+
             self.starved = true;
             let data = ready!(stream.poll_data(cx)).map_err(ExchangeError::Payload)?;
             self.starved = false;
+
             let chunked = stream.length.is_none();
             self.out.clear();
             self.out_from = 0;

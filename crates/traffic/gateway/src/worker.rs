@@ -132,7 +132,8 @@ pub(crate) struct ApplicationView {
 impl ApplicationView {
     /// Iterates over the instances of one track, rotating the starting point.
     pub(crate) fn round_robin(&self, is_canary: bool) -> impl Iterator<Item = &Rc<Upstream>> {
-        let (instances, first) = (&self.instances[usize::from(is_canary)], self.next.get());
+        let instances = &self.instances[usize::from(is_canary)];
+        let first = self.next.get();
         self.next.set(first.wrapping_add(1));
         (0..instances.len()).map(move |step| &instances[first.wrapping_add(step) % instances.len()])
     }
@@ -219,6 +220,7 @@ impl Worker {
     pub(crate) fn adopt(&self, compiled: Arc<CompiledTable>) {
         let version = compiled.version;
         let view = Rc::new(self.build_view(compiled));
+
         // Drop the pools of removed upstreams, unless an in-flight request still uses them.
         let in_use = |target: &Rc<Upstream>| Rc::strong_count(target) > 1;
         self.view.replace(Some(view));
@@ -240,6 +242,7 @@ impl Worker {
                 unit.destination != Destination::Hold,
                 cutover::wall_us,
             );
+
             let mesh = match unit.destination {
                 Destination::Mesh { address, .. } => {
                     Some(self.upstream(address, UpstreamKind::Gateway))
@@ -250,6 +253,7 @@ impl Worker {
                 "{HEADER_UNIT}: {}\r\n{HEADER_EPOCH}: {}\r\n",
                 unit.unit, unit.epoch
             );
+
             UnitView {
                 shard,
                 waiting: counts.waiting,
@@ -257,6 +261,7 @@ impl Worker {
                 mesh,
             }
         });
+
         let units = units.collect();
         let edge = |labels: [&str; 3]| {
             self.edges
@@ -285,14 +290,15 @@ impl Worker {
                 grants: application
                     .grants
                     .iter()
-                    .map(|it| edge([&it.caller, application.id.as_str(), &it.api]))
+                    .map(|grant| edge([&grant.caller, application.id.as_str(), &grant.api]))
                     .collect(),
             });
+
         let applications = applications.collect();
         let backends = compiled
             .backends
             .iter()
-            .map(|it| self.upstream(it.address, UpstreamKind::External))
+            .map(|backend| self.upstream(backend.address, UpstreamKind::External))
             .collect();
         View {
             compiled,
@@ -312,6 +318,7 @@ impl Worker {
         let health =
             || (kind == UpstreamKind::Instance).then(|| self.health.get_or_insert(address));
         let make = || Rc::new(Upstream::new(address, health(), connector.cloned()));
+
         targets.entry((address, kind)).or_insert_with(make).clone()
     }
 
@@ -323,6 +330,7 @@ impl Worker {
     ) -> (Rc<ClientState>, ConnectionGuard) {
         let number = self.next_client_id.get();
         self.next_client_id.set(number + 1);
+
         let client = Rc::new(ClientState::new(peer, !is_mesh, &self.clock));
         self.clients.borrow_mut().insert(number, client.clone());
         (
@@ -343,12 +351,14 @@ impl Worker {
     pub(crate) fn sweep(&self) {
         let now = Instant::now();
         self.clock.0.set(now);
+
         let clients = self.clients.borrow();
         for client in clients.values() {
             if client.expire(now, &self.limits) {
                 self.counts.expired.add(1);
             }
         }
+
         self.counts.connections.set(clients.len() as u64);
         let idle: usize = self
             .targets
@@ -364,8 +374,8 @@ impl Worker {
         let clients = self.clients.borrow();
         if let Some(client) = clients
             .values()
-            .filter(|c| c.is_idle())
-            .min_by_key(|c| c.since())
+            .filter(|client| client.is_idle())
+            .min_by_key(|client| client.since())
         {
             client.close();
         }

@@ -53,6 +53,7 @@ impl Admission {
         if let Some(window) = state.window.take_if(|window| now - window.start >= WINDOW) {
             state.evaluate(&window, now - window.start);
         }
+
         let new = Window {
             start: now,
             completed: 0,
@@ -65,6 +66,7 @@ impl Admission {
             window.has_rejected = true;
             return None;
         }
+
         state.in_flight += 1;
         window.peak_in_flight = window.peak_in_flight.max(state.in_flight);
         Some(Permit {
@@ -114,8 +116,9 @@ mod tests {
 
     /// Runs phases of (seconds, arrivals, completions), both per 10 ms. Returns each phase's rejections and final queue length.
     fn simulate(phases: &[(u32, usize, usize)]) -> Vec<(usize, usize)> {
-        let (admission, mut now, mut queue) =
-            (Admission::default(), Instant::now(), VecDeque::new());
+        let admission = Admission::default();
+        let mut now = Instant::now();
+        let mut queue = VecDeque::new();
         let run = |&(seconds, arrivals, completions): &(u32, usize, usize)| {
             let mut rejected = 0;
             for _ in 0..seconds * 100 {
@@ -127,8 +130,10 @@ mod tests {
                     .drain(..completions.min(queue.len()))
                     .for_each(|permit| permit.complete(now));
             }
+
             (rejected, queue.len())
         };
+
         phases.iter().map(run).collect()
     }
 
@@ -144,8 +149,9 @@ mod tests {
 
     #[test]
     fn limits_a_queue_that_drains_in_large_batches() {
-        let (admission, mut now, mut queue) =
-            (Admission::default(), Instant::now(), Vec::<Permit>::new());
+        let admission = Admission::default();
+        let mut now = Instant::now();
+        let mut queue = Vec::<Permit>::new();
         let mut rejected = 0;
         for tick in 0..500 {
             now += Duration::from_millis(10);
@@ -156,6 +162,7 @@ mod tests {
             queue.extend((before..1_000).filter_map(|_| admission.admit(now)));
             rejected += 1_000 - queue.len();
         }
+
         assert!(
             rejected > 0 && queue.len() <= 500,
             "{rejected} {}",

@@ -53,6 +53,7 @@ pub(crate) async fn supervise<A: Application>(
             }
             keep
         });
+
         for unit in units {
             running.entry(unit.name().clone()).or_insert_with(|| {
                 let serving = serve_unit(
@@ -64,6 +65,7 @@ pub(crate) async fn supervise<A: Application>(
                 (unit, tasks.spawn(serving))
             });
         }
+
         tokio::select! {
             _ = changes.changed() => {}
             Ok(()) = is_stable.changed() => {}
@@ -89,6 +91,7 @@ async fn serve_unit<A: Application>(
         if !unit.is_at_home() {
             unit.wake.notified().await;
         }
+
         match run_on_primary(&app, &state, &http, &unit).await {
             Ok(()) => {}
             Err(failure @ (Failure::Internal { .. } | Failure::Unknown { .. })) => {
@@ -99,6 +102,7 @@ async fn serve_unit<A: Application>(
                 tracing::debug!(unit = %unit.name(), %failure, "background task stopped")
             }
         }
+
         tokio::time::sleep(RETRY_DELAY).await;
         if unit.is_at_home() {
             let _ = tokio::time::timeout(PRIMARY_POLL_INTERVAL, unit.wake.notified()).await;
@@ -128,6 +132,7 @@ async fn run_on_primary<A: Application>(
     let Some(epoch) = primary_epoch(&session).await? else {
         return Ok(());
     };
+
     match migrate(&session, epoch, app.migrations()).await {
         Ok(()) => {}
         Err(MigrationError::Database(failure)) => return Err(failure),
@@ -137,6 +142,7 @@ async fn run_on_primary<A: Application>(
             ));
         }
     }
+
     let locked = session.query(BoundStatement::new(LOCK, &[])).await?;
     if !locked
         .first()
@@ -146,6 +152,7 @@ async fn run_on_primary<A: Application>(
     {
         return Ok(());
     }
+
     tracing::info!(unit = %unit.name(), %epoch, "relaying the unit's messages");
     let relay = Relay {
         app: Arc::clone(app),
@@ -155,6 +162,7 @@ async fn run_on_primary<A: Application>(
         metrics: Arc::clone(&state.metrics),
         http: http.clone(),
     };
+
     // The relay outlives the application's task. Both stop when the lock's session closes.
     let background = async {
         app.background(state.context(Arc::clone(unit), epoch)).await;

@@ -153,6 +153,7 @@ impl<B: Batch> Batcher<B> {
         let queue = self.queue(&context.unit);
         let waiting = queue.enqueue(context, requests);
         Lane::begin(&self.0, &queue, &context.metrics);
+
         let mut responses = Vec::with_capacity(waiting.len());
         for ticket in waiting {
             let response = match ticket {
@@ -168,6 +169,7 @@ impl<B: Batch> Batcher<B> {
             };
             responses.push(context.count_unknown(response));
         }
+
         responses
     }
 
@@ -176,6 +178,7 @@ impl<B: Batch> Batcher<B> {
         if let Some(queue) = queues.get(unit.name()) {
             return Arc::clone(queue);
         }
+
         let queue = Arc::new(Queue {
             state: Mutex::new(BatchQueue::default()),
         });
@@ -231,7 +234,10 @@ impl<B: Batch> Queue<B> {
             let (response, receiver) = oneshot::channel();
             let mut keys = Vec::new();
             B::conflict_keys(&request, &mut |key| keys.push(key));
-            let (unit, epoch, since) = (Arc::clone(&context.unit), context.epoch, Instant::now());
+
+            let unit = Arc::clone(&context.unit);
+            let epoch = context.epoch;
+            let since = Instant::now();
             let trace = Trace::current();
             (
                 Ticket {
@@ -246,6 +252,7 @@ impl<B: Batch> Queue<B> {
                 receiver,
             )
         });
+
         // Compute the keys before taking the lock.
         let tickets: Vec<_> = tickets.collect();
         let mut state = self.state();
@@ -256,6 +263,7 @@ impl<B: Batch> Queue<B> {
             state.waiting.push_back(ticket);
             Some(receiver)
         };
+
         tickets.into_iter().map(enter).collect()
     }
 
@@ -297,25 +305,30 @@ impl<B: Batch> Lane<B> {
         if !queue.state().try_schedule(batcher.lanes) {
             return;
         }
-        let (batcher, queue, metrics) =
-            (Arc::clone(batcher), Arc::clone(queue), Arc::clone(metrics));
+
+        let batcher = Arc::clone(batcher);
+        let queue = Arc::clone(queue);
+        let metrics = Arc::clone(metrics);
         runtime.spawn(async move {
             for _ in 0..YIELDS {
                 tokio::task::yield_now().await;
             }
+
             queue.state().is_scheduled = false;
             while let Some(tickets) = queue.take(batcher.lanes) {
                 let keys = tickets
                     .iter()
                     .flat_map(|ticket| ticket.keys.iter().copied())
                     .collect();
-                let (batcher, queue) = (Arc::clone(&batcher), Arc::clone(&queue));
+                let batcher = Arc::clone(&batcher);
+                let queue = Arc::clone(&queue);
                 let lane = Self {
                     batcher,
                     queue,
                     metrics: Arc::clone(&metrics),
                     keys,
                 };
+
                 tokio::spawn(async move { lane.run(tickets).await });
             }
         });
@@ -331,6 +344,7 @@ impl<B: Batch> Lane<B> {
                 "timed out waiting for the database",
             )));
         }
+
         let Some(first) = tickets.first() else { return };
         let waited = dedup_traces(
             tickets
@@ -343,6 +357,7 @@ impl<B: Batch> Lane<B> {
         } else {
             tracing::info_span!("batch", unit = %first.unit.name())
         };
+
         let settled = async {
             for (trace, since) in &waited {
                 trace.record_child("queue", *since);
@@ -386,6 +401,7 @@ impl<B: Batch> Lane<B> {
                             "batch failed"
                         );
                     }
+
                     let shared = failure.duplicate();
                     return tickets
                         .into_iter()
@@ -414,6 +430,7 @@ impl<B: Batch> Lane<B> {
         let Some(Ticket { unit, epoch, .. }) = tickets.first() else {
             return Ok(Vec::new());
         };
+
         let mode = if B::READ_ONLY {
             Mode::Read
         } else {
@@ -426,9 +443,11 @@ impl<B: Batch> Lane<B> {
             mode,
             wait_for_locks,
         };
+
         let start = Instant::now();
         let plan = with_timeout(self.batcher.batch.decide(connection, &requests)).await;
         record_span("decide", start);
+
         let BatchPlan {
             tx,
             responses,
@@ -439,15 +458,18 @@ impl<B: Batch> Lane<B> {
                 "a batch must return one response per request",
             ));
         }
+
         let mut calls = B::statements(&writes);
         if calls.is_empty() && responses.iter().all(Result::is_err) {
             // No response depends on durability.
             tx.rollback().await;
             return Ok(responses);
         }
+
         if calls.is_empty() && !B::READ_ONLY {
             calls.push(BoundStatement::new(FORCE_COMMIT_RECORD, &[]));
         }
+
         tx.commit(&calls).await?;
         Ok(responses)
     }
@@ -464,7 +486,8 @@ mod tests {
                 .parse::<Trace>()
                 .unwrap()
         };
-        let (first, second) = (Instant::now(), Instant::now());
+        let first = Instant::now();
+        let second = Instant::now();
         let waited = dedup_traces(
             [
                 (of(1), first),
@@ -474,6 +497,7 @@ mod tests {
             ]
             .into_iter(),
         );
+
         assert_eq!(waited, [(of(1), first), (of(2), second)]);
     }
 }

@@ -37,6 +37,7 @@ impl<T> BatchQueue<T> {
         if self.lanes >= lanes || self.waiting.is_empty() {
             return None;
         }
+
         let mut batch: Vec<T> = Vec::new();
         let mut deferred = VecDeque::new();
         let mut reserved: HashSet<u64> = HashSet::new();
@@ -52,11 +53,13 @@ impl<T> BatchQueue<T> {
                 deferred.push_back(item);
             }
         }
+
         deferred.append(&mut self.waiting);
         self.waiting = deferred;
         if batch.is_empty() {
             return None;
         }
+
         self.lanes += 1;
         self.claimed.extend(batch.iter().flat_map(&keys));
         Some(batch)
@@ -107,12 +110,16 @@ mod tests {
         let mut state = waiting(&[('a', 1, &[1, 2]), ('b', 1, &[2, 3])]);
         let (first, keys) = take(&mut state).unwrap();
         assert_eq!(first, "ab", "requests within a batch may share keys");
+
         // c conflicts with the running batch, d with the earlier c, and e with nothing.
         state.waiting = waiting(&[('c', 1, &[3, 4]), ('d', 1, &[4]), ('e', 1, &[5])]).waiting;
+
         let (second, _) = take(&mut state).unwrap();
         assert_eq!(second, "e");
+
         state.waiting.push_back(('f', 1, vec![6]));
         assert_eq!(take(&mut state), None, "two lanes");
+
         state.release(&keys);
         assert_eq!(take(&mut state).unwrap().0, "cdf");
     }
@@ -121,11 +128,13 @@ mod tests {
     fn schedules_once() {
         let mut state = waiting(&[]);
         assert!(!state.try_schedule(2), "the queue is empty");
+
         state.waiting = waiting(&[('a', 1, &[])]).waiting;
         assert_eq!(
             [state.try_schedule(2), state.try_schedule(2)],
             [true, false]
         );
+
         state.is_scheduled = false;
         state.lanes = 2;
         assert!(!state.try_schedule(2), "two lanes");
@@ -147,6 +156,7 @@ mod tests {
         let mut state = waiting(&[('a', 1, &[]), ('b', 2, &[]), ('c', 1, &[])]);
         assert_eq!(take(&mut state).unwrap().0, "ac");
         assert_eq!(take(&mut state).unwrap().0, "b");
+
         let mut state = BatchQueue {
             waiting: vec![('x', 1, vec![]); BATCH_MAX + 1].into(),
             ..BatchQueue::default()

@@ -101,6 +101,7 @@ impl Verifier {
         let keys = keys
             .filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption))
             .collect();
+
         Self {
             entry,
             keys: JwkSet { keys },
@@ -127,10 +128,12 @@ impl Verifier {
                 .map_err(|error| invalid(error.kind()))?;
             let id = URL_SAFE_NO_PAD.encode(&Sha256::digest(caller(&claims))[..KEY_SCOPE_BYTES]);
             claims.key_scope = format!("{KEY_SCOPE_MARK}{id}");
+
             let claims = Arc::new(claims);
             cache().insert(token, &claims);
             claims
         };
+
         if now < claims.exp {
             Ok(claims)
         } else {
@@ -168,12 +171,14 @@ pub(crate) fn token_of(headers: &HeaderMap) -> Result<&str, Problem> {
             "send the header `Authorization: Bearer TOKEN`",
         ));
     };
+
     if values.next().is_some() || token.len() > TOKEN_BYTES_MAX {
         return Err(Problem::new(
             Code::TokenInvalid,
             format!("send one token of at most {TOKEN_BYTES_MAX} bytes"),
         ));
     }
+
     Ok(token.trim_start())
 }
 
@@ -218,6 +223,7 @@ mod tests {
         for bad in ["secret", "Basic c2VjcmV0", "Bearer", ""] {
             assert_eq!(token(&[bad]), Err(Code::TokenRequired), "{bad:?}");
         }
+
         assert_eq!(token(&[]), Err(Code::TokenRequired));
         assert_eq!(token(&["Bearer a", "Bearer b"]), Err(Code::TokenInvalid));
     }
@@ -225,12 +231,12 @@ mod tests {
     #[test]
     fn rejects_forged_and_foreign_tokens() {
         let (issuer, verifier) = pair();
-        let (li, wu) = (
-            issuer.sign(&json!({"sub": "li"})),
-            issuer.sign(&json!({"sub": "wu"})),
-        );
+        let li = issuer.sign(&json!({"sub": "li"}));
+        let wu = issuer.sign(&json!({"sub": "wu"}));
         assert_eq!(verifier.verify(&li, 0, subject).unwrap().sub, "li");
-        let (li, wu): (Vec<_>, Vec<_>) = (li.split('.').collect(), wu.split('.').collect());
+
+        let li: Vec<_> = li.split('.').collect();
+        let wu: Vec<_> = wu.split('.').collect();
         let header = |alg| URL_SAFE_NO_PAD.encode(json!({"alg": alg, "kid": "test"}).to_string());
         for token in [
             [li[0], wu[1], li[2]].join("."),
@@ -267,6 +273,7 @@ mod tests {
             let again = verifier.verify(&token, claims.exp - 1, subject).unwrap();
             assert!(Arc::ptr_eq(&claims, &again), "a token in use stays cached");
         }
+
         assert!(verifier.verify(&token, claims.exp, subject).is_err());
         let cache = verifier.cache.lock().unwrap();
         assert!(cache.current.len() + cache.previous.len() <= 2 * generation);

@@ -45,6 +45,7 @@ fn is_too_large(error: &axum::Error) -> bool {
         }
         source = error.source();
     }
+
     false
 }
 
@@ -70,6 +71,7 @@ pub(crate) fn require_media_type(
     let Some(value) = headers.get(CONTENT_TYPE) else {
         return Ok(());
     };
+
     let essence = value
         .to_str()
         .unwrap_or_default()
@@ -77,12 +79,14 @@ pub(crate) fn require_media_type(
         .next()
         .unwrap_or_default()
         .trim();
+
     if media_types
         .iter()
         .any(|allowed| essence.eq_ignore_ascii_case(allowed))
     {
         return Ok(());
     }
+
     Err(Rejection::new(
         Code::RequestInvalid,
         format!("the body must be {}", media_types[0]),

@@ -105,6 +105,7 @@ pub(crate) async fn enter(
             "percent-encoded paths are not supported",
         ));
     }
+
     let unit: UnitId = header(request.headers(), HEADER_UNIT)?;
     let epoch: u64 = header(request.headers(), HEADER_EPOCH)?;
     let Some(unit) = state.units.unit(&unit) else {
@@ -114,16 +115,19 @@ pub(crate) async fn enter(
         )
         .into());
     };
+
     let claims = caller
         .map(|caller| authenticate(&state.units, request.headers(), caller))
         .transpose()?;
     if let Some(error) = unit.schema_error.get() {
         return Err(Failure::unavailable(error, None).into());
     }
+
     if !unit.is_at_home() {
         // The gateway learned of the move before the units file was updated.
         unit.wake.notify_one();
     }
+
     let overloaded = || {
         let detail = "the unit is at its capacity; retry later with the same key";
         Rejection(Problem::new(Code::RateLimited, detail).with_retry_after(1))
@@ -137,6 +141,7 @@ pub(crate) async fn enter(
                 .ok_or_else(overloaded)?,
         )
     };
+
     let log = tracing::info_span!("request", trace = trace(request.headers()), unit = %unit.name());
     let context = state.context(unit, Epoch(epoch));
     let mut key_scope = None;
@@ -149,6 +154,7 @@ pub(crate) async fn enter(
     } else {
         request.extensions_mut().insert(context);
     }
+
     let mut response = traced(request, next, log).await;
     // The application's own rejections are fast, and would inflate the estimated capacity.
     if let Some(permit) =
@@ -156,9 +162,11 @@ pub(crate) async fn enter(
     {
         permit.complete(Instant::now());
     }
+
     if let Some(scope) = key_scope {
         response.headers_mut().insert(HEADER_KEY_SCOPE, scope);
     }
+
     Ok(response)
 }
 
@@ -179,6 +187,7 @@ async fn traced(request: Request, next: Next, log: tracing::Span) -> Response {
     let Some(sampled) = Trace::from_headers(request.headers()) else {
         return next.run(request).instrument(log).await;
     };
+
     let span = sampled.begin();
     let path = request
         .extensions()
@@ -191,6 +200,7 @@ async fn traced(request: Request, next: Next, log: tracing::Span) -> Response {
     )
     .await;
     log.in_scope(|| span.end(&name));
+
     response
 }
 
@@ -246,6 +256,7 @@ impl UnitContext {
         if self.unit.owns(slot) {
             return Ok(());
         }
+
         // The units file may be the stale side.
         if let Err(error) = self.units.refresh() {
             tracing::warn!(
@@ -253,6 +264,7 @@ impl UnitContext {
                 "cannot reload the units file"
             );
         }
+
         if self
             .units
             .unit(self.unit.name())
@@ -260,6 +272,7 @@ impl UnitContext {
         {
             return Ok(());
         }
+
         let detail = format!("{} does not own slot {}", self.unit.name(), slot.get());
         Err(Failure::not_executed(Code::UnitMoved, detail))
     }

@@ -43,6 +43,7 @@ pub(crate) async fn post<T: DeserializeOwned>(
     if let Some(parent) = parent {
         request = request.header(TRACEPARENT, parent.to_string());
     }
+
     let response = request
         .header(HEADER_SIGNATURE, signature)
         .body(body)
@@ -70,9 +71,10 @@ async fn decode<T: DeserializeOwned>(response: reqwest::Response) -> Result<T, D
     if status != StatusCode::OK
         || response
             .content_length()
-            .is_none_or(|n| n > RESPONSE_BYTES_MAX)
+            .is_none_or(|length| length > RESPONSE_BYTES_MAX)
     {
         return Err(DeliveryError::Status(status));
     }
+
     Ok(serde_json::from_slice(&response.bytes().await?)?)
 }

@@ -51,6 +51,7 @@ impl Lane {
             .filter(|start| **start > slot)
             .min()
             .map_or(u16::MAX, |next| next - 1);
+
         Self {
             slots: (first, last),
             is_batched,
@@ -98,6 +99,7 @@ impl DeliveryQueue {
             .lanes
             .iter_mut()
             .find(|(lane, state)| !state.waiting.is_empty() && has_room(lane, state))?;
+
         let mut bytes = 0;
         let fitting = state
             .waiting
@@ -111,6 +113,7 @@ impl DeliveryQueue {
                 bytes += claimed.body.len();
                 bytes <= BATCH_BYTES_MAX
             });
+
         let count = fitting.count().max(1);
         state.in_flight += 1;
         Some((*lane, state.waiting.drain(..count).collect()))
@@ -120,6 +123,7 @@ impl DeliveryQueue {
     pub(crate) fn finish(&mut self, lane: Lane, ids: &[Uuid], singles: Vec<Claimed>, now: Instant) {
         let state = self.lanes.entry(lane).or_default();
         state.in_flight -= 1;
+
         // A long gap between deliveries is an outage, not an overload.
         let is_steady = state
             .finished_at
@@ -130,6 +134,7 @@ impl DeliveryQueue {
         for id in ids {
             self.ids.remove(id);
         }
+
         for claimed in singles {
             self.push(
                 Lane {
@@ -177,17 +182,17 @@ mod tests {
 
     #[test]
     fn dead_destination_is_bounded_and_delays_no_other() {
-        let (mut queue, dead, live) = (
-            DeliveryQueue::default(),
-            Lane::new(199, &STARTS, true),
-            Lane::new(200, &STARTS, true),
-        );
+        let mut queue = DeliveryQueue::default();
+        let dead = Lane::new(199, &STARTS, true);
+        let live = Lane::new(200, &STARTS, true);
         (0..3 * BACKLOG_MAX).for_each(|id| queue.push(dead, claimed(id)));
         assert_eq!(queue.ids.len(), 2 * BACKLOG_MAX);
+
         let sizes: Vec<usize> = std::iter::from_fn(|| queue.take())
             .map(|(_, batch)| batch.len())
             .collect();
         assert_eq!(sizes, [BATCH_MESSAGES_MAX; BATCHES_MAX]);
+
         queue.push(live, claimed(usize::MAX));
         assert_eq!(queue.take().unwrap().0, live);
         assert_eq!(queue.congested(), [100..=199]);
@@ -195,12 +200,11 @@ mod tests {
 
     #[test]
     fn standing_backlog_is_congested_until_it_drains() {
-        let (mut queue, lane, start) = (
-            DeliveryQueue::default(),
-            Lane::new(5, &STARTS, true),
-            Instant::now(),
-        );
+        let mut queue = DeliveryQueue::default();
+        let lane = Lane::new(5, &STARTS, true);
+        let start = Instant::now();
         (0..8 * BATCH_MESSAGES_MAX).for_each(|id| queue.push(lane, claimed(id)));
+
         let congested = [0, 5, 6, 7, 8, 9, 10].map(|second| {
             queue.take().unwrap();
             queue.finish(lane, &[], Vec::new(), start + Duration::from_secs(second));
@@ -211,14 +215,17 @@ mod tests {
 
     #[test]
     fn message_is_queued_once_and_falls_back_to_single_delivery() {
-        let (mut queue, lane) = (DeliveryQueue::default(), Lane::new(5, &STARTS, true));
+        let mut queue = DeliveryQueue::default();
+        let lane = Lane::new(5, &STARTS, true);
         for id in [1, 2, 1] {
             queue.push(lane, claimed(id));
         }
+
         let (_, batch) = queue.take().unwrap();
-        let ids: Vec<Uuid> = batch.iter().map(|it| it.message.id).collect();
+        let ids: Vec<Uuid> = batch.iter().map(|claimed| claimed.message.id).collect();
         queue.push(lane, claimed(2));
         assert!(ids.len() == 2 && queue.take().is_none());
+
         queue.finish(lane, &ids, batch, Instant::now());
         let singles: Vec<_> = std::iter::from_fn(|| queue.take())
             .map(|(lane, batch)| (lane.is_batched, batch.len()))

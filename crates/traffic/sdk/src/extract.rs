@@ -44,6 +44,7 @@ impl<S: Sync, T: DeserializeOwned + Serialize, const BYTES_MAX: usize> FromReque
             key,
             &[parts.method.as_str().as_bytes(), path, canonical.as_bytes()],
         );
+
         Ok(Self { key, body })
     }
 }
@@ -95,6 +96,7 @@ pub(crate) fn key_of(headers: &HeaderMap) -> Result<String, Rejection> {
             "send a fresh Idempotency-Key with every new write",
         ));
     };
+
     let text = value.to_str().unwrap_or_default();
     if values.next().is_some() {
         return Err(Rejection::new(
@@ -102,6 +104,7 @@ pub(crate) fn key_of(headers: &HeaderMap) -> Result<String, Rejection> {
             "send one Idempotency-Key",
         ));
     }
+
     Ok(check_key(text)?.to_owned())
 }
 
@@ -160,11 +163,14 @@ mod tests {
         };
         assert_eq!(of("3f2a-b").unwrap(), "3f2a-b");
         assert!(of(&"k".repeat(KEY_LEN_MAX)).is_ok());
+
         for bad in ["", "a b", "é", &"k".repeat(KEY_LEN_MAX + 1)] {
             assert_eq!(of(bad), Err(Code::RequestInvalid), "{bad}");
         }
+
         let missing = key_of(&HeaderMap::new()).unwrap_err();
         assert_eq!(missing.0.code, Code::IdempotencyKeyMissing);
+
         let mut twice = HeaderMap::new();
         twice.append(HEADER_IDEMPOTENCY_KEY, http::HeaderValue::from_static("a"));
         twice.append(HEADER_IDEMPOTENCY_KEY, http::HeaderValue::from_static("b"));

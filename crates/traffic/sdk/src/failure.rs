@@ -219,17 +219,20 @@ fn classify(state: &SqlState) -> ErrorClass {
     if state.code() == SQLSTATE_OTHER_EPOCH {
         return ErrorClass::Moved;
     }
+
     if state.code() == SQLSTATE_SYNC_OVERRIDDEN {
         return ErrorClass::Unavailable(
             "synchronous_standby_names is overridden; writes resume when it is reverted",
         );
     }
+
     if *state == SqlState::READ_ONLY_SQL_TRANSACTION {
         return ErrorClass::Unavailable("the local database is a standby");
     }
     if *state == SqlState::LOCK_NOT_AVAILABLE {
         return ErrorClass::LockTimeout;
     }
+
     // After a unique violation, the retry sees the concurrently inserted row.
     if [
         SqlState::T_R_SERIALIZATION_FAILURE,
@@ -240,6 +243,7 @@ fn classify(state: &SqlState) -> ErrorClass {
     {
         return ErrorClass::Conflict;
     }
+
     let no_schema_yet = [
         SqlState::UNDEFINED_TABLE,
         SqlState::UNDEFINED_COLUMN,
@@ -253,6 +257,7 @@ fn classify(state: &SqlState) -> ErrorClass {
     if [SqlState::TOO_MANY_CONNECTIONS, SqlState::QUERY_CANCELED].contains(state) {
         return ErrorClass::Overloaded;
     }
+
     match &state.code()[..2] {
         "57" => ErrorClass::Unavailable("the unit's database is stopping or starting"),
         "28" => ErrorClass::Unavailable("the database is not accepting connections"),

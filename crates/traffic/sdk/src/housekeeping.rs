@@ -78,6 +78,7 @@ pub(crate) async fn run(unit: &Unit, epoch: Epoch, metrics: &Metrics) -> Infalli
             tokio::time::sleep(MEASURE_INTERVAL).await;
         }
     };
+
     let prune = async {
         loop {
             for sql in PRUNE {
@@ -91,6 +92,7 @@ pub(crate) async fn run(unit: &Unit, epoch: Epoch, metrics: &Metrics) -> Infalli
             tokio::time::sleep(PRUNE_INTERVAL).await;
         }
     };
+
     tokio::select! {
         never = measure => never,
         never = prune => never,

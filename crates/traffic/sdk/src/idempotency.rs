@@ -41,6 +41,7 @@ impl RequestKey {
             hash.update((part.len() as u64).to_be_bytes());
             hash.update(part);
         }
+
         Self {
             key: key.into(),
             hash: hash.finalize().into(),
@@ -87,6 +88,7 @@ impl IdempotencyRecords {
             records.statuses.push(row.try_get(2)?);
             records.bodies.push(row.try_get(3)?);
         }
+
         Ok(records)
     }
 
@@ -157,6 +159,7 @@ impl IdempotencyRecord<'_> {
         if !self.matches(key) {
             return Err(Failure::Rejected(RequestKey::reused()));
         }
+
         let status = u16::try_from(self.status)
             .map_err(|_| Failure::internal("the stored HTTP status is invalid"))?;
         Ok(Reply {
@@ -224,12 +227,14 @@ impl IntoResponse for Reply {
         };
         let mut response =
             (status, [(CONTENT_TYPE, media_type)], self.outcome.body).into_response();
+
         if self.replayed {
             response.headers_mut().insert(
                 HEADER_IDEMPOTENCY_REPLAYED,
                 HeaderValue::from_static("true"),
             );
         }
+
         response
     }
 }
@@ -305,13 +310,15 @@ pub(crate) async fn once<W: TransactionBody<Output = StoredResponse>>(
     with_retries(metrics, || async {
         match with_timeout(attempt(unit, epoch, table, key, work)).await? {
             Attempt::First(tx, outcome) => {
-                let (name, hash, status) =
-                    (key.as_str(), key.hash.as_slice(), i32::from(outcome.status));
+                let name = key.as_str();
+                let hash = key.hash.as_slice();
+                let status = i32::from(outcome.status);
                 tx.commit(&[BoundStatement::new(
                     table.insert,
                     &[&name, &hash, &status, &outcome.body],
                 )])
                 .await?;
+
                 Ok(Reply {
                     outcome,
                     replayed: false,
@@ -356,6 +363,7 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
             .application_lookup
             .map(|sql| BoundStatement::new(sql, &params)),
     );
+
     let (tx, rows) = match Transaction::begin(unit, epoch, Mode::Write, &opening).await {
         // Only the key's lock has been requested so far.
         Err(Failure::LockTimeout(_)) => {
@@ -370,10 +378,12 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
     if let Some(first) = rows.get(1).and_then(|rows| rows.first()) {
         return replay(tx, key, first).await;
     }
+
     if rows.get(3).is_some_and(|rows| !rows.is_empty()) {
         tx.rollback().await;
         return Err(Failure::Rejected(RequestKey::reused()));
     }
+
     let start = Instant::now();
     let output = work.run(&tx).await;
     record_span("work", start);
@@ -396,6 +406,7 @@ async fn replay(tx: Transaction, key: &RequestKey, first: &Row) -> Result<Attemp
         tx.rollback().await;
         return Err(Failure::Rejected(RequestKey::reused()));
     }
+
     let status = u16::try_from(first.try_get::<_, i32>(1)?)
         .map_err(|_| Failure::internal("the stored HTTP status is invalid"))?;
     Ok(Attempt::Replay(

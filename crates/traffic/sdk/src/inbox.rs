@@ -42,6 +42,7 @@ impl<A: Application> TransactionBody for Receive<'_, A> {
                 "the message is older than the inbox's records",
             ));
         }
+
         self.app.receive(tx, self.unit, self.message).await?;
         StoredResponse::json(StatusCode::OK, &MessageOutcome::Applied)
     }
@@ -70,6 +71,7 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
         let stored: HashMap<&str, (&[u8], &str)> = stored.collect::<Result<_, Failure>>()?;
         let (mut outcomes, mut new, mut seen) =
             (vec![None; keys.len()], Vec::new(), HashSet::new());
+
         for (index, (key, message)) in self.messages.iter().enumerate() {
             match stored.get(key.as_str()) {
                 Some((hash, body)) if *hash == key.hash() => {
@@ -79,6 +81,7 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
                 _ => {}
             }
         }
+
         let messages: Vec<&Message> = new.iter().map(|index| &self.messages[*index].1).collect();
         let decided = self.app.receive_batch(tx, self.unit, &messages).await?;
         if decided.len() != new.len() {
@@ -86,7 +89,10 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
                 "a batch must return one outcome per message",
             ));
         }
-        let (mut names, mut hashes, mut bodies) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut names = Vec::new();
+        let mut hashes = Vec::new();
+        let mut bodies = Vec::new();
         for (index, outcome) in new
             .into_iter()
             .zip(decided)
@@ -97,6 +103,7 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
             bodies.push(serde_json::to_string(&outcome).map_err(malformed)?);
             outcomes[index] = Some(outcome);
         }
+
         // A replay, too, must wait for the sync set.
         let record = if names.is_empty() {
             BoundStatement::new(FORCE_COMMIT_RECORD, &[])
@@ -104,6 +111,7 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
             BoundStatement::new(INSERT_ALL, &[&names, &hashes, &bodies])
         };
         tx.write_all(&[record]).await?;
+
         Ok(outcomes)
     }
 }
@@ -131,6 +139,7 @@ async fn receive_batch<A: Application>(
         unit: context.unit(),
         messages: elements.into_iter().map(parse).collect::<Result<_, _>>()?,
     };
+
     let outcomes = match context.write(&work).await {
         // One message is the cause, and delivering them alone isolates it.
         Err(
@@ -141,6 +150,7 @@ async fn receive_batch<A: Application>(
         ) => vec![None; work.messages.len()],
         result => result?,
     };
+
     Ok(Reply {
         outcome: StoredResponse::json(StatusCode::OK, &outcomes)?,
         replayed: false,
@@ -166,11 +176,14 @@ pub(crate) async fn receive<A: Application>(
             "the message signature is missing or invalid",
         ));
     }
+
     if bytes.starts_with(b"[") {
         return receive_batch(&*app, &context, &bytes).await;
     }
+
     let message: Message = serde_json::from_slice(&bytes).map_err(invalid)?;
     let key = key_of(&headers)?;
+
     // The gateway replaces an alias in the path by its key.
     if key != message.id.to_string() || to != message.to && !is_alias(&message.to, to.len()) {
         return Err(Rejection::new(
@@ -178,7 +191,9 @@ pub(crate) async fn receive<A: Application>(
             "the path or Idempotency-Key does not match the message",
         ));
     }
-    let (key, message) = (RequestKey::new(key, &[&bytes]), Message { to, ..message });
+
+    let key = RequestKey::new(key, &[&bytes]);
+    let message = Message { to, ..message };
     let work = Receive {
         app: &*app,
         unit: context.unit(),
@@ -193,5 +208,6 @@ pub(crate) async fn receive<A: Application>(
         &work,
     )
     .await;
+
     Ok(context.count_unknown(reply)?)
 }

@@ -31,6 +31,7 @@ pub async fn local_primaries<A: Application>(
         gateway: None,
     };
     let mut contexts = Vec::new();
+
     for unit in state.units.all() {
         match migrate_if_primary(&unit, app.migrations()).await {
             Ok(Some(epoch)) => contexts.push(state.context(unit, epoch)),
@@ -41,6 +42,7 @@ pub async fn local_primaries<A: Application>(
             Err(failure) => tracing::warn!(unit = %unit.name(), %failure, "skipping the unit"),
         }
     }
+
     Ok(contexts)
 }
 

@@ -60,7 +60,8 @@ impl Metrics {
         let unknown = Counter::default();
         let replays = Counter::default();
         let deliveries = Family::default();
-        let (backlog, backlog_age) = (Family::default(), Family::default());
+        let backlog = Family::default();
+        let backlog_age = Family::default();
         registry.register("requests", "Completed requests", requests.clone());
         registry.register_with_unit(
             "request_duration",
@@ -97,6 +98,7 @@ impl Metrics {
             backlog_age.clone(),
         );
         register_application(&mut registry);
+
         Self {
             registry,
             requests,

@@ -80,12 +80,14 @@ pub(crate) async fn migrate(
         }
         return Ok(());
     }
+
     // A schema change may take longer than a request's statement.
     let begin = format!(
         "BEGIN; SELECT dujiang.enter({epoch}); SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '30s'; \
          SELECT pg_advisory_xact_lock(1684826985, 1); {TABLE}"
     );
     session.batch(&begin).await?;
+
     // Read again under the lock.
     for Migration {
         component,
@@ -102,6 +104,7 @@ pub(crate) async fn migrate(
             .await?;
         tracing::info!(component, version, "migration applied");
     }
+
     let warnings = session.warnings();
     let (commit, replicated) = session.commit_verified().await;
     commit.map_err(Failure::at_commit)?;
@@ -113,6 +116,7 @@ pub(crate) async fn migrate(
         }
         .into());
     }
+
     Ok(())
 }
 
@@ -135,6 +139,7 @@ async fn pending(session: &Session, app: &[Migration]) -> Result<Vec<Migration>,
             }
         }
     }
+
     Ok(pending)
 }
 

@@ -146,7 +146,8 @@ pub(crate) struct SessionManager {
 impl SessionManager {
     /// Reads the password for each connection, because a rotation can reach the units file before the keyring's file.
     fn config(&self) -> Config {
-        let ((unit, name), mut config) = (&self.credential, self.config.clone());
+        let (unit, name) = &self.credential;
+        let mut config = self.config.clone();
         config.password(self.keyring.reloaded().password(unit, name));
         config
     }
@@ -196,6 +197,7 @@ impl Pool {
             .keepalives_idle(KEEPALIVE_IDLE)
             .keepalives_interval(KEEPALIVE_INTERVAL)
             .keepalives_retries(KEEPALIVE_RETRIES);
+
         let timeouts = Timeouts {
             wait: Some(WAIT_MAX),
             create: Some(CONNECT_MAX),
@@ -206,6 +208,7 @@ impl Pool {
             entry.unit.clone(),
             credential_name(&entry.role, entry.password_generation),
         );
+
         let manager = SessionManager {
             config,
             keyring: secret.clone(),
@@ -220,6 +223,7 @@ impl Pool {
             .runtime(Runtime::Tokio1)
             .build()
             .unwrap_or_else(|_| unreachable!("a runtime is configured"));
+
         Self { sessions, limiter }
     }
 
@@ -241,9 +245,11 @@ impl Pool {
             }
             _ => Failure::unavailable("timed out connecting to the database", None),
         })?;
+
         if Object::metrics(&session).recycle_count > 0 {
             self.limiter.grow();
         }
+
         Ok(PooledSession {
             session,
             _permit: permit,
@@ -300,10 +306,8 @@ mod tests {
         let entry = serde_json::json!({"unit": "unit-1", "application": "app", "host": "127.0.0.1", "port": 1,
             "database": "app", "role": "app", "password_generation": 1, "slots": [], "home": true});
         let entry: LocalUnit = serde_json::from_value(entry).unwrap();
-        let (master, file) = (
-            Keyring::new(b"key"),
-            tempfile::NamedTempFile::new().unwrap(),
-        );
+        let master = Keyring::new(b"key");
+        let file = tempfile::NamedTempFile::new().unwrap();
         let write = |generation| {
             let keys = master.export([(
                 &entry.unit,
@@ -312,6 +316,7 @@ mod tests {
             )]);
             std::fs::write(&file, serde_json::to_vec(&keys).unwrap()).unwrap();
         };
+
         write(0);
         let pool = Pool::new(
             &entry,
@@ -320,6 +325,7 @@ mod tests {
             "test",
         );
         write(1);
+
         let expected = master.password(&entry.unit, "app/1");
         assert_eq!(
             pool.sessions.manager().config().get_password(),
@@ -334,9 +340,11 @@ mod tests {
         expire_interval(&limiter);
         limiter.grow();
         assert_eq!(granted(&limiter), SESSIONS_INITIAL, "others are free");
+
         while held.len() < SESSIONS_INITIAL {
             held.push(limiter.acquire().await.unwrap());
         }
+
         for limit in SESSIONS_INITIAL + 1..=SESSIONS_MAX {
             expire_interval(&limiter);
             limiter.grow();
@@ -344,9 +352,11 @@ mod tests {
             assert_eq!(granted(&limiter), limit, "one increase per interval");
             held.push(limiter.acquire().await.unwrap());
         }
+
         expire_interval(&limiter);
         limiter.grow();
         assert_eq!(granted(&limiter), SESSIONS_MAX);
+
         limiter.reset();
         assert_eq!(granted(&limiter), SESSIONS_INITIAL);
         assert!(

@@ -62,6 +62,7 @@ impl IntoResponse for Rejection {
                 .headers_mut()
                 .insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
+
         response
     }
 }

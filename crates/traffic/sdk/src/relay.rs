@@ -102,23 +102,25 @@ impl<A: Application> Relay<A> {
     }
 
     async fn relay(self: &Arc<Self>, session: &Session) -> Result<(), Failure> {
-        let (mut queue, mut in_flight, congestion) = (
-            DeliveryQueue::default(),
-            JoinSet::new(),
-            Congestion(&self.unit),
-        );
-        let (mut claimed_at, mut next_claim) = (Instant::now(), Instant::now());
+        let mut queue = DeliveryQueue::default();
+        let mut in_flight = JoinSet::new();
+        let congestion = Congestion(&self.unit);
+        let mut claimed_at = Instant::now();
+        let mut next_claim = Instant::now();
         let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
+
         while !session.is_closed() {
             if Instant::now() >= next_claim {
                 claimed_at = Instant::now();
                 let claimed = self.write(&Claim).await?;
+
                 // A full claim means that there may be more.
                 next_claim = if claimed.len() == CLAIM_MAX {
                     claimed_at
                 } else {
                     claimed_at + poll.after(!claimed.is_empty())
                 };
+
                 let starts: Vec<u16> = self.units.slots().values().map(|slot| slot.get()).collect();
                 for claimed in claimed {
                     let slot = A::batch_slot(&claimed.message);
@@ -129,13 +131,16 @@ impl<A: Application> Relay<A> {
                     queue.push(Lane::new(key, &starts, slot.is_some()), claimed);
                 }
             }
+
             while let Some((lane, batch)) = queue.take() {
-                let (relay, ids) = (
-                    Arc::clone(self),
-                    batch.iter().map(|it| it.message.id).collect::<Vec<_>>(),
-                );
+                let relay = Arc::clone(self);
+                let ids = batch
+                    .iter()
+                    .map(|claimed| claimed.message.id)
+                    .collect::<Vec<_>>();
                 in_flight.spawn(async move { (lane, ids, relay.deliver(lane, batch).await) });
             }
+
             *lock(&congestion.0.congested) = queue.congested();
             tokio::select! {
                 Some(finished) = in_flight.join_next() => {
@@ -146,6 +151,7 @@ impl<A: Application> Relay<A> {
                 () = sleep_until(next_claim) => {}
             }
         }
+
         Ok(())
     }
 
@@ -168,15 +174,21 @@ impl<A: Application> Relay<A> {
     async fn deliver(&self, lane: Lane, batch: Vec<Claimed>) -> Vec<Claimed> {
         let spans: Vec<_> = batch
             .iter()
-            .filter_map(|it| Some((it.trace?.begin(), format!("message {}", it.message.kind))))
+            .filter_map(|claimed| {
+                Some((
+                    claimed.trace?.begin(),
+                    format!("message {}", claimed.message.kind),
+                ))
+            })
             .collect();
+
         let parent = spans.first().map(|(span, _)| span.context);
         let attempt = if lane.is_batched {
             let body = format!(
                 "[{}]",
                 batch
                     .iter()
-                    .map(|it| it.body.as_str())
+                    .map(|claimed| claimed.body.as_str())
                     .collect::<Vec<_>>()
                     .join(",")
             );
@@ -199,11 +211,12 @@ impl<A: Application> Relay<A> {
             .await
             .map(|outcome| vec![Some(outcome)])
         };
+
         let singles = match attempt {
             Ok(outcomes) if outcomes.len() == batch.len() => self.settle(batch, outcomes).await,
             failed => {
                 tracing::debug!(to = batch[0].message.to, error = ?failed.err(), "delivery failed; retrying");
-                self.postpone(batch.iter().map(|it| it.message.id).collect())
+                self.postpone(batch.iter().map(|claimed| claimed.message.id).collect())
                     .await;
                 Vec::new()
             }
@@ -211,6 +224,7 @@ impl<A: Application> Relay<A> {
         for (span, name) in spans {
             tracing::info_span!("message", unit = %self.unit.name()).in_scope(|| span.end(&name));
         }
+
         singles
     }
 
@@ -220,7 +234,9 @@ impl<A: Application> Relay<A> {
         batch: Vec<Claimed>,
         outcomes: Vec<Option<MessageOutcome>>,
     ) -> Vec<Claimed> {
-        let (mut applied, mut others, mut singles) = (Vec::new(), Vec::new(), Vec::new());
+        let mut applied = Vec::new();
+        let mut others = Vec::new();
+        let mut singles = Vec::new();
         for (claimed, outcome) in batch.into_iter().zip(outcomes) {
             match outcome {
                 Some(MessageOutcome::Applied) => applied.push(claimed.message),
@@ -228,6 +244,7 @@ impl<A: Application> Relay<A> {
                 None => singles.push(claimed),
             }
         }
+
         if applied.len() > 1
             && self
                 .write(&Settle {
@@ -246,6 +263,7 @@ impl<A: Application> Relay<A> {
                     .map(|message| (message, MessageOutcome::Applied)),
             );
         }
+
         for (message, outcome) in others {
             match self
                 .write(&Settle {
@@ -271,6 +289,7 @@ impl<A: Application> Relay<A> {
                 }
             }
         }
+
         singles
     }
 
@@ -295,6 +314,7 @@ impl Claim {
         };
         let body = serde_json::to_string(&message)
             .map_err(|error| Failure::internal(error.to_string()))?;
+
         Ok(Claimed {
             message,
             body,
@@ -344,6 +364,7 @@ impl<A: Application> TransactionBody for Settle<'_, A> {
             .iter()
             .map(|row| row.try_get(0))
             .collect::<Result<HashSet<Uuid>, _>>()?;
+
         let messages: Vec<&Message> = self
             .messages
             .iter()
@@ -376,10 +397,12 @@ mod tests {
             else {
                 return false;
             };
+
             let received = stream
                 .read(&mut [0; 1024])
                 .await
                 .is_ok_and(|bytes| bytes > 0);
+
             // A client that rejected the certificate has disconnected.
             let _ = stream
                 .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
@@ -387,8 +410,10 @@ mod tests {
             let _ = stream.flush().await;
             received
         });
+
         let delivered = client.post(url).body("payload").send().await.is_ok();
         assert_eq!(server.await.unwrap(), delivered, "{subject}");
+
         delivered
     }
 
@@ -398,6 +423,7 @@ mod tests {
         let identity = authority.identity("dc/a/application/shop");
         let client = http_client(&identity, &DcId::new("a").unwrap()).unwrap();
         assert!(delivers_to(&authority, "dc/a/gateway", &client).await);
+
         for other in [
             "dc/b/gateway",
             "dc/a/application/shop",
@@ -409,6 +435,7 @@ mod tests {
                 "{other} was sent a message"
             );
         }
+
         assert!(
             !delivers_to(&TestCa::default(), "dc/a/gateway", &client).await,
             "another authority"

@@ -78,10 +78,12 @@ impl<A: Application> Server<A> {
             address: options.listen,
             source,
         };
+
         let listener = TcpListener::bind(options.listen)
             .await
             .map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
+
         // The local gateway, the agent (readiness probes) and the telemetry collector (metrics only).
         let callers =
             AllowedPeers::roles(&[Role::Gateway, Role::Agent, Role::Telemetry]).within(dc);
@@ -93,6 +95,7 @@ impl<A: Application> Server<A> {
             metrics: Arc::new(Metrics::new(|metrics| app.register(metrics))),
             key_lookup_sql: A::KEY_LOOKUP_SQL,
         };
+
         Ok(Self {
             app: Arc::new(app),
             listener,
@@ -118,6 +121,7 @@ impl<A: Application> Server<A> {
             &stopping,
             is_stable.clone(),
         );
+
         let metrics = metrics_router(&self.state.metrics).fallback(|| async {
             Rejection::new(
                 Code::Forbidden,
@@ -134,10 +138,12 @@ impl<A: Application> Server<A> {
                 requests.clone()
             }
         };
+
         let shutdown = async {
             shutdown.await;
             stopping.store(true, Ordering::Release);
         };
+
         // Dropping this future aborts the background tasks.
         let mut background = JoinSet::new();
         background.spawn(supervise(
@@ -190,12 +196,14 @@ fn router<A: Application>(
         permits: Semaphore::new(REQUESTS_MAX),
         internal_permits: Semaphore::new(REQUESTS_MAX),
     });
+
     let not_allowed = || async {
         Rejection::new(
             Code::MethodNotAllowed,
             "see /openapi.json for the supported methods",
         )
     };
+
     // Has its own limit, because these handlers may wait for unit routes of this same instance.
     let instance_layer = Arc::new(InstanceLayer {
         units: state.units.clone(),
@@ -206,6 +214,7 @@ fn router<A: Application>(
     let instance_routes = app
         .instance_routes()
         .layer(from_fn_with_state(instance_layer, instance_middleware));
+
     // A single layer, because each layer clones its inner service per request.
     let unit_routes = app
         .unit_routes()
@@ -249,8 +258,10 @@ fn metrics_router(metrics: &Arc<Metrics>) -> Router {
 }
 
 fn ready(stopping: &AtomicBool, is_stable: &watch::Sender<bool>, headers: &HeaderMap) -> Response {
-    is_stable
-        .send_if_modified(|it| headers.contains_key(HEADER_STABLE) && !std::mem::replace(it, true));
+    is_stable.send_if_modified(|stable| {
+        headers.contains_key(HEADER_STABLE) && !std::mem::replace(stable, true)
+    });
+
     // Startup has completed if this handler runs.
     let ready = !stopping.load(Ordering::Acquire);
     let status = if ready {
@@ -258,6 +269,7 @@ fn ready(stopping: &AtomicBool, is_stable: &watch::Sender<bool>, headers: &Heade
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
+
     (status, Json(serde_json::json!({"ready": ready}))).into_response()
 }
 
@@ -285,6 +297,7 @@ async fn instance_middleware(
         gateway: layer.gateway.clone(),
     };
     request.extensions_mut().insert(context);
+
     Ok(bounded(&layer.permits, request, async |request| {
         next.run(request).await
     })
@@ -307,6 +320,7 @@ async fn unit_middleware(
     } else {
         &layer.permits
     };
+
     let serve =
         async |request| match enter(&layer.state, (caller, is_internal), request, next).await {
             Ok(response) => response,
@@ -336,6 +350,7 @@ async fn instrumented(
         // The panic hook has logged the details. A commit may have been in flight.
         Rejection::new(Code::Internal, "the outcome is not known").into_response()
     });
+
     metrics.seconds.observe(start.elapsed().as_secs_f64());
     let labels = RequestLabels {
         method,
@@ -343,6 +358,7 @@ async fn instrumented(
         status: response.status().as_u16(),
     };
     metrics.requests.get_or_create(&labels).inc();
+
     response
 }
 
@@ -370,6 +386,7 @@ async fn bounded(
             Failure::not_executed(Code::Overloaded, "the instance is at its concurrency limit");
         return Rejection::from(failure).into_response();
     };
+
     let write = request.method() != Method::GET;
     tokio::time::timeout(REQUEST_TIME_MAX, serve(request))
         .await

@@ -73,10 +73,12 @@ pub(crate) fn open_units(
         source,
     };
     let secret = Keyring::read(secret).map_err(unreadable)?;
+
     // A user's read-only certificate names no data center.
     let listed = || Some(read_json::<UnitsFile>(units).ok()??.dc);
     let dc = identity.name().dc().cloned().or_else(listed);
     let dc = &dc.ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
+
     // PostgreSQL requires the certificate's name to match the role.
     let role = identity.name().subject().unwrap_or(application);
     Ok(Units::open(

@@ -163,6 +163,7 @@ impl Server {
         let Some(mut child) = self.child.take() else {
             return;
         };
+
         // The postmaster waits for backends that it forked after the signal, and they wait for a client that may run on
         // this thread.
         while child.try_wait().unwrap().is_none() {
@@ -203,9 +204,11 @@ impl Postgres {
         let template = template(cache_dir.as_ref());
         let dir = tempfile::tempdir().unwrap();
         make_world_readable(dir.path());
+
         let mut primary = server(&template, dir.path(), "primary");
         let mut standby = with_standby.then(|| server(&template, dir.path(), "standby"));
         primary.start();
+
         let admin = primary.connect(DATABASE).await;
         let password = secret(dir.path()).password(&UnitId::new(unit).unwrap(), DATABASE);
         let setup = format!(
@@ -213,6 +216,7 @@ impl Postgres {
              INSERT INTO dujiang.sync_sets VALUES ('', '{{}}', 0)"
         );
         admin.batch_execute(&setup).await.unwrap();
+
         if let Some(standby) = &mut standby {
             let source = format!(
                 "primary_conninfo = 'host=127.0.0.1 port={} user=postgres application_name=b'\n",
@@ -222,6 +226,7 @@ impl Postgres {
             std::fs::write(standby.data.join("standby.signal"), "").unwrap();
             standby.start();
         }
+
         let this = Self {
             primary,
             standby,
@@ -231,6 +236,7 @@ impl Postgres {
             this.wait_for_standby(&admin).await;
             this.require_standby(&admin, "ANY 1 (b)").await;
         }
+
         this
     }
 
@@ -281,6 +287,7 @@ impl Postgres {
             admin.query_opt(replayed, &[]).await.unwrap()
         })
         .await;
+
         admin
     }
 
@@ -368,6 +375,7 @@ impl Postgres {
             .batch_execute("SELECT pg_reload_conf()")
             .await
             .unwrap();
+
         // The reload is asynchronous, so probe with the application's role.
         let mut config = Config::new();
         config
@@ -376,6 +384,7 @@ impl Postgres {
             .user(DATABASE)
             .dbname(DATABASE)
             .password("wrong");
+
         let tls = database_tls();
         wait_for("the rules are in force", || async {
             let rejected = dujiang_pki::postgres::connect(&config, &tls).await.err()?;
@@ -384,6 +393,7 @@ impl Postgres {
             (admitted == open).then_some(())
         })
         .await;
+
         if !open {
             admin
                 .batch_execute(
@@ -406,6 +416,7 @@ fn server(template: &Path, dir: &Path, name: &str) -> Server {
     let data = dir.join(name);
     run(Command::new("cp").arg("-a").arg(template).arg(&data));
     write_identity(&data);
+
     let port = free_port();
     Server {
         data,
@@ -492,6 +503,7 @@ fn template(dir: &Path) -> PathBuf {
         .unwrap()
         .to_string_lossy()
         .into_owned();
+
     // The cache key covers the configuration and schema.
     let content = sha2::Sha256::digest(format!("{CONFIGURATION}{OPEN}{FENCE}"));
     let path = dir.join(format!(
@@ -501,17 +513,20 @@ fn template(dir: &Path) -> PathBuf {
     if !path.exists() {
         make_template(&path);
     }
+
     path
 }
 
 fn make_template(path: &Path) {
     let dir = tempfile::tempdir().unwrap();
     make_world_readable(dir.path());
+
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
     if let Some(user) = unprivileged() {
         std::os::unix::fs::chown(&data, Some(user.uid.as_raw()), Some(user.gid.as_raw())).unwrap();
     }
+
     let options = [
         "-U",
         "postgres",
@@ -524,11 +539,13 @@ fn make_template(path: &Path) {
         "--locale=C.UTF-8",
         "--wal-segsize=1",
     ];
+
     run(program("initdb").arg("-D").arg(&data).args(options));
     append(&data.join("postgresql.conf"), CONFIGURATION);
     write_identity(&data);
     bootstrap(&data);
     std::fs::write(data.join("pg_hba.conf"), OPEN).unwrap();
+
     // Concurrent tests may build the same template; the first rename wins.
     let staging = path.with_extension(std::process::id().to_string());
     run(Command::new("cp").arg("-a").arg(&data).arg(&staging));
@@ -545,6 +562,7 @@ fn bootstrap(data: &Path) {
         child: None,
     };
     server.start();
+
     let port = server.port.to_string();
     let psql = |database: &str| {
         let mut command = Command::new(bin_dir().join("psql"));
@@ -561,8 +579,10 @@ fn bootstrap(data: &Path) {
             "-d",
             database,
         ]);
+
         command
     };
+
     let deadline = Instant::now() + DEADLINE;
     while !psql("postgres")
         .args(["-c", "SELECT"])
@@ -577,6 +597,7 @@ fn bootstrap(data: &Path) {
         );
         std::thread::sleep(Duration::from_millis(50));
     }
+
     run(psql("postgres").args([
         "-c",
         "CREATE ROLE app LOGIN; CREATE ROLE dujiang_maintenance",

@@ -86,12 +86,14 @@ impl FromStr for Trace {
         if (id.len(), span.len(), flags.len()) != (32, 16, 2) {
             return Err(NotSampled);
         }
+
         let flags = u8::from_str_radix(flags, 16).map_err(|_| NotSampled)?;
         let id = u128::from_str_radix(id, 16).map_err(|_| NotSampled)?;
         let span = u64::from_str_radix(span, 16).map_err(|_| NotSampled)?;
         if flags & 1 == 0 || id == 0 || span == 0 {
             return Err(NotSampled);
         }
+
         Ok(Self { id, span })
     }
 }
@@ -142,6 +144,7 @@ mod tests {
         let text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let trace: Trace = text.parse().unwrap();
         assert_eq!(trace.to_string(), text);
+
         for other in [
             &text.replace("-01", "-00"),
             &text[1..],

@@ -134,6 +134,7 @@ impl Transaction {
         let start = Instant::now();
         let session = unit.pool.get().await?;
         record_span("session", start);
+
         let tx = Self {
             session: Some(session),
             mode,
@@ -143,6 +144,7 @@ impl Transaction {
         };
         let session = tx.session()?;
         let statements = session.prepare_all(opening).await?;
+
         let read_only = if mode == Mode::Read {
             " ISOLATION LEVEL REPEATABLE READ READ ONLY"
         } else {
@@ -153,11 +155,13 @@ impl Transaction {
             trace_tag_sql(),
             unit.slots_sql
         );
+
         let (entered, rows) = tokio::join!(
             session.batch(&begin),
             session.pipeline(&statements, opening)
         );
         entered?;
+
         let rows = rows.into_iter().collect::<Result<_, _>>()?;
         Ok((tx, rows))
     }
@@ -196,6 +200,7 @@ impl Transaction {
                 excerpt(sql)
             )));
         }
+
         Ok(rows.pop())
     }
 
@@ -259,6 +264,7 @@ impl Transaction {
                 "cannot commit after an ignored statement error",
             ));
         }
+
         let session = self.session()?;
         let statements = session.prepare_all(last).await?;
         let warned_before = session.warnings();
@@ -268,16 +274,19 @@ impl Transaction {
                 Mode::Write => session.commit_verified().await,
             }
         };
+
         let exchange = async { tokio::join!(session.pipeline(&statements, last), commit) };
         let start = Instant::now();
         let result = tokio::time::timeout(COMMIT_TIMEOUT, exchange).await;
         record_span("commit", start);
+
         let Ok((results, (commit, replicated))) = result else {
             return Err(Failure::Unknown {
                 reason: "the commit was not confirmed by enough replicas in time",
                 source: None,
             });
         };
+
         let warned = session.warnings() != warned_before;
         // After a failed statement the server rolls back, or rejects the check that precedes COMMIT.
         if let Some(error) = results.into_iter().find_map(Result::err) {
@@ -295,6 +304,7 @@ impl Transaction {
                 unknown(error)
             });
         }
+
         commit.map_err(Failure::at_commit)?;
         if warned {
             return Err(Failure::Unknown {
@@ -302,12 +312,14 @@ impl Transaction {
                 source: None,
             });
         }
+
         replicated.map_err(Failure::unreplicated)?;
         // The session goes back to the pool.
         self.session = None;
         if self.wake_wanted.load(Ordering::Acquire) {
             self.wake.notify_one();
         }
+
         Ok(())
     }
 

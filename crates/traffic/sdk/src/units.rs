@@ -159,6 +159,7 @@ impl Units {
             changed: watch::Sender::new(0),
         }));
         units.refresh()?;
+
         Ok(units)
     }
 
@@ -174,6 +175,7 @@ impl Units {
         if current.is_some() && current == *loaded {
             return Ok(());
         }
+
         let text = std::fs::read(&inner.path).map_err(unreadable)?;
         let mut file: UnitsFile =
             serde_json::from_slice(&text).map_err(|source| UnitsError::Malformed {
@@ -185,6 +187,7 @@ impl Units {
             .retain(|entry| entry.application == inner.role);
         file.issuers
             .retain(|application, _| *application == inner.role);
+
         let before = self.table();
         let after = Arc::new(before.updated(file, |entry| self.unit_of(entry)));
         *inner.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
@@ -192,6 +195,7 @@ impl Units {
         *loaded = current;
         tracing::info!(units = after.units.len(), "units file read");
         inner.changed.send_modify(|version| *version += 1);
+
         Ok(())
     }
 
@@ -216,12 +220,14 @@ impl Units {
         {
             return Some(Arc::clone(unit));
         }
+
         if let Err(error) = self.refresh() {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
                 "cannot reload the units file"
             );
         }
+
         self.table().units.get(name).cloned()
     }
 
@@ -293,8 +299,10 @@ impl Table {
                 )),
                 None => Arc::new(make(entry)),
             };
+
             (unit.entry.unit.clone(), unit)
         });
+
         let remote_units = file
             .remote_units
             .into_iter()
@@ -306,6 +314,7 @@ impl Table {
                 .filter(|verifier| verifier.entry == entry);
             unchanged.unwrap_or_else(|| Arc::new(Verifier::new(entry)))
         });
+
         Self {
             mesh: file.mesh,
             verifier,

@@ -47,6 +47,7 @@ async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
         .name()
         .host()
         .ok_or_else(|| io::Error::other("the certificate names no host"))?;
+
     let generation = |routes: &Routes| {
         cache_generation(
             host,
@@ -56,7 +57,9 @@ async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
                 .map(|(unit, it)| (unit, it.epoch)),
         )
     };
-    let (deadline, mut routes) = (Instant::now() + CONNECT_TIMEOUT, context.routes.subscribe());
+
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
+    let mut routes = context.routes.subscribe();
     let (current, mut server) = loop {
         let current = generation(&routes.borrow());
         // Such a request could store a value that it read before the unit moved.
@@ -65,12 +68,14 @@ async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
                 "a request of an earlier epoch is still running",
             ));
         }
+
         match timeout_at(deadline, connect(context, address, &current)).await? {
             Ok(server) => break (current, server),
             Err(error) if Instant::now() + 2 * RETRY_DELAY > deadline => return Err(error),
             Err(_) => sleep(RETRY_DELAY).await,
         }
     };
+
     tokio::select! {
         biased;
         () = async { drop(routes.wait_for(|routes| generation(routes) != current).await) } => {}
@@ -88,6 +93,7 @@ async fn connect(
         .map_err(io::Error::other)?;
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
+
     let mut stream = connector.connect(address.ip(), stream).await?;
     stream
         .write_all(
@@ -99,6 +105,7 @@ async fn connect(
         )
         .await?;
     stream.flush().await?;
+
     let mut response = [0; 5];
     stream.read_exact(&mut response).await?;
     if &response == b"+OK\r\n" {

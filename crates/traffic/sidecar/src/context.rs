@@ -52,6 +52,7 @@ impl Context {
         } = files::read_json(&path)?.ok_or(io::ErrorKind::NotFound)?;
         let client = http_client(&identity, AllowedPeers::roles(&[Role::Gateway]))
             .map_err(io::Error::other)?;
+
         let client = client
             .redirect(reqwest::redirect::Policy::none())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
@@ -76,7 +77,8 @@ impl Context {
 
     /// Follows the gateway's routing table forever. While the gateway is down, the last routes stay in use.
     pub(crate) async fn follow_routes(self: Arc<Self>) {
-        let (mut version, mut is_failing) = (Revision(0), false);
+        let mut version = Revision(0);
+        let mut is_failing = false;
         loop {
             let request = self.client.get(format!(
                 "https://{}/v1/units?version={}",
@@ -91,12 +93,14 @@ impl Context {
                     .json()
                     .await
             };
+
             match response.await {
                 Ok(UnitAssignments {
                     version: new,
                     units,
                 }) => {
-                    (version, is_failing) = (new, false);
+                    version = new;
+                    is_failing = false;
                     self.routes
                         .send_if_modified(|old| std::mem::replace(old, units.clone()) != units);
                 }
@@ -160,6 +164,7 @@ where
             sleep(RETRY_DELAY).await;
             continue;
         };
+
         let connection = serve(stream);
         tokio::spawn(async move {
             connection.await;

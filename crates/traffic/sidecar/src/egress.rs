@@ -57,6 +57,7 @@ pub(crate) fn request(
             "the path must be normalized and percent-encoded",
         )
     })?;
+
     Ok(context
         .client
         .request(method, url)
@@ -77,6 +78,7 @@ async fn forward(context: &Context, incoming: Request) -> Result<Response, Probl
                 "use the URL in the variable SERVICE_NAME_URL",
             )
         })?;
+
     for name in [
         header::HOST.as_str(),
         header::CONNECTION.as_str(),
@@ -85,10 +87,12 @@ async fn forward(context: &Context, incoming: Request) -> Result<Response, Probl
     ] {
         parts.headers.remove(name);
     }
+
     let mut outgoing = request(context, parts.method, service, path)?.headers(parts.headers);
     if !body.is_end_stream() {
         outgoing = outgoing.body(reqwest::Body::wrap_stream(body.into_data_stream()));
     }
+
     let response = outgoing.send().await.map_err(|error| {
         let code = if error.is_connect() {
             Code::UnitUnavailable
@@ -100,6 +104,7 @@ async fn forward(context: &Context, incoming: Request) -> Result<Response, Probl
             format!("the gateway did not respond: {}", chain(&error)),
         )
     })?;
+
     Ok(http::Response::from(response).map(Body::new))
 }
 

@@ -75,6 +75,7 @@ pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<T
         .ok_or_else(|| io::Error::other("the certificate names no data center"))?;
     let callers = AllowedPeers::roles(&[Role::Gateway, Role::Agent, Role::Telemetry]).within(dc);
     let acceptor = Acceptor::new(&context.identity, callers).map_err(io::Error::other)?;
+
     Ok(TlsListener::mutual(TcpListener::bind(address).await?, acceptor).with_uds())
 }
 
@@ -99,6 +100,7 @@ pub(crate) async fn serve(
             admin.clone()
         }
     };
+
     Server::per_connection(select, LIMITS)
         .serve(listener, shutdown)
         .await;
@@ -113,15 +115,15 @@ impl Upstream {
     ) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
+
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .build(connector);
-        let (probe, metrics_path, metrics) = (
-            template.probe.clone(),
-            template.metrics.clone(),
-            Metrics::new(is_in_pod),
-        );
+        let probe = template.probe.clone();
+        let metrics_path = template.metrics.clone();
+        let metrics = Metrics::new(is_in_pod);
+
         Self(Arc::new(Inner {
             context,
             client,
@@ -146,14 +148,17 @@ impl Upstream {
             .await
             .ok()?;
         let body = Some(response)
-            .filter(|it| it.status().is_success())?
+            .filter(|response| response.status().is_success())?
             .into_body();
         let body = axum::body::to_bytes(Body::new(body), METRICS_BYTES_MAX)
             .await
             .ok()?;
+
         let is_own = |line: &&str| {
             line.starts_with(char::is_alphabetic)
-                && !RESERVED_METRICS.iter().any(|it| line.starts_with(it))
+                && !RESERVED_METRICS
+                    .iter()
+                    .any(|prefix| line.starts_with(prefix))
         };
         Some(
             str::from_utf8(&body)
@@ -200,6 +205,7 @@ impl Upstream {
         *request.uri_mut() = uri.ok_or_else(|| {
             Problem::new(Code::RequestInvalid, "the request target must be a path")
         })?;
+
         let result = match unit_of(request.headers()) {
             None => self.0.client.request(request).await,
             Some((unit, epoch)) => {
@@ -210,11 +216,10 @@ impl Upstream {
                     .await
                     .map(drop)
                     .map_err(|_| not_executed("the sidecar does not know the epoch"))?;
+
                 // The program goes on working when the gateway hangs up, so a task of its own waits for it.
-                let (guard, response) = (
-                    self.0.context.track(unit, epoch),
-                    self.0.client.request(request),
-                );
+                let guard = self.0.context.track(unit, epoch);
+                let response = self.0.client.request(request);
                 let (mut sender, receiver) = oneshot::channel();
                 tokio::spawn(async move {
                     let abandoned = async {
@@ -226,11 +231,13 @@ impl Upstream {
                         () = abandoned => {}
                     }
                 });
+
                 receiver
                     .await
                     .map_err(|_| Problem::new(Code::OutcomeUnknown, "the sidecar is stopping"))?
             }
         };
+
         result
             .map(|response| response.map(Body::new))
             .map_err(|error| {
@@ -253,6 +260,7 @@ impl Upstream {
         {
             return Err(not_executed("this instance belongs to another application"));
         }
+
         let protocol = request.headers().get(header::UPGRADE).cloned();
         let upgrade = protocol.as_ref().map(|_| upgrade::on(&mut request));
         if protocol.is_some_and(|protocol| protocol == UPGRADE_TUNNEL) {
@@ -261,12 +269,14 @@ impl Upstream {
                 .await
                 .map_err(|_| not_executed("the application does not accept connections"))?;
             tokio::spawn(splice(upgrade, async { Some(stream) }));
+
             let headers = [
                 (header::CONNECTION, "upgrade"),
                 (header::UPGRADE, UPGRADE_TUNNEL),
             ];
             return Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response());
         }
+
         let mut response = self.send(request).await?;
         *response.version_mut() = Version::HTTP_11;
         if response.status() >= StatusCode::BAD_REQUEST {
@@ -274,6 +284,7 @@ impl Upstream {
                 .headers_mut()
                 .insert(HEADER_PROGRAM_ERROR, HeaderValue::from_static("1"));
         }
+
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let upgraded = upgrade::on(&mut response);
             tokio::spawn(splice(upgrade, async {
@@ -283,6 +294,7 @@ impl Upstream {
             // The program's connection handling must not close the gateway's connection.
             response.headers_mut().remove(header::CONNECTION);
         }
+
         Ok(response)
     }
 }
@@ -345,5 +357,6 @@ async fn forward(State(upstream): State<Upstream>, request: Request) -> Response
         .0
         .metrics
         .record_response(response.status().as_u16());
+
     response
 }

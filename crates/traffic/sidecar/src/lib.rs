@@ -115,6 +115,7 @@ async fn serve(
         let Some(listener) = listener else {
             return shutdown.await;
         };
+
         let outbox = database::relay_outbox(&context, &upstream, stopping.clone());
         let requests = ingress::serve(listener, upstream.clone(), async {
             drop(stopping.wait_for(|stop| *stop).await)

@@ -33,6 +33,7 @@ impl Metrics {
         for (class, counter) in (1..).zip(&self.responses) {
             responses.add(vec![("class", format!("{class}xx"))], counter.get() as f64);
         }
+
         let mut cpu = MetricFamily::counter(
             "dujiang_sidecar_cpu_seconds",
             "CPU time of the application's processes",
@@ -41,6 +42,7 @@ impl Metrics {
             Vec::new(),
             self.cpu_ticks() as f64 / procfs::ticks_per_second() as f64,
         );
+
         vec![responses, cpu]
     }
 

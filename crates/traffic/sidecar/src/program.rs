@@ -64,8 +64,11 @@ impl Program {
                 .iter()
                 .map(|arg| arg.replace("$(PORT)", &ports.program.to_string())),
         );
-        let (token, settings) = (context.key.token(), launch.settings.to_string_lossy());
+
+        let token = context.key.token();
+        let settings = launch.settings.to_string_lossy();
         command.envs(ports.environment(&context.name, &template.services, &token, &settings));
+
         let child = command
             .current_dir(&launch.workdir)
             .stdin(Stdio::null())
@@ -92,6 +95,7 @@ impl Program {
             // It fails only if the program has already exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
+
         terminate_group();
         match tokio::time::timeout(STOP_TIMEOUT, self.0.wait()).await {
             Ok(status) => status.map(drop),
@@ -114,12 +118,14 @@ fn isolated(
         fs::create_dir_all(files::parent(&workdir.join(path)))?;
         fs::write(workdir.join(path), text)?;
     }
+
     if let Some(release) = &template.release {
         for entry in fs::read_dir(release.dir(settings))? {
             let entry = entry?;
             symlink(entry.path(), workdir.join(entry.file_name()))?;
         }
     }
+
     // The application's variables, such as LD_PRELOAD, must not reach a process that is still root.
     let mut command = sandbox::command();
     let mut limits = vec!["--core=0".to_owned()];
@@ -128,6 +134,7 @@ fn isolated(
             .memory_mib
             .map(|mib| format!("--data={}", u64::from(mib) << 20)),
     );
+
     if geteuid().is_root() {
         chown(workdir, Some(*uid), Some(*uid))?;
         if sandbox::is_available() {
@@ -137,6 +144,7 @@ fn isolated(
                 "cannot create namespaces, so the application can read the platform's logs and other public files"
             );
         }
+
         command
             .args([format!("--reuid={uid}"), format!("--regid={uid}")])
             .arg("--clear-groups");
@@ -144,6 +152,7 @@ fn isolated(
     } else {
         tracing::warn!("the agent is not root, so the application runs as the platform's user");
     }
+
     command
         .args(["--no-new-privs", "--", "/usr/bin/prlimit"])
         .args(limits)
@@ -161,6 +170,7 @@ fn isolated(
         .env("LANG", "C.UTF-8")
         .env("HOME", workdir)
         .env("TMPDIR", workdir);
+
     Ok(command.into())
 }
 

@@ -65,6 +65,7 @@ impl ListGenerator {
     fn append(&mut self, owner: usize) -> Step {
         let at = self.rng.random_range(0..self.owners[owner].in_use.len());
         self.element += 1;
+
         let owner = &mut self.owners[owner];
         let (list, appends) = &mut owner.in_use[at];
         let step = Step::Append {
@@ -72,10 +73,13 @@ impl ListGenerator {
             element: self.element,
         };
         *appends += 1;
+
         if *appends == APPENDS_MAX {
-            (*list, *appends) = (owner.next, 0);
+            *list = owner.next;
+            *appends = 0;
             owner.next += 1;
         }
+
         step
     }
 }
@@ -105,6 +109,7 @@ impl Generator<Request> for ListGenerator {
                 steps: (0..count).map(&mut step).collect(),
             }
         };
+
         ClientRequest {
             request,
             gateway_index,
@@ -138,14 +143,16 @@ mod tests {
     #[test]
     fn is_deterministic_with_unique_elements() {
         let owners = || vec!["a".to_owned(), "b".to_owned()];
-        let (mut generator, mut again) = (
-            ListGenerator::new(3, owners()),
-            ListGenerator::new(3, owners()),
-        );
-        let (mut elements, mut reads, mut lists) = (BTreeSet::new(), 0, BTreeSet::new());
+        let mut generator = ListGenerator::new(3, owners());
+        let mut again = ListGenerator::new(3, owners());
+        let mut elements = BTreeSet::new();
+        let mut reads = 0;
+        let mut lists = BTreeSet::new();
+
         for _ in 0..2_000 {
             let planned = generator.generate();
             assert_eq!(planned, again.generate());
+
             match planned.request {
                 Request::ReadLists { lists, .. } => {
                     assert!(!lists.is_empty());
@@ -162,6 +169,7 @@ mod tests {
                 }
             }
         }
+
         assert!((600..800).contains(&reads), "{reads}");
         let read_last: BTreeSet<_> = (generator.final_requests().into_iter())
             .flat_map(|planned| match planned.request {

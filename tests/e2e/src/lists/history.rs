@@ -47,6 +47,7 @@ pub(crate) fn check(journal: &Journal<Request>) -> ListsReport {
                 report.unknown_unseen += checked.unknown_unseen;
                 report.elements += checked.elements;
                 report.unread += checked.unread;
+
                 for finding in checked.findings {
                     report
                         .violations
@@ -60,6 +61,7 @@ pub(crate) fn check(journal: &Journal<Request>) -> ListsReport {
             }
         }
     }
+
     report
 }
 
@@ -75,6 +77,7 @@ fn histories(journal: &Journal<Request>) -> Histories<'_> {
             .or_insert_with(|| (&operation.unit, Vec::new()));
         history.push(transaction(key, operation));
     }
+
     histories
 }
 
@@ -91,6 +94,7 @@ fn transaction(key: &str, operation: &Operation<Request>) -> Transaction {
         list,
         seen: responses.next(),
     };
+
     let steps = match &operation.request {
         Request::Transact { steps, .. } => {
             let step = |step: &request::Step| match *step {
@@ -101,9 +105,11 @@ fn transaction(key: &str, operation: &Operation<Request>) -> Transaction {
         }
         Request::ReadLists { lists, .. } => lists.iter().map(|list| read(*list)).collect(),
     };
+
     let (sent_us, ended_us) = operation
         .acknowledged_us
         .unwrap_or((operation.first_sent_us, u64::MAX));
+
     // A write may have been executed by an earlier attempt; a read result comes from the acknowledged one.
     let started_us = if operation.request.is_measured_write() {
         operation.first_sent_us
@@ -137,11 +143,9 @@ mod tests {
         attempts: &[(u64, u64, ClientOutcome)],
     ) {
         for (attempt, (sent_us, at_us, outcome)) in (1..).zip(attempts) {
-            let (key, request, at) = (
-                key.to_owned(),
-                serde_json::json!(request),
-                Timestamp::UNIX_EPOCH,
-            );
+            let key = key.to_owned();
+            let request = serde_json::json!(request);
+            let at = Timestamp::UNIX_EPOCH;
             journal
                 .add(Line::Sent(Sent {
                     key: key.clone(),
@@ -153,7 +157,10 @@ mod tests {
                     write: true,
                 }))
                 .unwrap();
-            let (sent_us, at_us, outcome) = (*sent_us, *at_us, outcome.clone());
+
+            let sent_us = *sent_us;
+            let at_us = *at_us;
+            let outcome = outcome.clone();
             let ended = Ended {
                 key,
                 attempt,
@@ -165,6 +172,7 @@ mod tests {
                 at_us,
                 outcome,
             };
+
             journal.add(Line::Ended(ended)).unwrap();
         }
     }

@@ -114,6 +114,7 @@ mod tests {
                 lists: vec![vec![5], vec![]]
             })
         );
+
         for body in ["{}", r#"{"lists":[[5]]}"#, r#"{"lists":[["5"],[]]}"#] {
             assert!(
                 matches!(

@@ -20,7 +20,8 @@ fn read(list: u64, seen: &[u64]) -> Step {
 
 /// A transaction from one millisecond to another.
 fn committed(name: &str, ms: (u64, u64), steps: Vec<Step>) -> Transaction {
-    let (began_us, ended_us) = (ms.0 * 1_000, ms.1 * 1_000);
+    let began_us = ms.0 * 1_000;
+    let ended_us = ms.1 * 1_000;
     Transaction {
         name: name.to_owned(),
         steps,
@@ -82,6 +83,7 @@ fn accepts_serial_history() {
             vec![read(1, &[10, 11, 13]), read(2, &[20, 21]), read(3, &[])],
         ),
     ];
+
     let report = check(&history).unwrap();
     assert!(report.is_clean(), "{:#?}", report.findings);
     assert_eq!((report.committed, report.failed), (4, 1));
@@ -127,6 +129,7 @@ fn detects_direct_anomalies() {
             IncompatibleOrder,
         ),
     ];
+
     for (history, anomaly) in cases {
         assert_eq!(anomalies(&history).first(), Some(&anomaly));
     }
@@ -141,27 +144,30 @@ fn classifies_cycles_by_weakest_level() {
         anomalies(&[both("a", 1), both("b", 2), last(&[1, 2], &[2, 1])]),
         [DirtyWrite]
     );
+
     // Each saw the other's append.
     let a = concurrent("a", vec![append(1, 1), read(2, &[2])]);
     let b = concurrent("b", vec![append(2, 2), read(1, &[1])]);
     assert_eq!(anomalies(&[a, b]), [CircularInformation]);
+
     // Both read the list empty and appended.
     let rmw = |name, n| concurrent(name, vec![read(1, &[]), append(1, n)]);
     assert_eq!(
         anomalies(&[rmw("a", 1), rmw("b", 2), last(&[1, 2], &[])]),
         [LostUpdate]
     );
+
     // One effect of `a`, and not the other.
     assert_eq!(anomalies(&[both("a", 1), last(&[1], &[])]), [ReadSkew]);
+
     // Neither saw the other.
     let a = concurrent("a", vec![append(1, 1), read(2, &[])]);
     let b = concurrent("b", vec![append(2, 2), read(1, &[])]);
     assert_eq!(anomalies(&[a, b, last(&[1], &[2])]), [WriteSkew]);
+
     // Two readers disagree about which of two came first.
-    let (a, b) = (
-        concurrent("a", vec![append(1, 1)]),
-        concurrent("b", vec![append(2, 2)]),
-    );
+    let a = concurrent("a", vec![append(1, 1)]);
+    let b = concurrent("b", vec![append(2, 2)]);
     let other = concurrent("s", vec![read(1, &[]), read(2, &[2])]);
     assert_eq!(anomalies(&[a, b, last(&[1], &[]), other]), [WriteSkew]);
 }
@@ -176,8 +182,10 @@ fn detects_real_time_violations() {
         [StaleRead]
     );
     assert_eq!(anomalies(&[a.clone(), late.clone()]), [LostAppend]);
+
     // Concurrent transactions may serialize in either order.
     assert!(anomalies(&[a.clone(), committed("r", (10, 12), vec![read(1, &[])])]).is_empty());
+
     // An unknown transaction may never commit, or commit after its client timed out.
     let unknown = with(Outcome::Unknown, a.clone());
     assert!(anomalies(&[unknown.clone(), late.clone()]).is_empty());
@@ -189,12 +197,14 @@ fn detects_real_time_violations() {
         ])
         .is_empty()
     );
+
     // From the future.
     let future = committed("f", (20, 30), vec![append(1, 5)]);
     assert_eq!(
         anomalies(&[future, committed("r", (1, 2), vec![read(1, &[5])])]),
         [TimeContradicted]
     );
+
     // Serializable, but not in the order of time: b saw a and not c, which was acknowledged before a began.
     let c = committed("c", (0, 1), vec![append(2, 1)]);
     let a = committed("a", (5, 6), vec![append(1, 1)]);
@@ -218,12 +228,23 @@ fn observed_unknown_transaction_is_atomic() {
 #[test]
 fn explains_each_violation() {
     let mut history: Vec<_> = (0..5)
-        .map(|n| committed(&format!("w{n}"), (n, n + 1), vec![append(n, 1)]))
+        .map(|index| {
+            committed(
+                &format!("w{index}"),
+                (index, index + 1),
+                vec![append(index, 1)],
+            )
+        })
         .collect();
-    history.extend(
-        (0..50).map(|n| committed(&format!("r{n}"), (100 + n, 101 + n), vec![read(n % 5, &[])])),
-    );
+    history.extend((0..50).map(|index| {
+        committed(
+            &format!("r{index}"),
+            (100 + index, 101 + index),
+            vec![read(index % 5, &[])],
+        )
+    }));
     assert_eq!(anomalies(&history), [LostAppend; 5]);
+
     let text = check(&history).unwrap().findings[0].to_string();
     assert!(
         text.contains("did not see 1 in list") && text.contains("had been acknowledged"),

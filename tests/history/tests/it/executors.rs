@@ -69,6 +69,7 @@ impl Database {
                 }
             });
         }
+
         steps
     }
 
@@ -89,6 +90,7 @@ impl Database {
             started_us: began_us,
             ended_us,
         };
+
         let reads_only = transaction
             .steps
             .iter()
@@ -100,6 +102,7 @@ impl Database {
             }
             _ => commit_us,
         };
+
         let snapshot = self.as_of(snapshot_us).clone();
         let now = self.states.last().unwrap().1.clone();
         let mut view = snapshot.clone();
@@ -115,12 +118,14 @@ impl Database {
                 }
             }
         }
+
         let conflicts = changed
             .iter()
             .any(|list| snapshot.get(list) != now.get(list));
         if self.fault == Fault::SnapshotIsolation && conflicts {
             transaction.outcome = Outcome::Failed;
         }
+
         let happens = match transaction.outcome {
             Outcome::Committed => true,
             Outcome::Failed => self.fault == Fault::DirtyRead,
@@ -134,9 +139,11 @@ impl Database {
             self.apply_again(&transaction, &mut next);
             self.states.push((commit_us, next));
         }
+
         if transaction.outcome != Outcome::Committed {
             forget(&mut transaction);
         }
+
         transaction
     }
 
@@ -178,6 +185,7 @@ fn history(seed: u64, count: usize, fault: Fault) -> Vec<Transaction> {
     };
     let mut at_us = 10 * DELAY_US_MAX;
     let mut history = Vec::new();
+
     for index in 0..count {
         at_us += COMMIT_INTERVAL_US;
         if fault == Fault::LostTail && index == count / 2 {
@@ -186,6 +194,7 @@ fn history(seed: u64, count: usize, fault: Fault) -> Vec<Transaction> {
         }
         history.push(database.transact(index, at_us));
     }
+
     // As every load does, read everything in the end.
     let at_us = at_us + 3 * DELAY_US_MAX;
     let last = database.states.last().unwrap().1.clone();
@@ -193,7 +202,8 @@ fn history(seed: u64, count: usize, fault: Fault) -> Vec<Transaction> {
         list,
         seen: Some(last.get(&list).cloned().unwrap_or_default()),
     });
-    let (steps, outcome) = (steps.collect(), Outcome::Committed);
+    let steps = steps.collect();
+    let outcome = Outcome::Committed;
     history.push(Transaction {
         name: "end".to_owned(),
         steps,
@@ -201,6 +211,7 @@ fn history(seed: u64, count: usize, fault: Fault) -> Vec<Transaction> {
         started_us: at_us,
         ended_us: at_us + 1,
     });
+
     history
 }
 
@@ -247,6 +258,7 @@ fn detects_lost_updates() {
         assert!(!kinds.is_empty(), "{seed}");
         all.extend(kinds);
     }
+
     assert!(
         all.contains(&Anomaly::LostAppend) || all.contains(&Anomaly::IncompatibleOrder),
         "{all:?}"

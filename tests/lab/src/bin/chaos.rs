@@ -69,6 +69,7 @@ fn main() -> ExitCode {
         eprintln!("error: {error}");
         return ExitCode::FAILURE;
     }
+
     match run(&args) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -87,6 +88,7 @@ fn run(args: &Args) -> Result<bool, Box<dyn Error>> {
         .build()?;
     let Origin { commit, machine } = origin();
     println!("commit {commit}, {machine}");
+
     runtime.block_on(async {
         if let Some(count) = args.sequences {
             sequences(&lab, args, count).await
@@ -113,6 +115,7 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
         &origin(),
         selection.keeps_results(),
     )?;
+
     let mut table: Matrix = log.results().iter().cloned().collect();
     let cells = selection.cells(&table);
     println!(
@@ -120,12 +123,14 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
         cells.len(),
         log.results().len()
     );
+
     let run = format!("{:.0}", Timestamp::now());
     let mut testbed: Option<(Devices, Testbed)> = None;
     for (fault, moment) in cells {
         if Instant::now() > end {
             break;
         }
+
         let extras = Devices {
             disk: fault.needs_disk(),
             clock: fault.needs_clock(),
@@ -137,9 +142,11 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
             drop(testbed.take());
             testbed = Some((extras, Testbed::set_up(lab, extras, args.seed).await?));
         }
+
         let Some((_, current)) = &mut testbed else {
             continue;
         };
+
         let result = current
             .run(fault, moment)
             .await
@@ -149,6 +156,7 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
             Timestamp::now(),
             summarize(&result)
         );
+
         if !result.failures.is_empty() {
             lab.heal();
             save_logs(
@@ -156,9 +164,11 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
                 &args.artifacts,
                 &format!("{fault:?}-{moment:?}"),
             );
+
             // A damaged platform would fail the following cases too.
             testbed = None;
         }
+
         let cell = Cell {
             run: run.clone(),
             at: format!("{:.0}", Timestamp::now()),
@@ -168,12 +178,14 @@ async fn matrix(lab: &Lab, args: &Args) -> Result<bool, Box<dyn Error>> {
         };
         log.add(cell.clone())?;
         table.add(cell);
+
         let matrix = table.page(log.origin());
         fs::write(
             &args.out,
             page::replace_section(&read_page(&args.out), &matrix),
         )?;
     }
+
     Ok(table.passed())
 }
 
@@ -192,6 +204,7 @@ async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn E
         remaining.len(),
         log.results().len()
     );
+
     let mut testbed: Option<Testbed> = None;
     // Sequences run on the current platform.
     let mut age = 0;
@@ -202,13 +215,16 @@ async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn E
         if age == SEQUENCES_PER_PLATFORM {
             drop(testbed.take());
         }
+
         if testbed.is_none() {
             testbed = Some(Testbed::set_up(lab, Devices::default(), *seed).await?);
             age = 0;
         }
+
         let Some(current) = &mut testbed else {
             continue;
         };
+
         age += 1;
         let planned = sequence::plan(*seed);
         let (result, faults) = sequence::run(current, &planned).await;
@@ -219,6 +235,7 @@ async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn E
             planned.len(),
             summarize(&result)
         );
+
         let failed = !result.failures.is_empty();
         if failed {
             print!("{}", sequence::describe(&planned));
@@ -227,12 +244,14 @@ async fn sequences(lab: &Lab, args: &Args, count: u64) -> Result<bool, Box<dyn E
             // A damaged platform would fail the following sequences too.
             testbed = None;
         }
+
         log.add(*seed, faults, planned.len(), result)?;
         fs::write(
             &args.out,
             page::replace_section(&read_page(&args.out), &log.section()),
         )?;
     }
+
     println!("{}", log.summary());
     Ok(log.failed().next().is_none())
 }
@@ -254,6 +273,7 @@ async fn drills(lab: &Lab, args: &Args, rounds: u32) -> Result<bool, Box<dyn Err
         &args.out,
         page::replace_section(&read_page(&args.out), &section),
     )?;
+
     Ok(results.iter().all(drills::DrillSeries::passed))
 }
 
@@ -266,6 +286,7 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
     let started_at = Timestamp::now();
     lab.change_all(|link| (link.jitter_us, link.loss_per_mille) = (200_000, 10));
     cut_off.release();
+
     for minute in 1..=minutes {
         tokio::time::sleep(Duration::from_secs(60)).await;
         println!(
@@ -275,12 +296,14 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
             load.acknowledged()
         );
     }
+
     lab.heal();
     let mut result = CaseResult::default();
     testbed
         .await_recovery(&mut result, Some(load.run()))
         .await?;
     testbed.await_closed(&mut result, cut_off).await?;
+
     let after = testbed.injector.cluster.control()?.status().await?;
     let run = load.run().to_owned();
     let (payments, lists) = load.stop().await?;
@@ -288,9 +311,11 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
     testbed
         .verify(&mut result, Some((&run, started_at)))
         .await?;
+
     let mut failed_over = Vec::new();
     for (unit, view) in &before.units {
-        let (old, new) = (&view.unit.status, &after.units[unit].unit.status);
+        let old = &view.unit.status;
+        let new = &after.units[unit].unit.status;
         println!(
             "{unit}: home {} epoch {} before, home {} epoch {} after",
             old.home, old.epoch, new.home, new.epoch
@@ -299,24 +324,25 @@ async fn soak_test(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn
             failed_over.push(unit.clone());
         }
     }
+
     println!(
         "{}; {} failed requests",
         summarize(&result),
         payments.total.failed_requests
     );
-    let (soak, origin) = (
-        SoakResult {
-            minutes,
-            failed_over,
-            result,
-        },
-        origin(),
-    );
+
+    let soak = SoakResult {
+        minutes,
+        failed_over,
+        result,
+    };
+    let origin = origin();
     println!("{}", soak.summary(&origin));
     fs::write(
         &args.out,
         page::replace_section(&read_page(&args.out), &soak.section(&origin)),
     )?;
+
     Ok(soak.passed())
 }
 
@@ -324,14 +350,17 @@ fn summarize(result: &CaseResult) -> String {
     if let Some(reason) = result.inconclusive() {
         return format!("inconclusive: {reason}");
     }
+
     let seconds =
         |value: Option<f64>| value.map_or("-".to_owned(), |value| format!("{value:.1} s"));
-    let (outage, recovery) = (seconds(result.outage_s), seconds(result.recovery_s));
+    let outage = seconds(result.outage_s);
+    let recovery = seconds(result.recovery_s);
     let verdict = if result.failures.is_empty() {
         "ok".to_owned()
     } else {
         format!("FAILED {:?}", result.failures)
     };
+
     format!(
         "{verdict}; longest outage {outage}, recovered after {recovery}, {} payments and {} transactions acknowledged",
         result.acknowledged, result.transactions
@@ -378,10 +407,12 @@ fn commit() -> String {
     let Some(hash) = of_tested(&["log", "-1", "--format=%h"]) else {
         return UNKNOWN.to_owned();
     };
+
     let changes = of_tested(&["diff", "HEAD"]).unwrap_or_default();
     if changes.is_empty() {
         return hash;
     }
+
     let mut hasher = DefaultHasher::new();
     changes.hash(&mut hasher);
     format!("{hash} with changes {:08x}", hasher.finish() >> 32)
@@ -396,6 +427,7 @@ fn machine() -> String {
     } else {
         "as an ordinary user"
     };
+
     format!(
         "{cores} cores, {memory_gb} GB, Linux {}, {user}",
         release.trim()

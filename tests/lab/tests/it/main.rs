@@ -39,6 +39,7 @@ fn fails_without_namespace_support() {
         "--ignored",
         "--nocapture",
     ]);
+
     let output = test.env("PATH", "/nonexistent").output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(

@@ -31,10 +31,8 @@ fn isolated_primary_stops_before_promotion() {
         "partition::isolated_primary_stops_before_promotion",
         |lab| async move {
             let cluster = platform(&lab).await;
-            let (home, unit) = (
-                DcId::new("chengdu-1").unwrap(),
-                UnitId::new("unit-1").unwrap(),
-            );
+            let home = DcId::new("chengdu-1").unwrap();
+            let unit = UnitId::new("unit-1").unwrap();
             let network = Lab::network_of(home.as_str());
             tunnels::open(&lab, &cluster);
             let mut environment = cluster.environment().unwrap();

@@ -50,6 +50,7 @@ async fn connect(address: &str) -> TcpStream {
 async fn round_trip(stream: &mut TcpStream) -> Duration {
     let started_at = Instant::now();
     stream.write_all(b"x").await.unwrap();
+
     let mut byte = [0];
     timeout(TIMEOUT, stream.read_exact(&mut byte))
         .await
@@ -66,10 +67,8 @@ fn applies_latency_and_one_way_cuts() {
         |lab| async move {
             echo(&lab, "chengdu-1", "10.77.11.1:900");
             echo(&lab, "guiyang-1", "10.77.13.1:900");
-            let (mut near, mut far) = (
-                connect("10.77.11.1:900").await,
-                connect("10.77.13.1:900").await,
-            );
+            let mut near = connect("10.77.11.1:900").await;
+            let mut far = connect("10.77.13.1:900").await;
             assert!(round_trip(&mut near).await >= Duration::from_millis(2));
             assert!(round_trip(&mut far).await >= Duration::from_millis(12));
 

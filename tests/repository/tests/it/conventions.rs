@@ -42,6 +42,7 @@ fn platform_has_no_bank_knowledge() {
         "trial balance",
         "cny",
     ];
+
     let mut violations = Vec::new();
     for file in [files("crates", ".rs"), files("crates", ".sql")].concat() {
         if file.contains("/src/") && !file.ends_with("tests.rs") {
@@ -54,6 +55,7 @@ fn platform_has_no_bank_knowledge() {
             );
         }
     }
+
     assert_none("move this to apps/bank", violations);
 }
 
@@ -90,11 +92,16 @@ fn documentation_links_and_paths_exist() {
             ["crates/", "apps/", "docs/", "scripts/"]
                 .iter()
                 .any(|dir| span.starts_with(dir))
-                && !span
-                    .contains(|c: char| c.is_uppercase() || c.is_whitespace() || "*{:".contains(c))
+                && !span.contains(|character: char| {
+                    character.is_uppercase()
+                        || character.is_whitespace()
+                        || "*{:".contains(character)
+                })
                 && !root().join(span).exists()
         });
+
         broken.extend(links.chain(paths).map(|target| format!("{file}: {target}")));
     }
+
     assert_none("broken references", broken);
 }

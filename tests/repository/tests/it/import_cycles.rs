@@ -29,7 +29,9 @@ fn is_block(token: &TokenTree) -> bool {
 impl Module {
     /// Collects the paths in `stream`. Inside a use tree, `prefix` is the path before the braces.
     fn scan(&mut self, stream: TokenStream, prefix: &[String], in_re_export: bool) {
-        let (mut path, mut public, mut re_export) = (prefix.to_vec(), false, in_re_export);
+        let mut path = prefix.to_vec();
+        let mut public = false;
+        let mut re_export = in_re_export;
         let mut tokens = stream.into_iter();
         while let Some(token) = tokens.next() {
             match &token {
@@ -53,6 +55,7 @@ impl Module {
                         tokens.nth(1);
                         continue;
                     }
+
                     self.record(&path, re_export);
                 }
                 _ if is(&token, ";") => re_export = false,
@@ -101,6 +104,7 @@ fn resolve(modules: &BTreeMap<ItemPath, Module>, from: &[String], path: &[String
             }
         }
     }
+
     current
 }
 
@@ -117,8 +121,10 @@ fn cyclic_imports(sources: impl IntoIterator<Item = (String, String)>) -> Vec<St
             .or_default();
         module.scan(source.parse().unwrap(), &[], false);
     }
+
     // An import connects two entries of the innermost directory that contains both files.
-    let (mut graph, mut edges) = (Graph::new(), BTreeMap::new());
+    let mut graph = Graph::new();
+    let mut edges = BTreeMap::new();
     for (from, module) in &modules {
         for path in &module.imports {
             let to = resolve(&modules, from, path);
@@ -134,6 +140,7 @@ fn cyclic_imports(sources: impl IntoIterator<Item = (String, String)>) -> Vec<St
             }
         }
     }
+
     edges.retain(|(from, to), _| reachable(&graph, to).contains(from.as_str()));
     edges.into_values().collect()
 }
@@ -149,6 +156,7 @@ fn modules_form_no_cycles() {
         let imports = cyclic_imports(files.map(|file| (file[src.len()..].to_owned(), read(&file))));
         cycles.extend(imports.iter().map(|import| format!("{src}: {import}")));
     }
+
     assert!(
         cycles.is_empty(),
         "imports on a cycle:\n{}",

@@ -12,8 +12,11 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["crates/traffic/sdk", "crates/common/", "crates/core/"],
     ),
     ("crates/tools/", &["crates/"]),
-    ("crates/control/", &["crates/migration/", "crates/common/", "crates/core/"]),
-("crates/migration/", &["crates/common/", "crates/core/"]),
+    (
+        "crates/control/",
+        &["crates/migration/", "crates/common/", "crates/core/"],
+    ),
+    ("crates/migration/", &["crates/common/", "crates/core/"]),
     ("crates/host/", &["crates/common/", "crates/core/"]),
     ("crates/traffic/", &["crates/common/", "crates/core/"]),
     ("crates/common/", &["crates/core/"]),
@@ -46,6 +49,7 @@ fn violations(prefixes: &[&str], forbidden: &str) -> Vec<String> {
             .filter(|name| name.starts_with(prefix))
             .collect();
         assert!(!crates.is_empty(), "no crate under {prefix}");
+
         for name in crates {
             let reachable = reachable(&graph, name);
             let matches = forbidden
@@ -54,6 +58,7 @@ fn violations(prefixes: &[&str], forbidden: &str) -> Vec<String> {
             violations.extend(matches.map(|dependency| format!("{name} -> {dependency}")));
         }
     }
+
     violations
 }
 

@@ -30,6 +30,7 @@ fn is_allowed(expression: &str, allowed: &BTreeSet<String>) -> bool {
     let tokens: Vec<&str> = spaced.split_whitespace().collect();
     let (met, rest) = or_expression(&tokens, allowed);
     assert!(rest.is_empty(), "invalid SPDX expression: {expression}");
+
     met
 }
 
@@ -40,7 +41,8 @@ fn or_expression<'a, 'w>(
     let (mut met, mut rest) = and_expression(tokens, allowed);
     while let ["OR", more @ ..] = rest {
         let (other, after) = and_expression(more, allowed);
-        (met, rest) = (met || other, after);
+        met = met || other;
+        rest = after;
     }
     (met, rest)
 }
@@ -52,7 +54,8 @@ fn and_expression<'a, 'w>(
     let (mut met, mut rest) = operand(tokens, allowed);
     while let ["AND", more @ ..] = rest {
         let (other, after) = operand(more, allowed);
-        (met, rest) = (met && other, after);
+        met = met && other;
+        rest = after;
     }
     (met, rest)
 }
@@ -76,12 +79,14 @@ fn operand<'a, 'w>(tokens: &'w [&'a str], allowed: &BTreeSet<String>) -> (bool, 
 fn crates_have_allowed_licenses_and_sources() {
     let metadata = metadata(&[]);
     let allowed = allowed();
-    let (mut third_party, mut violations) = (0, Vec::new());
+    let mut third_party = 0;
+    let mut violations = Vec::new();
     for package in metadata["packages"].as_array().unwrap() {
         // Workspace members have no source.
         let Some(source) = package["source"].as_str() else {
             continue;
         };
+
         third_party += 1;
         let license = package["license"].as_str().unwrap_or_default();
         if source != REGISTRY || !is_allowed(license, &allowed) {
@@ -91,6 +96,7 @@ fn crates_have_allowed_licenses_and_sources() {
             ));
         }
     }
+
     assert!(
         third_party > 100,
         "only {third_party} packages were checked"
@@ -107,6 +113,7 @@ fn npm_packages_have_allowed_licenses() {
     let lock: Value = serde_json::from_str(&text).unwrap();
     let allowed = allowed();
     let packages = lock["packages"].as_object().unwrap();
+
     // The entry with an empty path is the console itself.
     let third_party = packages
         .iter()
@@ -121,6 +128,7 @@ fn npm_packages_have_allowed_licenses() {
             ));
         }
     }
+
     assert!(
         packages.len() > 50,
         "only {} packages were checked",
@@ -143,6 +151,7 @@ fn evaluates_spdx_expressions() {
     ] {
         assert!(is_allowed(met, &allowed), "{met}");
     }
+
     for not in [
         "GPL-3.0",
         "MIT AND GPL-3.0",

@@ -28,7 +28,8 @@ pub(crate) fn read_without_tests(path: &str) -> String {
 /// Lists the source files under `dir` whose names end with `suffix`, relative to the workspace root.
 pub(crate) fn files(dir: &str, suffix: &str) -> Vec<String> {
     let root = root();
-    let (mut pending, mut files) = (vec![root.join(dir)], Vec::new());
+    let mut pending = vec![root.join(dir)];
+    let mut files = Vec::new();
     while let Some(dir) = pending.pop() {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
@@ -36,6 +37,7 @@ pub(crate) fn files(dir: &str, suffix: &str) -> Vec<String> {
             if name.starts_with('.') || ["target", "node_modules", "dist"].contains(&&*name) {
                 continue;
             }
+
             if path.is_dir() {
                 pending.push(path);
             } else if name.ends_with(suffix) {
@@ -43,6 +45,7 @@ pub(crate) fn files(dir: &str, suffix: &str) -> Vec<String> {
             }
         }
     }
+
     assert!(!files.is_empty(), "no *{suffix} under {dir}");
     files
 }
@@ -58,6 +61,7 @@ fn run(program: &str, args: &[&str]) -> String {
         "{program}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -88,6 +92,7 @@ pub(crate) fn dependencies() -> Graph {
         };
         names.insert(package["id"].as_str(), name.unwrap());
     }
+
     let mut graph = Graph::new();
     for node in metadata["resolve"]["nodes"].as_array().unwrap() {
         let edges = graph
@@ -104,12 +109,14 @@ pub(crate) fn dependencies() -> Graph {
             }
         }
     }
+
     graph
 }
 
 /// Returns the nodes reachable from `start` over at least one edge.
 pub(crate) fn reachable<'a>(graph: &'a Graph, start: &'a str) -> BTreeSet<&'a str> {
-    let (mut visited, mut pending) = (BTreeSet::new(), vec![start]);
+    let mut visited = BTreeSet::new();
+    let mut pending = vec![start];
     while let Some(node) = pending.pop() {
         let successors = graph.get(node).into_iter().flatten().map(String::as_str);
         pending.extend(successors.filter(|successor| visited.insert(*successor)));

@@ -47,8 +47,8 @@ pub struct Clients {
 impl Clients {
     /// Creates clients with a random think time.
     pub fn new(rng: &mut ChaCha8Rng, units: usize) -> Self {
-        let clients = (0..units * CLIENTS_PER_UNIT).map(|n| Client {
-            unit: n % units,
+        let clients = (0..units * CLIENTS_PER_UNIT).map(|index| Client {
+            unit: index % units,
             ..Client::default()
         });
         Self {

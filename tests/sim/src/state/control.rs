@@ -72,6 +72,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
     let is_regional =
         options.scenario == Scenario::Regions && durability == Durability::Synchronous;
     let is_strict = options.scenario == Scenario::Stalls && rng.random_bool(0.5);
+
     let spec = UnitSpec {
         application: AppId::new("app").unwrap_or_else(|_| unreachable!("a name")),
         home,
@@ -94,6 +95,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
         parameters: [].into(),
         backup_repository: None,
     };
+
     let placement = |dc| {
         let host = HostId::new(dc_id(dc).as_str()).unwrap_or_else(|_| unreachable!("a name"));
         (
@@ -106,6 +108,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
             },
         )
     };
+
     let mut status = spec.initial_status(Timestamp::UNIX_EPOCH);
     status.placement = (0..DC_COUNT).map(placement).collect();
     Unit::new(unit_id(unit).to_string(), spec, status).with_revision(Revision(unit as u64 + 1))
@@ -141,9 +144,11 @@ impl Control {
         let Some(backup) = self.backup.clone() else {
             return;
         };
+
         // Exceed every revision issued so far.
         self.store.revision.0 += RESTORE_GAP;
         self.store.operations.clear();
+
         let revision = self.store.revision;
         let reason = "the store was restored".to_owned();
         let restored = |unit: Unit| {

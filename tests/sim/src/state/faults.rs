@@ -188,6 +188,7 @@ fn draw_faults(
         0
     };
     let mut faults: Vec<(Micros, Fault)> = Vec::new();
+
     for _ in 0..count {
         // Correlated faults: some closely follow the previous one.
         let after = faults
@@ -200,6 +201,7 @@ fn draw_faults(
         };
         faults.push((time, draw(rng, options, units)));
     }
+
     faults
 }
 
@@ -242,6 +244,7 @@ fn draw_stalls(
             rng.random_range(time..end)
         };
     }
+
     (faults, end)
 }
 
@@ -315,6 +318,7 @@ fn random_cut(rng: &mut ChaCha8Rng) -> Cut {
     } else {
         vec![Channel::ALL[rng.random_range(0..Channel::ALL.len())]]
     };
+
     let direction = rng.random_range(0..4);
     let mut links = Vec::new();
     for other in others {
@@ -325,6 +329,7 @@ fn random_cut(rng: &mut ChaCha8Rng) -> Cut {
             links.push((other, site));
         }
     }
+
     Cut { channels, links }
 }
 

@@ -22,6 +22,7 @@ pub fn bound(timing: &Timing) -> Micros {
         + 2 * fence_ms
         + timing.home_grace_ms
         + timing.member_lost_ms;
+
     budgets_ms * MS * 101 / 100 + DATABASES_MAX
 }
 

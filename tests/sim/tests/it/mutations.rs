@@ -15,6 +15,7 @@ fn assert_detected(bug: InjectedBug, scenario: Scenario, rules: &[&str]) -> u64 
         violation.rule,
         violation.detail
     );
+
     failed.seed
 }
 

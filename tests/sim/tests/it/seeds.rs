@@ -29,6 +29,7 @@ fn seeds_of(scenario: Scenario) -> Range<u64> {
         }
         first += count;
     }
+
     panic!("{scenario:?} has no seeds");
 }
 
@@ -40,26 +41,30 @@ fn check_scenario(scenario: Scenario) {
 fn check_first(scenario: Scenario, count: u64) {
     let Range { start, end } = seeds_of(scenario);
     let seeds = count.min(end - start);
-    let (acknowledged, absences) = (AtomicU64::new(0), AtomicU64::new(0));
+    let acknowledged = AtomicU64::new(0);
+    let absences = AtomicU64::new(0);
     let failed = run_many(start, seeds, &Options::new(scenario), |outcome| {
         acknowledged.fetch_add(outcome.acknowledged as u64, Ordering::Relaxed);
         absences.fetch_add(outcome.long_absence.into(), Ordering::Relaxed);
     });
     let name = format!("{scenario:?}").to_lowercase();
+
     if let Some(failed) = failed {
-        let detail = failed
-            .violation
-            .map_or_else(String::new, |v| format!("{}: {}", v.rule, v.detail));
+        let detail = failed.violation.map_or_else(String::new, |violation| {
+            format!("{}: {}", violation.rule, violation.detail)
+        });
         let again = format!(
             "cargo run -p dujiang-sim -- --scenario {name} --seed {} --trace",
             failed.seed
         );
         panic!("seed {} breaks {detail}\n{again}", failed.seed);
     }
+
     assert!(
         acknowledged.into_inner() > seeds * 50,
         "hardly any write was acknowledged in {name}"
     );
+
     // Liveness is only tested by long outages.
     let enough = !scenario.has_faults() || absences.into_inner() * 10 > seeds;
     assert!(
@@ -79,6 +84,7 @@ fn seed_ranges_are_disjoint() {
         );
         next = seeds.end;
     }
+
     assert!(
         next > DISTINCT_MIN,
         "only {} distinct seeds are run",
@@ -156,7 +162,8 @@ fn runs_are_deterministic() {
             trace: true,
             ..Options::new(scenario)
         };
-        let (first, second) = (run(7, &options), run(7, &options));
+        let first = run(7, &options);
+        let second = run(7, &options);
         assert!(first.trace.len() > 20);
         assert!(
             first.trace == second.trace,

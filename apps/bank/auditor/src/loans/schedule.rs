@@ -70,6 +70,7 @@ pub(super) fn schedule(loan: &Loan, drawn: Date) -> Option<Vec<Row>> {
     if loan.periods > PERIODS_MAX {
         return None;
     }
+
     let mut periods = Vec::new();
     let mut from = drawn;
     for number in 1..=i32::from(loan.periods) {
@@ -85,6 +86,7 @@ pub(super) fn schedule(loan: &Loan, drawn: Date) -> Option<Vec<Row>> {
         });
         from = due;
     }
+
     let principal = i128::from(loan.principal_minor);
     let rate = Fraction::percent(&loan.rate)?;
     amortize(
@@ -108,14 +110,14 @@ pub(super) fn payment_rule(
         Method::EqualInstalments => {
             // Solve principal · compound factor - instalment · annuity factor = 0.
             let one = Fraction::new(1, 1);
-            let (mut compound_factor, mut annuity_factor) = (one.clone(), Fraction::zero());
+            let mut compound_factor = one.clone();
+            let mut annuity_factor = Fraction::zero();
             for period in periods {
                 let growth = one.plus(&rate.scaled(period.interest_days.into(), year(loan.days)));
-                (compound_factor, annuity_factor) = (
-                    compound_factor.times(&growth),
-                    annuity_factor.times(&growth).plus(&one),
-                );
+                compound_factor = compound_factor.times(&growth);
+                annuity_factor = annuity_factor.times(&growth).plus(&one);
             }
+
             PaymentRule::Amount(
                 compound_factor
                     .scaled(principal, 1)
@@ -136,12 +138,14 @@ pub(super) fn amortize(
     rule: &PaymentRule,
     periods: &[Period],
 ) -> Option<Vec<Row>> {
-    let (mut opening, last) = (principal, periods.len().checked_sub(1)?);
+    let mut opening = principal;
+    let last = periods.len().checked_sub(1)?;
     let mut rows = Vec::new();
     for (number, period) in periods.iter().enumerate() {
         if opening == 0 {
             break;
         }
+
         let interest = rate
             .scaled(opening * i128::from(period.interest_days), year(loan.days))
             .rounded();
@@ -154,5 +158,6 @@ pub(super) fn amortize(
         rows.push(Row::new(*period, opening, principal, interest));
         opening -= principal;
     }
+
     Some(rows)
 }

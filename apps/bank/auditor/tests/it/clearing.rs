@@ -14,7 +14,8 @@ fn between_members() -> AuditInput {
         member: member.into(),
         branch: branch.into(),
     };
-    let (mut entries, mut trial) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut trial = Vec::new();
     let mut post = |posting: &str, lines: &[(&str, &str, &str, i64)]| {
         for (member, branch, code, credit_minor) in lines {
             entries.push(Entry {
@@ -33,6 +34,7 @@ fn between_members() -> AuditInput {
             });
         }
     };
+
     post(
         "cash",
         &[("a", "1", "100101", -500), ("a", "1", "201101", 500)],
@@ -41,6 +43,7 @@ fn between_members() -> AuditInput {
         "payment",
         &[("a", "1", "201101", -200), ("b", "2", "201101", 200)],
     );
+
     for (member, minor) in [("a", 200), ("b", -200)] {
         let own = [
             (member, "0", "300103", -minor),
@@ -49,6 +52,7 @@ fn between_members() -> AuditInput {
         let centre = [("0", "0", "300103", minor), ("0", "0", "201201", -minor)];
         post(member, &[own, centre].concat());
     }
+
     let last_entry = entries.len() as u64;
     // Debits and credits per line. Interbranch positions are not settled.
     for (member, branch, code, debits_minor, credits_minor) in [
@@ -66,7 +70,8 @@ fn between_members() -> AuditInput {
         ("0", "0", "300103", 200, 200),
         ("0", "0", "201201", 200, 200),
     ] {
-        let (entity, code) = (entity(member, branch), code.into());
+        let entity = entity(member, branch);
+        let code = code.into();
         trial.push(ReportedLine {
             entity,
             currency: Currency::CNY,
@@ -75,6 +80,7 @@ fn between_members() -> AuditInput {
             credits_minor,
         });
     }
+
     let saver = |member: &str, branch: &str| Account {
         entity: entity(member, branch),
         ..account(member, END, "201101", Product::Plain)
@@ -83,6 +89,7 @@ fn between_members() -> AuditInput {
         account: account.into(),
         balance_minor,
     };
+
     AuditInput {
         closed_through: END,
         accounts: vec![saver("a", "1"), saver("b", "2")],
@@ -115,36 +122,43 @@ fn between_members() -> AuditInput {
 fn checks_clearing_positions() {
     let clean = audit(&between_members());
     assert!(clean.is_clean(), "{:#?}", clean.findings);
+
     let mutations: [Mutation; 5] = [
         (
             "inflated credit",
-            |b| b.entries[3].credit_minor += 1,
+            |books| books.entries[3].credit_minor += 1,
             "posting.unbalanced",
         ),
         (
             "one branch claims less",
-            |b| b.trial[2].credits_minor -= 1,
+            |books| books.trial[2].credits_minor -= 1,
             "trial.open",
         ),
         (
             "missing settlement",
-            |b| b.entries.truncate(4),
+            |books| books.entries.truncate(4),
             "members.open",
         ),
         (
             "settled with too much",
-            |b| b.entries[4..8].iter_mut().for_each(|e| e.credit_minor *= 2),
+            |books| {
+                books.entries[4..8]
+                    .iter_mut()
+                    .for_each(|entry| entry.credit_minor *= 2)
+            },
             "members.open",
         ),
         (
             "the payment was within a branch",
-            |b| b.entries[3].entity = b.entries[2].entity.clone(),
+            |books| books.entries[3].entity = books.entries[2].entity.clone(),
             "trial.open",
         ),
     ];
+
     for (case, mutate, rule) in mutations {
         let mut input = between_members();
         mutate(&mut input);
+
         let report = audit(&input);
         assert!(
             report.counts.contains_key(rule),
@@ -163,6 +177,7 @@ fn with_interbank_payments() -> AuditInput {
         (6, 20),
         [(None, "100101", -1_000), (payer, "201101", 1_000)],
     );
+
     let mut pay = |payment: &str, kind, lines| {
         builder.post(kind, (6, 20), lines);
         let of_posting = builder.0.iter_mut().rev().take(2);
@@ -175,6 +190,7 @@ fn with_interbank_payments() -> AuditInput {
             [(payer, "201101", -minor), (None, "300104", minor)],
         );
     }
+
     pay(
         "a",
         Kind::Other,
@@ -190,6 +206,7 @@ fn with_interbank_payments() -> AuditInput {
         Kind::Other,
         [(None, "100302", -40), (payer, "201101", 40)],
     );
+
     let records = |payment: &str, direction, minor, end| ClearingRecord {
         payment: payment.into(),
         direction,
@@ -202,6 +219,7 @@ fn with_interbank_payments() -> AuditInput {
         records("x", PaymentDirection::In, 40, ClearingOutcome::Settled),
         records("y", PaymentDirection::In, 50, ClearingOutcome::Rejected),
     ];
+
     let last_entry = builder.0.len() as u64;
     let mut input = AuditInput {
         closed_through: END,
@@ -231,6 +249,7 @@ fn with_interbank_payments() -> AuditInput {
         }],
         trial: Vec::new(),
     };
+
     report_trial(&mut input);
     input
 }
@@ -244,6 +263,7 @@ fn reconciles_interbank_payments() {
     let clean = audit(&with_interbank_payments());
     assert!(clean.is_clean(), "{:#?}", clean.findings);
     assert_eq!(clean.coverage.payments, 4);
+
     let again = |input: &mut AuditInput, entries: std::ops::Range<usize>| {
         let twice: Vec<Entry> = input.entries[entries].to_vec();
         input.entries.extend(twice);
@@ -251,53 +271,55 @@ fn reconciles_interbank_payments() {
     let mutations: [Mutation; 9] = [
         (
             "settled but refunded",
-            |b| clearing_records(b)[1].outcome = ClearingOutcome::Settled,
+            |books| clearing_records(books)[1].outcome = ClearingOutcome::Settled,
             "payment.held",
         ),
         (
             "rejected but not refunded",
-            |b| clearing_records(b)[0].outcome = ClearingOutcome::Rejected,
+            |books| clearing_records(books)[0].outcome = ClearingOutcome::Rejected,
             "payment.held",
         ),
         (
             "amount mismatch",
-            |b| clearing_records(b)[0].minor = 99,
+            |books| clearing_records(books)[0].minor = 99,
             "payment.sent",
         ),
         (
             "settled but still in transit",
-            |b| clearing_records(b)[0].payment = "c".into(),
+            |books| clearing_records(books)[0].payment = "c".into(),
             "payment.under_way",
         ),
         (
             "credit without record",
-            |b| drop(clearing_records(b).remove(2)),
+            |books| drop(clearing_records(books).remove(2)),
             "payment.unknown",
         ),
         (
             "record without credit",
-            |b| clearing_records(b)[3].outcome = ClearingOutcome::Settled,
+            |books| clearing_records(books)[3].outcome = ClearingOutcome::Settled,
             "payment.missing",
         ),
         (
             "orphan transit entry",
-            |b| b.entries[7].payment = None,
+            |books| books.entries[7].payment = None,
             "ledger.agreements",
         ),
         (
             "refund to wrong account",
-            |b| b.entries[11].account = Some("other".into()),
+            |books| books.entries[11].account = Some("other".into()),
             "payment.account",
         ),
         (
             "refund without record",
-            |b| drop(clearing_records(b).remove(1)),
+            |books| drop(clearing_records(books).remove(1)),
             "payment.under_way",
         ),
     ];
+
     for (case, mutate, rule) in mutations {
         let mut input = with_interbank_payments();
         mutate(&mut input);
+
         let report = audit(&input);
         assert!(
             report.counts.contains_key(rule),
@@ -305,6 +327,7 @@ fn reconciles_interbank_payments() {
             report.counts
         );
     }
+
     // Duplicate settlement, refund and credit.
     for (posting, rule) in [
         (8..10, "payment.held"),

@@ -133,6 +133,7 @@ pub(crate) fn report_trial_through(input: &mut AuditInput, end: Date) {
         .collect();
     codes.sort_unstable();
     codes.dedup();
+
     for code in codes {
         let of_code = input
             .entries
@@ -153,7 +154,8 @@ pub(crate) fn report_trial_through(input: &mut AuditInput, end: Date) {
 
 pub(crate) fn valid_input() -> AuditInput {
     let mut builder = EntryBuilder(Vec::new());
-    let (deposit, loan) = (Some("saver"), Some("loan"));
+    let deposit = Some("saver");
+    let loan = Some("loan");
     builder.post(
         Kind::Other,
         (12, 21),
@@ -179,6 +181,7 @@ pub(crate) fn valid_input() -> AuditInput {
         (6, 10),
         [(loan, "130301", -100_000), (None, "100101", 100_000)],
     );
+
     // 11/30 of 1,000 fen, rounded half up.
     builder.post(
         Kind::Accrual,
@@ -190,12 +193,14 @@ pub(crate) fn valid_input() -> AuditInput {
         (6, 20),
         [(None, "670101", -1_000), (None, "130401", 1_000)],
     );
+
     // 10,014 whole yuan for 90 days: 1,802.52 fen.
     builder.post(
         Kind::Accrual,
         (6, 20),
         [(None, "641101", -1_803), (None, "223101", 1_803)],
     );
+
     let last_entry = builder.0.len() as u64;
     builder.post(
         Kind::Interest,
@@ -207,6 +212,7 @@ pub(crate) fn valid_input() -> AuditInput {
         (6, 21),
         [(deposit, "201101", -361), (deposit, "222101", 361)],
     );
+
     let balance = |account: &str, balance_minor| ReportedBalance {
         account: account.into(),
         balance_minor,
@@ -216,6 +222,7 @@ pub(crate) fn valid_input() -> AuditInput {
         from,
         rate: rate.into(),
     };
+
     let mut input = AuditInput {
         closed_through: END,
         accounts: vec![
@@ -243,6 +250,7 @@ pub(crate) fn valid_input() -> AuditInput {
         balances: vec![balance("saver", 1_002_882), balance("loan", -100_000)],
         trial: Vec::new(),
     };
+
     report_trial(&mut input);
     input
 }

@@ -17,179 +17,183 @@ use crate::fixtures::{
 const MUTATIONS: &[Mutation] = &[
     (
         "an entry is gone",
-        |b| drop(b.entries.remove(1)),
+        |books| drop(books.entries.remove(1)),
         "posting.unbalanced",
     ),
     (
         "an entry is larger",
-        |b| b.entries[1].credit_minor += 1,
+        |books| books.entries[1].credit_minor += 1,
         "posting.unbalanced",
     ),
     (
         "wrong booking entity",
-        |b| b.entries[0].entity.branch = "2".into(),
+        |books| books.entries[0].entity.branch = "2".into(),
         "posting.unbalanced",
     ),
     (
         "an entry is in another currency",
-        |b| b.entries[1].currency = "USD".parse().unwrap(),
+        |books| books.entries[1].currency = "USD".parse().unwrap(),
         "entry.currency",
     ),
     (
         "an account's entry is elsewhere",
-        |b| b.entries[1].entity.branch = "2".into(),
+        |books| books.entries[1].entity.branch = "2".into(),
         "entry.place",
     ),
     (
         "unknown account",
-        |b| b.entries[1].account = Some("nobody".into()),
+        |books| books.entries[1].account = Some("nobody".into()),
         "entry.no_account",
     ),
     (
         "zero amount",
-        |b| b.entries[1].credit_minor = 0,
+        |books| books.entries[1].credit_minor = 0,
         "entry.nothing",
     ),
     (
         "duplicate entry number",
-        |b| b.entries[1].number = 1,
+        |books| books.entries[1].number = 1,
         "entry.twice",
     ),
     (
         "a posting over two days",
-        |b| b.entries[1].booked_on = date(2002, 12, 22),
+        |books| books.entries[1].booked_on = date(2002, 12, 22),
         "posting.torn",
     ),
     (
         "an entry before the account",
-        |b| b.accounts[0].opened = date(2002, 12, 22),
+        |books| books.accounts[0].opened = date(2002, 12, 22),
         "entry.not_open",
     ),
     (
         "an entry in a day that was closed",
-        |b| b.closings[0].last_entry -= 1,
+        |books| books.closings[0].last_entry -= 1,
         "entry.after_closing",
     ),
     (
         "another balance is claimed",
-        |b| b.balances[0].balance_minor += 1,
+        |books| books.balances[0].balance_minor += 1,
         "balance",
     ),
     (
         "no balance is claimed",
-        |b| drop(b.balances.remove(1)),
+        |books| drop(books.balances.remove(1)),
         "balance.missing",
     ),
     (
         "orphan balance",
-        |b| b.balances[0].account = "nobody".into(),
+        |books| books.balances[0].account = "nobody".into(),
         "balance.no_account",
     ),
     (
         "a limit was broken",
-        |b| b.accounts[0].limit_minor = 1_001_800,
+        |books| books.accounts[0].limit_minor = 1_001_800,
         "balance.below_limit",
     ),
     (
         "closed with money on it",
-        |b| b.accounts[0].closed = Some(date(2003, 6, 21)),
+        |books| books.accounts[0].closed = Some(date(2003, 6, 21)),
         "balance.closed",
     ),
     (
         "the trial balance says more",
-        |b| b.trial[0].credits_minor += 1,
+        |books| books.trial[0].credits_minor += 1,
         "trial.credits",
     ),
     (
         "the trial balance has a line less",
-        |b| drop(b.trial.pop()),
+        |books| drop(books.trial.pop()),
         "trial.unbalanced",
     ),
     (
         "customers' money without account",
-        |b| b.entries[1].account = None,
+        |books| books.entries[1].account = None,
         "ledger.no_account",
     ),
     (
         "another rate",
-        |b| b.rates[0].rate = "0.73%".into(),
+        |books| books.rates[0].rate = "0.73%".into(),
         "deposit.interest",
     ),
     (
         "another rate of tax",
-        |b| terms(b).tax = Some(RateRef::Fixed("19%".into())),
+        |books| terms(books).tax = Some(RateRef::Fixed("19%".into())),
         "deposit.tax",
     ),
     (
         "the rate of another day",
-        |b| b.rates[1].from = date(2003, 6, 20),
+        |books| books.rates[1].from = date(2003, 6, 20),
         "deposit.settlement",
     ),
-    ("no rate", |b| b.rates.clear(), "deposit.rate"),
+    ("no rate", |books| books.rates.clear(), "deposit.rate"),
     (
         "invalid rate",
-        |b| b.rates[0].rate = "much".into(),
+        |books| books.rates[0].rate = "much".into(),
         "deposit.rate",
     ),
     (
         "late value date",
-        |b| b.entries[1].value_on = date(2002, 12, 22),
+        |books| books.entries[1].value_on = date(2002, 12, 22),
         "deposit.interest",
     ),
     (
         "interest a day later",
-        |b| value_of_interest(b, date(2003, 3, 22)),
+        |books| value_of_interest(books, date(2003, 3, 22)),
         "deposit.settlement",
     ),
     (
         "a settlement is missing",
-        |b| b.entries.retain(|e| e.posting != "p16"),
+        |books| books.entries.retain(|entry| entry.posting != "p16"),
         "deposit.interest",
     ),
     (
         "accrued too much",
-        |b| inflate(b, "p14"),
+        |books| inflate(books, "p14"),
         "ledger.agreements",
     ),
     (
         "overstated loan income",
-        |b| inflate(b, "p10"),
+        |books| inflate(books, "p10"),
         "ledger.agreements",
     ),
     (
         "missing provision",
-        |b| b.entries.retain(|e| e.posting != "p12"),
+        |books| books.entries.retain(|entry| entry.posting != "p12"),
         "ledger.agreements",
     ),
     (
         "another loan was agreed",
-        |b| loan(b).rate = "13%".into(),
+        |books| loan(books).rate = "13%".into(),
         "ledger.agreements",
     ),
     (
         "higher provision rate",
-        |b| b.risk.push(stricter()),
+        |books| books.risk.push(stricter()),
         "ledger.agreements",
     ),
-    ("missing risk table", |b| b.risk.clear(), "loan.agreement"),
+    (
+        "missing risk table",
+        |books| books.risk.clear(),
+        "loan.agreement",
+    ),
     (
         "a loan of no periods",
-        |b| loan(b).periods = 0,
+        |books| loan(books).periods = 0,
         "loan.agreement",
     ),
     (
         "a loan of too many periods",
-        |b| loan(b).periods = u16::MAX,
+        |books| loan(books).periods = u16::MAX,
         "loan.agreement",
     ),
     (
         "a loan is repaid before it is due",
-        |b| b.entries[8..10].iter_mut().for_each(repay),
+        |books| books.entries[8..10].iter_mut().for_each(repay),
         "loan.not_due",
     ),
     (
         "the same account twice",
-        |b| b.accounts.push(b.accounts[0].clone()),
+        |books| books.accounts.push(books.accounts[0].clone()),
         "account.twice",
     ),
 ];
@@ -228,6 +232,7 @@ fn inflate(input: &mut AuditInput, posting: &str) {
 fn valid_ledger_is_clean() {
     let report = audit(&valid_input());
     assert!(report.is_clean(), "{:#?}", report.findings);
+
     let coverage = report.coverage;
     assert_eq!(
         (coverage.entries, coverage.postings, coverage.balances),
@@ -245,10 +250,12 @@ fn detects_every_mutation() {
         let mut input = valid_input();
         mutate(&mut input);
         assert_ne!(input, self::valid_input(), "{case} changes nothing");
+
         // Keep the reported trial balance consistent unless it is the mutation's target.
         if !rule.starts_with("trial") {
             report_trial(&mut input);
         }
+
         let report = audit(&input);
         assert!(
             report.counts.contains_key(*rule),
@@ -268,6 +275,7 @@ fn overdue_loan_accrues_penalty_until_non_accrual() {
         (date(2003, 10, 9), 0, 0, 25_000),
         (date(2004, 7, 5), 0, 0, 100_000),
     ];
+
     for (day, penalty, interest, provision) in cases {
         let mut builder = EntryBuilder(Vec::new());
         builder.post(
@@ -278,6 +286,7 @@ fn overdue_loan_accrues_penalty_until_non_accrual() {
                 (None, "100101", 100_000),
             ],
         );
+
         let mut book = |code: &str, result: &str, minor: i64| {
             if minor != 0 {
                 builder.post(
@@ -290,6 +299,7 @@ fn overdue_loan_accrues_penalty_until_non_accrual() {
         book("113202", "601102", penalty);
         book("113201", "601101", interest);
         book("670101", "130401", provision);
+
         let mut input = AuditInput {
             closed_through: day,
             accounts: vec![account("loan", date(2003, 6, 10), "130301", bullet_loan())],
@@ -311,6 +321,7 @@ fn overdue_loan_accrues_penalty_until_non_accrual() {
             }],
             trial: Vec::new(),
         };
+
         report_trial(&mut input);
         let report = audit(&input);
         assert!(report.is_clean(), "{day}: {:#?}", report.findings);
@@ -342,6 +353,7 @@ fn overdraft_provision_grows_with_age() {
             (6, 10),
             [(None, "670101", -provision), (None, "130401", provision)],
         );
+
         let payer = account("payer", date(2003, 6, 10), "201101", Product::Plain);
         let mut input = AuditInput {
             closed_through: day,
@@ -357,12 +369,14 @@ fn overdraft_provision_grows_with_age() {
             }],
             ..valid_input()
         };
+
         report_trial_through(&mut input, day);
         let report = audit(&input);
         assert!(
             report.is_clean() && report.coverage.overdrafts == 1,
             "{day}: {report:#?}"
         );
+
         inflate(&mut input, "p2");
         report_trial_through(&mut input, day);
         assert!(
@@ -383,6 +397,7 @@ fn recomputes_fees_and_limits() {
             (6, 1),
             [(None, "100101", -10_000), (payer, "201101", 10_000)],
         );
+
         for (on, minor, fee) in [
             ((6, 2), 900, 0),
             ((6, 2), 1_000, 10),
@@ -403,6 +418,7 @@ fn recomputes_fees_and_limits() {
                 );
             }
         }
+
         let balance_minor = builder
             .0
             .iter()
@@ -447,9 +463,11 @@ fn recomputes_fees_and_limits() {
             }],
             trial: Vec::new(),
         };
+
         report_trial_through(&mut input, date(2003, 7, 1));
         input
     };
+
     let valid = builder(8);
     let report = audit(&valid);
     assert!(
@@ -457,6 +475,7 @@ fn recomputes_fees_and_limits() {
         "{report:#?}"
     );
     assert!(audit(&builder(7)).counts.contains_key("conditions.fee"));
+
     let limits: [fn(&mut Conditions); 3] = [
         |conditions| conditions.balance_max_minor = Some(9_999),
         |conditions| conditions.transaction_max_minor = Some(999),
@@ -518,6 +537,7 @@ fn with_debts() -> AuditInput {
         (7, 1),
         [(payer, "201101", -20), (payer, "122102", 20)],
     );
+
     let mut input = AuditInput {
         closed_through: date(2003, 7, 1),
         accounts: vec![account("payer", date(2003, 6, 1), "201101", Product::Plain)],
@@ -555,6 +575,7 @@ fn with_debts() -> AuditInput {
         }],
         trial: Vec::new(),
     };
+
     report_trial_through(&mut input, date(2003, 7, 1));
     input
 }
@@ -566,56 +587,59 @@ fn checks_receivable_causes_and_collection() {
         clean.is_clean() && clean.coverage.receivables == 3,
         "{clean:#?}"
     );
+
     let mutations: [Mutation; 9] = [
         (
             "June was charged twice",
-            |b| b.entries.extend_from_within(14..16),
+            |books| books.entries.extend_from_within(14..16),
             "receivable.fee",
         ),
         (
             "June was not charged",
-            |b| drop(b.entries.drain(14..16)),
+            |books| drop(books.entries.drain(14..16)),
             "receivable.fee",
         ),
         (
             "opening cost more",
-            |b| b.entries[2].credit_minor = -31,
+            |books| books.entries[2].credit_minor = -31,
             "receivable.fee",
         ),
         (
             "nothing was collected in July",
-            |b| b.entries.truncate(16),
+            |books| books.entries.truncate(16),
             "receivable.left",
         ),
         (
             "less was collected than there was",
-            |b| b.entries[17].credit_minor = 19,
+            |books| books.entries[17].credit_minor = 19,
             "receivable.left",
         ),
         (
             "more was collected than was owed",
-            |b| b.entries[5].credit_minor = 31,
+            |books| books.entries[5].credit_minor = 31,
             "receivable.taken",
         ),
         (
             "an overdraft pays",
-            |b| b.entries[16].credit_minor = -21,
+            |books| books.entries[16].credit_minor = -21,
             "receivable.taken",
         ),
         (
             "money was given for nothing",
-            |b| drop(b.entries.drain(10..12)),
+            |books| drop(books.entries.drain(10..12)),
             "receivable.reason",
         ),
         (
             "missing debtor",
-            |b| b.entries[14].account = None,
+            |books| books.entries[14].account = None,
             "receivable.no_account",
         ),
     ];
+
     for (case, mutate, rule) in mutations {
         let mut input = with_debts();
         mutate(&mut input);
+
         let report = audit(&input);
         assert!(
             report.counts.contains_key(rule),
@@ -623,6 +647,7 @@ fn checks_receivable_causes_and_collection() {
             report.counts
         );
     }
+
     // Collection from a blocked account may be incomplete.
     let mut blocked = with_debts();
     blocked
@@ -633,6 +658,7 @@ fn checks_receivable_causes_and_collection() {
         .insert("payer".into());
     blocked.entries.truncate(16);
     assert!(!audit(&blocked).counts.contains_key("receivable.left"));
+
     let mut free = with_debts();
     free.conditions.clear();
     assert_eq!(
@@ -652,6 +678,7 @@ fn with_unpaid_fees(fees: &[((i8, i8), i64)]) -> AuditInput {
             [(Some("payer"), "122102", -minor), (None, "602101", *minor)],
         );
     }
+
     let mut input = with_debts();
     let dearer = Conditions {
         from: date(2003, 7, 1),
@@ -666,17 +693,21 @@ fn with_unpaid_fees(fees: &[((i8, i8), i64)]) -> AuditInput {
         ..input
     };
     report_trial_through(&mut input, date(2003, 8, 1));
+
     input
 }
 
 #[test]
 fn checks_scheduled_fees() {
-    let (opening, june, july) = (((6, 1), 30), ((6, 30), 50), ((7, 31), 60));
+    let opening = ((6, 1), 30);
+    let june = ((6, 30), 50);
+    let july = ((7, 31), 60);
     let valid = audit(&with_unpaid_fees(&[opening, june, july]));
     assert!(
         valid.is_clean() && valid.coverage.receivables == 3,
         "{valid:#?}"
     );
+
     for (fees, day, actual, expected) in [
         (&[june, july][..], "2003-06-01", 0, 30),
         (&[opening, july], "2003-06-30", 0, 50),
@@ -694,7 +725,9 @@ fn checks_scheduled_fees() {
 
 #[test]
 fn dormant_account_pays_no_monthly_fee() {
-    let (opening, june, july) = (((6, 1), 30), ((6, 30), 50), ((7, 31), 60));
+    let opening = ((6, 1), 30);
+    let june = ((6, 30), 50);
+    let july = ((7, 31), 60);
     let findings = |fees: &[((i8, i8), i64)], from, until| {
         let mut input = with_unpaid_fees(fees);
         let dormant = DormancyPeriod {
@@ -703,15 +736,19 @@ fn dormant_account_pays_no_monthly_fee() {
             until,
         };
         input.receivables.as_mut().unwrap().dormant.push(dormant);
+
         audit(&input).findings.len()
     };
-    let (before, last) = (date(2003, 6, 29), date(2003, 6, 30));
+
+    let before = date(2003, 6, 29);
+    let last = date(2003, 6, 30);
     assert_eq!(findings(&[opening], before, None), 0);
     assert_eq!(findings(&[opening, june], before, None), 1);
     assert_eq!(
         findings(&[opening, july], before, Some(date(2003, 7, 1))),
         0
     );
+
     // Dormancy starts on 30 June, so both charging and not charging are valid.
     assert_eq!(
         (
@@ -728,6 +765,7 @@ fn dormant_account_pays_no_monthly_fee() {
 fn unknown_terms_skip_only_their_codes() {
     let mut input = valid_input();
     input.closings[0].last_entry = 200;
+
     let of_other = |entry: &Entry| Entry {
         number: entry.number + 100,
         posting: "other".into(),
@@ -736,6 +774,7 @@ fn unknown_terms_skip_only_their_codes() {
     };
     let drawn: Vec<Entry> = input.entries[8..10].iter().map(of_other).collect();
     input.entries.extend(drawn);
+
     let codes = ["113201", "113202", "130401"].map(Into::into).to_vec();
     let unknown = account(
         "other",
@@ -752,8 +791,10 @@ fn unknown_terms_skip_only_their_codes() {
         balance_minor: -100_000,
     });
     report_trial(&mut input);
+
     let report = audit(&input);
     assert!(report.is_clean(), "{:#?}", report.findings);
+
     inflate(&mut input, "p14");
     report_trial(&mut input);
     assert_eq!(
@@ -770,12 +811,14 @@ fn terminates_at_maximum_date() {
     input.accounts[0].opened = Date::MAX;
     input.accounts[1].opened = date(9999, 12, 1);
     loan(&mut input).every_months = u16::MAX;
+
     let report = audit(&input);
     assert!(
         report.counts.contains_key("loan.agreement"),
         "{:#?}",
         report.findings
     );
+
     loan(&mut input).every_months = 0;
     assert!(!audit(&input).is_clean());
 }
@@ -792,6 +835,7 @@ fn caps_listed_findings() {
         number,
         ..orphan.clone()
     }));
+
     let report = audit(&input);
     let records = report
         .findings

@@ -86,6 +86,7 @@ mod tests {
             .split_once("<!-- duty-table")
             .unwrap();
         let mut rows = table.lines().skip(3);
+
         for duty in Duty::ALL {
             let (maker, checker) = duty.roles();
             let alone = if checker.is_none() { role(maker) } else { "-" };
@@ -96,6 +97,7 @@ mod tests {
                 checker.map_or("-", role)
             );
             assert_eq!(rows.next(), Some(row.as_str()));
+
             for maker in Role::ALL {
                 let decided = duty.decide(maker);
                 assert_eq!(
@@ -109,6 +111,7 @@ mod tests {
                 );
             }
         }
+
         assert_eq!(rows.next(), Some(""), "every row has a duty");
     }
 }

@@ -195,6 +195,7 @@ impl Limits {
                 reason: "too many rules",
             });
         }
+
         for (n, rule) in rules.iter().enumerate() {
             let same = |other: &&Rule| key(other) == key(rule);
             let reason = if rules[..n].iter().any(|other| same(&other)) {
@@ -206,6 +207,7 @@ impl Limits {
                 return Err(InvalidRule { rule: n, reason });
             }
         }
+
         Ok(Self(rules))
     }
 
@@ -222,10 +224,12 @@ impl Limits {
         if request.amount.minor <= 0 {
             return Decision::Denied(MakerDenial::Amount);
         }
+
         let requested = (request.business, request.channel, request.amount.currency);
         let Some(rule) = self.0.iter().find(|rule| key(rule) == requested) else {
             return Decision::Denied(MakerDenial::NoRule);
         };
+
         let Some(tier) = rule
             .tiers
             .iter()
@@ -233,9 +237,11 @@ impl Limits {
         else {
             return Decision::Denied(MakerDenial::AboveLimit);
         };
+
         if maker.role < tier.maker {
             return Decision::Denied(MakerDenial::RoleTooLow);
         }
+
         let today = used_today_minor.max(0).saturating_add(request.amount.minor);
         if tier.exempt_role.is_some_and(|alone| maker.role >= alone)
             && today <= rule.exempt_daily_minor
@@ -262,6 +268,7 @@ pub fn check(needed: Role, maker: &Officer, checker: &Officer) -> Result<(), Che
     if checker.role < Role::HeadOffice && maker.branch != checker.branch {
         return Err(CheckerDenial::OtherBranch);
     }
+
     Ok(())
 }
 
@@ -276,6 +283,7 @@ fn validate_rule(rule: &Rule) -> Option<&'static str> {
     if rule.exempt_daily_minor < 0 {
         return Some("the daily limit must not be negative");
     }
+
     for tier in &rule.tiers {
         if tier.up_to_minor <= 0 {
             return Some("tier limits must be positive");
@@ -287,16 +295,19 @@ fn validate_rule(rule: &Rule) -> Option<&'static str> {
             return Some("the role exempt from approval must not rank below the maker role");
         }
     }
+
     for pair in rule.tiers.windows(2) {
         let [low, high] = pair else { continue };
         if high.up_to_minor <= low.up_to_minor {
             return Some("tier limits must be strictly increasing");
         }
+
         // A larger amount must never have weaker requirements.
         let alone = |tier: &Tier| tier.exempt_role.map_or(usize::MAX, |role| role as usize);
         if high.maker < low.maker || high.checker < low.checker || alone(high) < alone(low) {
             return Some("role requirements must not decrease with the amount");
         }
     }
+
     None
 }

@@ -187,12 +187,14 @@ impl UnitDay {
         if let Some(day) = self.closing() {
             return Err(DayError::StillClosing(day));
         }
+
         if self.open > today {
             return Err(DayError::Ahead {
                 open: self.open,
                 today,
             });
         }
+
         let day = self.open;
         self.open = day.tomorrow().map_err(|_| DayError::EndOfCalendar(day))?;
         self.closing = Some(Closing {
@@ -212,6 +214,7 @@ impl UnitDay {
         if boundaries.len() >= RANGES_MAX || !boundaries.is_sorted_by(|a, b| a < b) {
             return Err(DayError::InvalidRanges);
         }
+
         let afters = std::iter::once(None).chain(boundaries.iter().copied().map(Some));
         let throughs = boundaries.iter().copied().map(Some).chain([None]);
         let range = |(after, through)| Range {
@@ -221,6 +224,7 @@ impl UnitDay {
             done: false,
         };
         closing.ranges = afters.zip(throughs).map(range).collect();
+
         Ok(())
     }
 
@@ -231,8 +235,10 @@ impl UnitDay {
 
     /// Returns the next slice of a range; `None` if it is complete or no step is running.
     pub fn next_slice(&self, range: usize) -> Option<SliceId> {
-        let (day, closing) = (self.closing()?, self.closing.as_ref()?);
-        let (step, now) = (closing.step?, closing.ranges.get(range)?);
+        let day = self.closing()?;
+        let closing = self.closing.as_ref()?;
+        let step = closing.step?;
+        let now = closing.ranges.get(range)?;
         let after = now.cursor.or(now.after);
         (!now.done).then_some(SliceId {
             day,
@@ -248,6 +254,7 @@ impl UnitDay {
         if self.next_slice(slice.range) != Some(slice) {
             return Err(DayError::Stale);
         }
+
         let closing = self.closing.as_mut().ok_or(DayError::Stale)?;
         let range = closing.ranges.get_mut(slice.range).ok_or(DayError::Stale)?;
         match extent {
@@ -260,12 +267,14 @@ impl UnitDay {
                 range.cursor = Some(account);
             }
         }
+
         if closing.ranges.iter().all(|range| range.done) {
             closing.step = Step::ALL
                 .into_iter()
                 .find(|step| Some(*step) > closing.step);
             closing.ranges.clear();
         }
+
         Ok(())
     }
 
@@ -280,6 +289,7 @@ impl UnitDay {
         if !imbalances.is_empty() {
             return Err(DayError::Unbalanced(imbalances));
         }
+
         self.closing = None;
         Ok(day)
     }

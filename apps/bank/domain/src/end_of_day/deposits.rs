@@ -103,6 +103,7 @@ pub fn accrue(
     if rows.len() > ACCOUNTS_PER_SLICE_MAX {
         return Err(for_account(first)(ProcessingError::SliceTooLarge));
     }
+
     let mut slice = DepositSlice::default();
     let mut accruals = AccrualTotals::default();
     let paid_on = tomorrow(day)
@@ -119,6 +120,7 @@ pub fn accrue(
         );
         slice.states.push((row.account_ref.account, outcome.state));
     }
+
     slice.postings.extend(
         accruals
             .postings(ledger, day, first)
@@ -143,6 +145,7 @@ pub fn close(
         .map_err(for_account(account))?;
     let mut accruals = AccrualTotals::default();
     row.add_accruals(&closed.state, &mut accruals);
+
     let mut postings = accruals
         .postings(ledger, on, account)
         .map_err(for_account(account))?;
@@ -153,6 +156,7 @@ pub fn close(
     for posting in &mut postings {
         posting.key.part += INTRADAY_PART;
     }
+
     Ok(DepositSlice {
         states: vec![(account, closed.state)],
         postings,
@@ -186,6 +190,7 @@ impl DepositRow<'_> {
         if until != day {
             return Err(ProcessingError::UnprocessedDays { until });
         }
+
         let start = || Accrual::open(self.opening, self.currency);
         Ok(self
             .state
@@ -210,6 +215,7 @@ impl DepositRow<'_> {
             .state
             .as_ref()
             .map_or([self.opening.carried_minor, 0, 0], booked);
+
         let kinds = [
             AccrualKind::DepositInterest,
             AccrualKind::OverdraftInterest,
@@ -243,16 +249,19 @@ impl DepositRow<'_> {
             let (accrual, settled) = self.recompute(tomorrow(day)?, history, posted)?;
             return self.outcome(day, accrual, settled, &resolved);
         }
+
         let mut accrual = self.accrual_at(day)?;
         accrual.advance(
             tomorrow(day)?,
             Money::new(self.balance_minor, self.currency),
             &resolved,
         )?;
+
         let mut settled = self.settled_before();
         if self.terms.settlement.next(day)? == Some(day) {
             settled = settled.plus(&accrual.settle(day, &resolved)?)?;
         }
+
         self.outcome(day, accrual, settled, &resolved)
     }
 
@@ -276,6 +285,7 @@ impl DepositRow<'_> {
                     .balance_minor
                     .checked_sub(last)
                     .ok_or(ProcessingError::OutOfRange)?;
+
                 Self {
                     balance_minor,
                     ..self.clone()
@@ -284,6 +294,7 @@ impl DepositRow<'_> {
             }
             None => (self.accrual_at(on)?, self.settled_before()),
         };
+
         let last = accrual.close(on, &resolved)?;
         self.outcome(on, accrual, settled.plus(&last)?, &resolved)
     }
@@ -303,6 +314,7 @@ impl DepositRow<'_> {
         };
         let booked_minor = booked(settled.interest_minor, accrual.value(day, resolved)?)?;
         let booked_overdraft_minor = booked(settled.overdraft_minor, accrual.overdraft())?;
+
         Ok(DayOutcome {
             state: DepositState {
                 accrual,
@@ -331,10 +343,12 @@ impl DepositRow<'_> {
             &history.terms,
             posted,
         )?;
+
         let mut settled = Totals::default();
         for one in &replayed.settled {
             settled = settled.plus(one)?;
         }
+
         // The replayed balance includes all capitalized interest; the account only has what was settled so
         // far.
         let adjustment = if self.terms.compounds {
@@ -346,6 +360,7 @@ impl DepositRow<'_> {
             .balance_minor
             .checked_add(adjustment)
             .ok_or(ProcessingError::OutOfRange)?;
+
         if replayed.balance.minor != expected {
             let movements_minor = replayed.balance.minor.saturating_sub(adjustment);
             return Err(ProcessingError::BalanceMismatch {
@@ -353,6 +368,7 @@ impl DepositRow<'_> {
                 balance_minor: self.balance_minor,
             });
         }
+
         Ok((replayed.accrual, settled))
     }
 
@@ -367,6 +383,7 @@ impl DepositRow<'_> {
         if settled == Totals::default() {
             return Ok(Vec::new());
         }
+
         let to = match &self.paid_to {
             _ if self.terms.compounds => &self.account_ref,
             Some(payee) => payee,
@@ -391,7 +408,9 @@ impl DepositRow<'_> {
                 });
             }
         };
-        let (interest, tax) = (money(settled.interest_minor), money(settled.tax_minor));
+
+        let interest = money(settled.interest_minor);
+        let tax = money(settled.tax_minor);
         let paid = ledger.lines(
             Event::DepositInterestSettled,
             Leg::of(&self.account_ref),
@@ -399,19 +418,24 @@ impl DepositRow<'_> {
             interest,
         )?;
         post(PostingKind::Interest, 0, paid);
+
         let mut withheld =
             ledger.lines(Event::InterestTaxWithheld, Leg::of(to), Leg::of(to), tax)?;
+
         // Debit the payout account but attribute the tax to this account.
         if let Some(line) = withheld.get_mut(1) {
             line.account = Some(self.account_ref.account);
         }
+
         post(PostingKind::InterestTax, 0, withheld);
-        let (own, owed) = (Leg::of(&self.account_ref), money(settled.overdraft_minor));
+        let own = Leg::of(&self.account_ref);
+        let owed = money(settled.overdraft_minor);
         post(
             PostingKind::Interest,
             1,
             ledger.lines(Event::OverdraftInterestSettled, Leg::of(to), own, owed)?,
         );
+
         Ok(postings)
     }
 }
@@ -442,6 +466,7 @@ impl Totals {
             tax_minor: tax.minor,
             overdraft_minor: overdraft.minor,
         };
+
         self.combine(other, i64::checked_add)
     }
 
@@ -454,7 +479,7 @@ impl Totals {
         let net = self
             .interest_minor
             .checked_sub(self.tax_minor)
-            .and_then(|it| it.checked_sub(self.overdraft_minor));
+            .and_then(|net| net.checked_sub(self.overdraft_minor));
         net.ok_or(ProcessingError::OutOfRange)
     }
 }

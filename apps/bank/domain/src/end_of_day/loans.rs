@@ -90,6 +90,7 @@ pub fn close_day(
     if rows.len() > ACCOUNTS_PER_SLICE_MAX {
         return Err(for_account(first)(ProcessingError::SliceTooLarge));
     }
+
     let mut slice = LoanSlice::default();
     let mut accruals = AccrualTotals::default();
     for row in due {
@@ -99,6 +100,7 @@ pub fn close_day(
         slice.states.push((row.account_ref.account, state));
         slice.postings.extend(repayment);
     }
+
     slice.postings.extend(
         accruals
             .postings(ledger, day, first)
@@ -125,9 +127,11 @@ impl LoanRow {
         let agreement = self.agreement.on(day, posted)?;
         state.begin_day(&agreement, day)?;
         state.reprice(&self.agreement, day, posted)?;
+
         let repayment = self.collect(day, &mut state, available, ledger)?;
         state.bill(&agreement, day, posted)?;
         state.end_day(&agreement, day)?;
+
         let before = state.booked;
         state.assess(&agreement, day, risk, posted)?;
         state.adjust_due_dates(&agreement, holidays)?;
@@ -151,6 +155,7 @@ impl LoanRow {
             let change = now.checked_sub(before).ok_or(ProcessingError::OutOfRange)?;
             accruals.add(accrual, &self.account_ref, self.currency, change);
         }
+
         Ok((state, repayment))
     }
 
@@ -164,16 +169,19 @@ impl LoanRow {
         let Some(source) = &self.repaid_from else {
             return Ok(None);
         };
+
         let Some(balance) = available
             .get_mut(&source.account)
             .filter(|minor| **minor > 0)
         else {
             return Ok(None);
         };
+
         let allocation = state.pay(&self.agreement, day, *balance)?;
         if allocation.paid.is_empty() {
             return Ok(None);
         }
+
         *balance = allocation.unallocated_minor;
         let lines = self.repayment(source, &allocation.paid, ledger)?;
         let key = PostingKey {
@@ -182,6 +190,7 @@ impl LoanRow {
             account: self.account_ref.account,
             part: 0,
         };
+
         Ok(Some(Posting {
             key,
             booked_on: day,
@@ -200,10 +209,8 @@ impl LoanRow {
     ) -> Result<Vec<Posting>, ProcessingError> {
         let outstanding = self.state.outstanding_minor()?;
         let mut postings = self.final_accruals(on, outstanding, ledger)?;
-        let (own, amount) = (
-            Leg::of(&self.account_ref),
-            Money::new(outstanding, self.currency),
-        );
+        let own = Leg::of(&self.account_ref);
+        let amount = Money::new(outstanding, self.currency);
         let lines = ledger.lines(Event::LoanWrittenOff, own, own, amount)?;
         let key = PostingKey {
             day: on,
@@ -218,6 +225,7 @@ impl LoanRow {
             text: None,
             lines,
         });
+
         Ok(postings)
     }
 
@@ -233,6 +241,7 @@ impl LoanRow {
                 until: self.state.until,
             });
         }
+
         let mut interest_paid = self.state.dues.iter().map(|due| due.interest_paid_minor);
         let interest_paid = interest_paid
             .try_fold(0_i64, i64::checked_add)
@@ -262,6 +271,7 @@ impl LoanRow {
                 now.checked_sub(before).ok_or(ProcessingError::OutOfRange)?,
             );
         }
+
         accruals.postings(ledger, on, self.account_ref.account)
     }
 
@@ -290,6 +300,7 @@ impl LoanRow {
             minors.fold(0_i64, i64::saturating_add)
         };
         let mut lines = Vec::new();
+
         for (event, kinds) in [
             (
                 Event::PenaltyPaid,
@@ -312,6 +323,7 @@ impl LoanRow {
             };
             lines.extend(ledger.lines(event, leg(source), leg(&self.account_ref), amount)?);
         }
+
         Ok(lines)
     }
 }

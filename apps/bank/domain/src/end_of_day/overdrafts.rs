@@ -31,6 +31,7 @@ impl Overdraft {
         if balance_minor >= 0 {
             return Ok(None);
         }
+
         let since = before.map_or(day, |before| before.since);
         let class = risk.classes.overdraft(days_overdue(since, day));
         let owed_minor = balance_minor.checked_neg().ok_or(RuleError::OutOfRange)?;

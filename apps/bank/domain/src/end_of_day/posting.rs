@@ -169,10 +169,13 @@ impl PostingRules<'_> {
         if amount.minor == 0 {
             return Ok(Vec::new());
         }
-        let (from, to) = (&debit.account_ref.entity, &credit.account_ref.entity);
+
+        let from = &debit.account_ref.entity;
+        let to = &credit.account_ref.entity;
         if from.member != to.member {
             return Err(ProcessingError::OtherMember);
         }
+
         let positive = if amount.minor < 0 {
             amount
                 .checked_neg()
@@ -189,6 +192,7 @@ impl PostingRules<'_> {
                 positive,
             )
         };
+
         let [left, _] = at(debit)?;
         let [_, right] = at(credit)?;
         let mut lines = vec![
@@ -201,6 +205,7 @@ impl PostingRules<'_> {
                 entry: right,
             },
         ];
+
         if from != to {
             let code = self.chart.for_purpose(Purpose::Interbranch);
             for (entity, side) in [(from, Side::Credit), (to, Side::Debit)] {
@@ -216,11 +221,13 @@ impl PostingRules<'_> {
                 });
             }
         }
+
         if amount.minor < 0 {
             for line in &mut lines {
                 line.entry.side = opposite(line.entry.side);
             }
         }
+
         Ok(lines)
     }
 }
@@ -300,12 +307,15 @@ impl AccrualTotals {
                 entity,
                 product,
             };
+
             let mut lines =
                 ledger.lines(event, Leg::of(&account_ref), Leg::of(&account_ref), amount)?;
+
             // Aggregated lines have no customer account.
             for line in &mut lines {
                 line.account = None;
             }
+
             if !lines.is_empty() {
                 let key = PostingKey {
                     day,
@@ -322,6 +332,7 @@ impl AccrualTotals {
                 });
             }
         }
+
         Ok(postings)
     }
 }

@@ -51,13 +51,15 @@ impl Debtor {
         ledger: PostingRules<'_>,
     ) -> Result<(Vec<i64>, Vec<Posting>), ProcessingError> {
         let mut left = self.available_minor.max(0);
-        let (mut paid, mut postings) = (Vec::with_capacity(self.items.len()), Vec::new());
+        let mut paid = Vec::with_capacity(self.items.len());
+        let mut postings = Vec::new();
         for (part, item) in (run.first_part..).zip(&self.items) {
             let minor = left.min(item.open_minor);
             left -= minor;
             paid.push(minor);
             if minor > 0 {
-                let (amount, own) = (Money::new(minor, self.currency), Leg::of(&self.account_ref));
+                let amount = Money::new(minor, self.currency);
+                let own = Leg::of(&self.account_ref);
                 let kind = PostingKind::Collection;
                 postings.push(Posting {
                     key: PostingKey {
@@ -73,6 +75,7 @@ impl Debtor {
                 });
             }
         }
+
         Ok((paid, postings))
     }
 }
@@ -88,6 +91,7 @@ pub fn month_fee(
     if day != day.last_of_month() {
         return Ok(None);
     }
+
     let amount = Money::new(FeeEvent::Month.scheduled_fee(fees)?, currency);
     fee_receivable(
         day,
@@ -137,6 +141,7 @@ fn fee_receivable(
         account: account_ref.account,
         part: 0,
     };
+
     let posting = Posting {
         key,
         booked_on: day,
@@ -144,5 +149,6 @@ fn fee_receivable(
         text: Some(text),
         lines,
     };
+
     Ok((!posting.lines.is_empty()).then_some(posting))
 }

@@ -100,6 +100,7 @@ pub fn accrue(
     if deposits.len() > ACCOUNTS_PER_SLICE_MAX {
         return Err(for_account(first)(ProcessingError::SliceTooLarge));
     }
+
     let mut slice = TimeSlice::default();
     let mut accruals = AccrualTotals::default();
     for deposit in deposits {
@@ -112,6 +113,7 @@ pub fn accrue(
             deposit.holding.currency(),
             accrual,
         );
+
         if let Some((next, postings)) = deposit
             .process_maturity(day, (posted, holidays), ledger)
             .map_err(for_account(deposit.account_ref.account))?
@@ -120,6 +122,7 @@ pub fn accrue(
             slice.postings.extend(postings);
         }
     }
+
     slice.postings.extend(
         accruals
             .postings(ledger, day, first)
@@ -195,6 +198,7 @@ fn accrued(
             if next <= deposit.opened {
                 return Ok(0);
             }
+
             // Assume valid notice for the full balance.
             let given = next
                 .checked_sub(i64::from(terms.notice_days).days())
@@ -205,6 +209,7 @@ fn accrued(
                 withdraws: next,
                 minor,
             };
+
             let rates = NoticeRates {
                 notice: rate.on(day, posted)?,
                 current: current_rate.on(day, posted)?,
@@ -252,6 +257,7 @@ impl TimeDeposit<'_> {
         let ProductKind::FixedTerm { business_days, .. } = kind else {
             return Err(ProcessingError::ProductMismatch);
         };
+
         let term = deposit.adjust_maturity(*business_days, holidays)?;
         let is_due = deposit.maturity()? <= on || term.maturity()? <= on;
         Ok(is_due.then_some(term))
@@ -278,11 +284,13 @@ impl TimeDeposit<'_> {
         let Some(deposit) = self.due(self.kind, on, holidays)? else {
             return Ok(None);
         };
+
         let (Holding::FixedTerm { renews, .. }, ProductKind::FixedTerm { rates, tax, .. }) =
             (&self.holding, self.kind)
         else {
             return Err(ProcessingError::ProductMismatch);
         };
+
         if deposit.maturity()? > on {
             return Ok(Some((
                 Some(Holding::FixedTerm {
@@ -292,6 +300,7 @@ impl TimeDeposit<'_> {
                 Vec::new(),
             )));
         }
+
         // Override any previously adjusted maturity date.
         let deposit = FixedDeposit {
             ends: Some(on),
@@ -306,6 +315,7 @@ impl TimeDeposit<'_> {
             interest_minor,
             tax_minor,
         };
+
         if !renews {
             let principal = deposit.principal.minor;
             return Ok(Some((
@@ -313,6 +323,7 @@ impl TimeDeposit<'_> {
                 self.payout_postings(&payout, &self.paid_to, principal, ledger)?,
             )));
         }
+
         let net = interest_minor
             .checked_sub(tax_minor)
             .ok_or(ProcessingError::OutOfRange)?;
@@ -367,6 +378,7 @@ impl TimeDeposit<'_> {
                     notice: rate.on(on, posted)?,
                     current: current_rate.on(on, posted)?,
                 };
+
                 // A notice for a later day stays active.
                 let (todays, later) = if notice.is_some_and(|notice| notice.withdraws == on) {
                     (notice, None)
@@ -374,6 +386,7 @@ impl TimeDeposit<'_> {
                     (None, notice)
                 };
                 let (earned, rest) = deposit.withdraw(terms, minor, on, todays.as_ref(), rates)?;
+
                 (
                     earned,
                     Holding::Notice {
@@ -385,6 +398,7 @@ impl TimeDeposit<'_> {
             }
             _ => return Err(ProcessingError::ProductMismatch),
         };
+
         let interest_minor = earned.interest_minor()?;
         let tax_minor = withholding_tax(interest_minor, tax, on, posted)?;
         let rest = Some(rest).filter(|rest| rest.principal().minor > 0);
@@ -397,6 +411,7 @@ impl TimeDeposit<'_> {
             interest_minor,
             tax_minor,
         };
+
         postings.extend(self.payout_postings(&payout, &self.paid_to, minor, ledger)?);
         Ok(Withdrawal {
             earned,
@@ -430,10 +445,12 @@ impl TimeDeposit<'_> {
             self.holding.currency(),
             change,
         );
+
         let mut postings = accruals.postings(ledger, on, self.account_ref.account)?;
         for posting in &mut postings {
             posting.key.part += INTRADAY_PART;
         }
+
         Ok(postings)
     }
 
@@ -458,10 +475,12 @@ impl TimeDeposit<'_> {
             Leg::of(to),
             money(payout.tax_minor),
         )?;
+
         // Debit the payout account but attribute the tax to this account.
         if let Some(line) = tax.get_mut(1) {
             line.account = Some(self.account_ref.account);
         }
+
         let of_kind: [(PostingKind, Vec<Line>); 3] = [
             (
                 PostingKind::Interest,
@@ -483,6 +502,7 @@ impl TimeDeposit<'_> {
                 )?,
             ),
         ];
+
         let posting = |(kind, lines)| {
             let key = PostingKey {
                 day: payout.key_day,
@@ -498,6 +518,7 @@ impl TimeDeposit<'_> {
                 lines,
             }
         };
+
         Ok(of_kind
             .into_iter()
             .filter(|(_, lines)| !lines.is_empty())

@@ -30,7 +30,7 @@ impl Code {
     /// Parses a four- or six-digit code.
     pub fn parse(text: &str) -> Result<Self, ChartError> {
         let digits = text.len() == HEADING_DIGITS || text.len() == POSTING_DIGITS;
-        let plain = text.bytes().all(|b| b.is_ascii_digit()) && !text.starts_with('0');
+        let plain = text.bytes().all(|byte| byte.is_ascii_digit()) && !text.starts_with('0');
         match text.parse() {
             Ok(number) if digits && plain => Ok(Self(number)),
             _ => Err(ChartError::Code(
@@ -253,7 +253,9 @@ impl Chart {
         if list.len() > ACCOUNTS_MAX {
             return Err(ChartError::TooMany);
         }
-        let (mut accounts, mut purposes) = (BTreeMap::new(), BTreeMap::new());
+
+        let mut accounts = BTreeMap::new();
+        let mut purposes = BTreeMap::new();
         for account in list {
             let code = account.code;
             if let Some(purpose) = account.purpose
@@ -261,10 +263,12 @@ impl Chart {
             {
                 return Err(ChartError::Purpose(purpose));
             }
+
             if accounts.insert(code, account).is_some() {
                 return Err(ChartError::Duplicate(code));
             }
         }
+
         let chart = Self { accounts, purposes };
         chart.check()?;
         Ok(chart)
@@ -284,12 +288,14 @@ impl Chart {
             if account.name.trim().is_empty() || account.english.trim().is_empty() {
                 return Err(ChartError::Name(*code));
             }
+
             let Some(parent) = code.parent() else {
                 if !with_children.contains(code) {
                     return Err(ChartError::NoChild(*code));
                 }
                 continue;
             };
+
             let heading = self
                 .accounts
                 .get(&parent)
@@ -297,10 +303,12 @@ impl Chart {
             if heading.class != account.class {
                 return Err(ChartError::Class(*code));
             }
+
             if heading.normal != account.normal {
                 return Err(ChartError::Normal(*code));
             }
         }
+
         match Purpose::ALL
             .into_iter()
             .find(|purpose| !self.purposes.contains_key(purpose))

@@ -266,6 +266,7 @@ impl Mapping {
                 Err(MappingError::Code(code))
             }
         };
+
         for product in tables.products {
             [product.principal, product.accrued, product.result]
                 .into_iter()
@@ -274,15 +275,18 @@ impl Mapping {
                 return Err(MappingError::DuplicateProduct(duplicate.class));
             }
         }
+
         for row in tables.events {
             for leg in [row.debit, row.credit] {
                 if let Leg::Fixed(code) = leg {
                     postable(code)?;
                 }
             }
+
             if row.debit == row.credit {
                 return Err(MappingError::SameSides(row.event));
             }
+
             if mapping
                 .events
                 .insert(row.event, (row.debit, row.credit))
@@ -291,6 +295,7 @@ impl Mapping {
                 return Err(MappingError::Event(row.event));
             }
         }
+
         match Event::ALL
             .into_iter()
             .find(|event| !mapping.events.contains_key(event))
@@ -317,6 +322,7 @@ impl Mapping {
         if class(standard)? != class(replacement)? {
             return Err(MappingError::Code(replacement));
         }
+
         // In-transit amounts are found by these codes; an override would hide them.
         let clears = [
             Purpose::InTransit,
@@ -324,16 +330,19 @@ impl Mapping {
             Purpose::Intermember,
             Purpose::Clearing,
         ];
+
         if let Some(code) = clears
-            .map(|p| chart.for_purpose(p))
+            .map(|purpose| chart.for_purpose(purpose))
             .into_iter()
-            .find(|c| [standard, replacement].contains(c))
+            .find(|character| [standard, replacement].contains(character))
         {
             return Err(MappingError::Code(code));
         }
+
         if self.overrides.len() >= OVERRIDES_MAX {
             return Err(MappingError::TooMany);
         }
+
         self.overrides
             .insert((member, branch, standard), replacement);
         Ok(())
@@ -351,6 +360,7 @@ impl Mapping {
         if amount.minor <= 0 {
             return Err(MappingError::Amount);
         }
+
         let (debit, credit) = self.events.get(&event).ok_or(MappingError::Event(event))?;
         let of = |class: &ProductClass| {
             self.products
@@ -374,6 +384,7 @@ impl Mapping {
                 amount,
             })
         };
+
         Ok([entry(*debit, Side::Debit)?, entry(*credit, Side::Credit)?])
     }
 

@@ -119,12 +119,14 @@ impl TrialBalance {
                     code: entry.code,
                 });
             }
+
             if entry.amount.minor <= 0 {
                 return Err(TrialError::Amount {
                     entity: entity(),
                     code: entry.code,
                 });
             }
+
             let line = trial
                 .lines
                 .entry((entity(), entry.amount.currency, entry.code))
@@ -134,6 +136,7 @@ impl TrialBalance {
                 Side::Credit => line.credits += i128::from(entry.amount.minor),
             }
         }
+
         Ok(trial)
     }
 
@@ -149,10 +152,8 @@ impl TrialBalance {
     /// Postings sum to zero, so an entity's imbalance is its position against the others: a branch holds it
     /// with its member's desk, and each desk with the centre. A real imbalance remains at the centre.
     pub fn clear(&mut self, chart: &Chart, centre: &Centre) {
-        let (branches, members) = (
-            chart.for_purpose(Purpose::Interbranch),
-            chart.for_purpose(Purpose::Intermember),
-        );
+        let branches = chart.for_purpose(Purpose::Interbranch);
+        let members = chart.for_purpose(Purpose::Intermember);
         let mut owed: BTreeMap<(BookingEntity, Currency, Code), i128> = BTreeMap::new();
         for Imbalance {
             entity,
@@ -171,6 +172,7 @@ impl TrialBalance {
                 }
             }
         }
+
         for (key, minor) in owed.into_iter().filter(|(_, minor)| *minor != 0) {
             let turnover = Turnover {
                 debits: minor.max(0),
@@ -195,6 +197,7 @@ impl TrialBalance {
                     .or_default() += turnover.balance();
             }
         }
+
         positions.retain(|_, minor| *minor != 0);
         positions
     }
@@ -212,6 +215,7 @@ impl TrialBalance {
         for (entity, currency, _, turnover) in self.lines() {
             *sums.entry((entity, currency)).or_default() += turnover.balance();
         }
+
         let unbalanced = sums
             .into_iter()
             .filter(|(_, difference_minor)| *difference_minor != 0);
@@ -240,6 +244,7 @@ impl TrialBalance {
                     balance_minor: turnover.balance(),
                 }
             };
+
         abnormal.map(to_balance).collect()
     }
 
@@ -253,6 +258,7 @@ impl TrialBalance {
                 .or_default()
                 .add(turnover);
         }
+
         headings
     }
 
@@ -265,6 +271,7 @@ impl TrialBalance {
                 *classes.entry(key).or_default() += turnover.balance();
             }
         }
+
         classes
     }
 

@@ -46,7 +46,9 @@ pub fn total(chart: &Chart, entries: &[Entry]) -> Result<Money, VoucherError> {
         .first()
         .filter(|_| (2..=ENTRIES_MAX).contains(&entries.len()));
     let currency = first.ok_or(VoucherError::Count)?.amount.currency;
-    let (mut debits, mut credits) = (0_i64, 0_i64);
+    let mut debits = 0_i64;
+    let mut credits = 0_i64;
+
     for Entry {
         code, side, amount, ..
     } in entries
@@ -58,6 +60,7 @@ pub fn total(chart: &Chart, entries: &[Entry]) -> Result<Money, VoucherError> {
         if amount.minor <= 0 {
             return Err(VoucherError::Amount);
         }
+
         let sum = if *side == Side::Debit {
             &mut debits
         } else {
@@ -67,6 +70,7 @@ pub fn total(chart: &Chart, entries: &[Entry]) -> Result<Money, VoucherError> {
             .checked_add(amount.minor)
             .ok_or(VoucherError::TooLarge)?;
     }
+
     if debits == credits {
         Ok(Money::new(debits, currency))
     } else {
@@ -86,7 +90,8 @@ fn check_manual_posting(chart: &Chart, code: Code) -> Result<(), VoucherError> {
     match &account.subledger {
         None => Ok(()),
         Some(subledger) => {
-            let (name, subledger) = (account.english.clone(), subledger.clone());
+            let name = account.english.clone();
+            let subledger = subledger.clone();
             Err(VoucherError::ControlAccount {
                 code,
                 name,

@@ -21,12 +21,14 @@ pub fn closing_entries(chart: &Chart, trial: &TrialBalance) -> Result<Vec<Vec<En
             .is_some_and(|account| matches!(account.class, Class::Income | Class::Expense))
     };
     let mut results: BTreeMap<(&BookingEntity, Currency), BTreeMap<Code, i128>> = BTreeMap::new();
+
     for (entity, currency, code, turnover) in trial.lines().filter(|line| is_profit_or_loss(line.2))
     {
         let balances = results.entry((entity, currency)).or_default();
         *balances.entry(code).or_default() -= turnover.balance();
         *balances.entry(retained).or_default() += turnover.balance();
     }
+
     let mut postings = Vec::with_capacity(results.len());
     for ((entity, currency), balances) in results {
         let mut entries = Vec::with_capacity(balances.len());
@@ -40,9 +42,11 @@ pub fn closing_entries(chart: &Chart, trial: &TrialBalance) -> Result<Vec<Vec<En
                 amount: Money::new(minor, currency),
             });
         }
+
         if !entries.is_empty() {
             postings.push(entries);
         }
     }
+
     Ok(postings)
 }

@@ -54,18 +54,23 @@ impl FromStr for IsoDateTime {
         let (whole, fraction) = time
             .split_once('.')
             .map_or((time, None), |(w, f)| (w, Some(f)));
+
         if !matches_pattern(whole, "00:00:00")
-            || fraction.is_some_and(|f| !(1..=9).contains(&f.len()) || !digits(f))
+            || fraction
+                .is_some_and(|fraction| !(1..=9).contains(&fraction.len()) || !digits(fraction))
         {
             return Err(InvalidDateTime);
         }
+
         let time = time
             .parse::<jiff::civil::Time>()
             .map_err(|_| InvalidDateTime)?;
+
         // jiff accepts leap seconds, but XML Schema does not.
         if whole.ends_with(":60") {
             return Err(InvalidDateTime);
         }
+
         Ok(Self {
             civil: date.to_datetime(time),
             offset_minutes: parse_offset(zone)?,
@@ -104,6 +109,7 @@ fn parse_offset(text: &str) -> Result<Option<i16>, InvalidDateTime> {
     if text == "Z" {
         return Ok(Some(0));
     }
+
     let (sign, clock) = match text.split_at(1) {
         ("+", clock) => (1, clock),
         ("-", clock) => (-1, clock),
@@ -112,8 +118,10 @@ fn parse_offset(text: &str) -> Result<Option<i16>, InvalidDateTime> {
     if !matches_pattern(clock, "00:00") {
         return Err(InvalidDateTime);
     }
+
     let number = |text: &str| text.parse::<i16>().map_err(|_| InvalidDateTime);
-    let (hours, minutes) = (number(&clock[..2])?, number(&clock[3..])?);
+    let hours = number(&clock[..2])?;
+    let minutes = number(&clock[3..])?;
     let offset = hours * 60 + minutes;
     if minutes < 60 && offset <= OFFSET_MINUTES_MAX {
         Ok(Some(sign * offset))
@@ -123,7 +131,7 @@ fn parse_offset(text: &str) -> Result<Option<i16>, InvalidDateTime> {
 }
 
 fn digits(text: &str) -> bool {
-    text.bytes().all(|b| b.is_ascii_digit())
+    text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Matches `text` against a pattern in which `0` stands for any digit.

@@ -73,6 +73,7 @@ impl DateWindow {
                 self.days_ahead_max
             )
         };
+
         (ahead > self.days_ahead_max).then(|| (MessageErrorCode::DateTooFar, detail()))
     }
 }

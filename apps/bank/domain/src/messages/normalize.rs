@@ -31,6 +31,7 @@ pub(crate) fn normalize(element: &mut Element, content: Content) {
             let Some(part) = parts.iter().find(|part| *part.name == *child.name) else {
                 return true;
             };
+
             normalize(child, part.content);
             let is_blank = child.children.is_empty() && child.text.trim().is_empty();
             !(is_blank
@@ -62,9 +63,11 @@ fn date_time(text: &str) -> String {
     {
         return format!("{next}T00:00:00{rest}");
     }
+
     let Some((whole, rest)) = text.split_once('.') else {
         return text.to_owned();
     };
+
     let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
     format!(
         "{whole}.{}{}",

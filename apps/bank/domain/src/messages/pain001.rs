@@ -258,6 +258,7 @@ pub fn read(bytes: &[u8], window: DateWindow) -> Result<Initiation, MessageError
     if let Some(errors) = validation.take(Scope::Message) {
         return Err(errors);
     }
+
     let name = if document.namespace == NAMESPACE {
         NAME
     } else {
@@ -290,6 +291,7 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
                 scope,
             });
         }
+
         let day = batch
             .child("ReqdExctnDt")
             .and_then(|choice| read_execution(choice).ok());
@@ -301,11 +303,10 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
                 scope,
             });
         }
+
         if batch.text_at(&["PmtMtd"]) == Some("CHK") {
-            let (code, detail) = (
-                MessageErrorCode::ElementUnsupported,
-                "cheques are not issued".into(),
-            );
+            let code = MessageErrorCode::ElementUnsupported;
+            let detail = "cheques are not issued".into();
             validation.push(MessageError {
                 path: format!("{path}/PmtMtd"),
                 code,
@@ -313,13 +314,15 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
                 scope,
             });
         }
+
         // The debtor's bank receives the file, so it need not be identified.
         if batch
             .child("DbtrAgt")
-            .is_some_and(|agent| Agent::read(agent).is_ok_and(|it| !it.is_anonymous()))
+            .is_some_and(|agent| Agent::read(agent).is_ok_and(|agent| !agent.is_anonymous()))
         {
             validate_agents(batch, &["DbtrAgt"], &path, scope, validation);
         }
+
         for (t, transfer) in batch.children_named("CdtTrfTxInf").enumerate() {
             let path = format!("{path}/CdtTrfTxInf[{}]", t + 1);
             let scope = Scope::Transfer(n, t);
@@ -340,6 +343,7 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
             );
         }
     }
+
     let header = body.child("GrpHdr");
     if let Some(header) = header {
         all.check(
@@ -357,7 +361,8 @@ fn initiation(
     validation: &mut Validation,
 ) -> Result<Initiation, MessageError> {
     let header = required(body, "GrpHdr")?;
-    let (mut instructions, mut rejected) = (Vec::new(), Vec::new());
+    let mut instructions = Vec::new();
+    let mut rejected = Vec::new();
     for (n, batch) in body.children_named("PmtInf").enumerate() {
         match validation.take(Scope::Batch(n)) {
             None => instructions.push(instruction(batch, n, validation)?),
@@ -368,6 +373,7 @@ fn initiation(
             }),
         }
     }
+
     Ok(Initiation {
         name,
         message_id: required_text(header, "MsgId")?,
@@ -383,7 +389,8 @@ fn instruction(
     n: usize,
     validation: &mut Validation,
 ) -> Result<Instruction, MessageError> {
-    let (mut transfers, mut rejected) = (Vec::new(), Vec::new());
+    let mut transfers = Vec::new();
+    let mut rejected = Vec::new();
     for (index, element) in batch.children_named("CdtTrfTxInf").enumerate() {
         match validation.take(Scope::Transfer(n, index)) {
             None => transfers.push(transfer(element)?),
@@ -395,6 +402,7 @@ fn instruction(
             }),
         }
     }
+
     Ok(Instruction {
         id: required_text(batch, "PmtInfId")?,
         batch_booking: batch
@@ -464,6 +472,7 @@ pub fn write(message: &Initiation) -> Result<Vec<u8>, MessageErrors> {
         .optional_text("CtrlSum", sum(&all))
         .push(message.initiating_party.write("InitgPty"))
         .build();
+
     let batches = message
         .instructions
         .iter()
@@ -472,6 +481,7 @@ pub fn write(message: &Initiation) -> Result<Vec<u8>, MessageErrors> {
         .push(header)
         .extend(batches)
         .build();
+
     write_document(NAMESPACE, &SCHEMA, body, |body, validation| {
         validate(body, None, validation)
     })

@@ -167,6 +167,7 @@ pub fn check(root: &Element, schema: &ElementDecl) -> Validation {
         transfer: None,
         validation: Validation::default(),
     };
+
     if *root.name == *schema.name {
         validator.element(root, schema, None);
     } else {
@@ -175,6 +176,7 @@ pub fn check(root: &Element, schema: &ElementDecl) -> Validation {
             format!("the root element is {}", quote(&root.name)),
         );
     }
+
     validator.validation
 }
 
@@ -201,6 +203,7 @@ impl<'a> Validator<'a> {
             (Some(batch), None) => Scope::Batch(batch),
             (None, None) => Scope::Message,
         };
+
         self.validation.push(MessageError {
             path,
             code,
@@ -223,12 +226,14 @@ impl<'a> Validator<'a> {
             TRANSFER => self.transfer = Some(index),
             _ => {}
         }
+
         self.content(element, part.content);
         match part.name {
             BATCH => self.batch = None,
             TRANSFER => self.transfer = None,
             _ => {}
         }
+
         self.path.pop();
     }
 
@@ -239,6 +244,7 @@ impl<'a> Validator<'a> {
                 format!("attribute {}", quote(name)),
             );
         }
+
         if element.currency.is_some()
             && !matches!(
                 content,
@@ -250,6 +256,7 @@ impl<'a> Validator<'a> {
                 "attribute \"Ccy\"".into(),
             );
         }
+
         match content {
             Content::Sequence(parts) => {
                 self.no_text(element);
@@ -280,7 +287,11 @@ impl<'a> Validator<'a> {
     }
 
     fn no_text(&mut self, element: &Element) {
-        if element.text.chars().any(|c| !c.is_whitespace()) {
+        if element
+            .text
+            .chars()
+            .any(|character| !character.is_whitespace())
+        {
             self.report(
                 MessageErrorCode::ElementContent,
                 format!("text {}", quote(element.text.trim())),
@@ -325,6 +336,7 @@ impl<'a> Validator<'a> {
                 );
                 continue;
             };
+
             let part = &parts[at];
             counts[at] += 1;
             if counts[at] > part.max_occurs {
@@ -335,14 +347,17 @@ impl<'a> Validator<'a> {
                 self.report_at(&child.name, MessageErrorCode::ElementRepeated, detail);
                 continue;
             }
+
             if at < reached {
                 let detail = format!("must precede {}", parts[reached].name);
                 self.report_at(&child.name, MessageErrorCode::ElementMisplaced, detail);
             }
+
             reached = reached.max(at);
             let several = part.max_occurs > 1 && !matches!(part.content, Content::Unsupported);
             self.element(child, part, several.then_some(counts[at]));
         }
+
         for (part, count) in parts.iter().zip(counts) {
             if count < part.min_occurs {
                 self.report_at(
@@ -362,6 +377,7 @@ impl<'a> Validator<'a> {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
+
         let [child] = element.children.as_slice() else {
             let code = if element.children.is_empty() {
                 MessageErrorCode::ElementMissing
@@ -370,6 +386,7 @@ impl<'a> Validator<'a> {
             };
             return self.report(code, format!("expected exactly one of {}", names()));
         };
+
         if let Some(part) = parts.iter().find(|part| *part.name == *child.name) {
             self.element(child, part, None);
         } else {

@@ -145,6 +145,7 @@ pub(crate) fn validate_agents(
         let Some(Ok(agent)) = parent.child(name).map(Agent::read) else {
             continue;
         };
+
         let path = format!("{path}/{name}/FinInstnId");
         if agent.is_anonymous() {
             let detail = "the agent has no identifier or name".into();

@@ -47,12 +47,14 @@ impl Value {
         if text.trim().is_empty() {
             return Err((MessageErrorCode::ValueEmpty, "the value is empty".into()));
         }
-        if text.contains(|c| !is_allowed(c)) {
+
+        if text.contains(|character| !is_allowed(character)) {
             return Err((
                 MessageErrorCode::ValuePattern,
                 "a character that XML does not allow".into(),
             ));
         }
+
         match self {
             Self::Text(max) | Self::External(max) => check_length(text, max),
             Self::Code(list) if list.contains(&text) => Ok(()),
@@ -66,7 +68,7 @@ impl Value {
                 "true or false",
             ),
             Self::Count => {
-                let ok = text.len() <= 15 && text.bytes().all(|b| b.is_ascii_digit());
+                let ok = text.len() <= 15 && text.bytes().all(|byte| byte.is_ascii_digit());
                 pattern(ok, text, "1 to 15 digits")
             }
             Self::Decimal => ExactDecimal::parse(text)
@@ -78,7 +80,7 @@ impl Value {
                 .map(|_| ())
                 .map_err(|_| not_a_date(text)),
             Self::Country => {
-                let ok = text.len() == 2 && text.bytes().all(|b| b.is_ascii_uppercase());
+                let ok = text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_uppercase());
                 pattern(ok, text, "two letters of ISO 3166")
             }
             Self::Currency => currency(text).map(|_| ()),
@@ -95,6 +97,7 @@ fn check_length(text: &str, max: usize) -> Result<(), ValueError> {
     if length <= max {
         return Ok(());
     }
+
     Err((
         MessageErrorCode::ValueTooLong,
         format!("{length} characters exceed the limit of {max}"),
@@ -145,6 +148,7 @@ fn iban(text: &str) -> Result<(), ValueError> {
     if !well_formed {
         return Err((MessageErrorCode::ValuePattern, "malformed IBAN".into()));
     }
+
     let (head, body) = text.split_at(4);
     if has_check_digits(&head[2..]) && mod_97(body.bytes().chain(head.bytes())) == 1 {
         Ok(())
@@ -158,7 +162,7 @@ fn iban(text: &str) -> Result<(), ValueError> {
 
 fn bic(text: &str) -> Result<(), ValueError> {
     let b = text.as_bytes();
-    let upper = |b: &u8| b.is_ascii_uppercase() || b.is_ascii_digit();
+    let upper = |byte: &u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
     let well_formed = matches!(b.len(), 8 | 11)
         && b.iter().all(upper)
         && b[4..6].iter().all(u8::is_ascii_uppercase);
@@ -174,7 +178,7 @@ fn bic(text: &str) -> Result<(), ValueError> {
 
 fn lei(text: &str) -> Result<(), ValueError> {
     let b = text.as_bytes();
-    let upper = |b: &u8| b.is_ascii_uppercase() || b.is_ascii_digit();
+    let upper = |byte: &u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
     let well_formed =
         b.len() == 20 && b[..18].iter().all(upper) && b[18..].iter().all(u8::is_ascii_digit);
     if well_formed && has_check_digits(&text[18..]) && mod_97(text.bytes()) == 1 {
@@ -205,7 +209,7 @@ fn mod_97(bytes: impl Iterator<Item = u8>) -> u32 {
 }
 
 fn is_uuid4(text: &str) -> bool {
-    let hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
+    let hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     text.len() == 36
         && text.bytes().enumerate().all(|(at, b)| match at {
             8 | 13 | 18 | 23 => b == b'-',
@@ -225,6 +229,7 @@ pub(crate) fn amount(text: &str, code: &str) -> Result<Money, ValueError> {
             "amount must not be negative".into(),
         ));
     }
+
     let written = number.scale;
     if written > u32::from(currency.decimals()) {
         let detail = format!(
@@ -234,6 +239,7 @@ pub(crate) fn amount(text: &str, code: &str) -> Result<Money, ValueError> {
         );
         return Err((MessageErrorCode::AmountDecimals, detail));
     }
+
     let minor = number
         .at_scale(u32::from(currency.decimals()))
         .and_then(|minor| i64::try_from(minor).ok());
@@ -243,6 +249,7 @@ pub(crate) fn amount(text: &str, code: &str) -> Result<Money, ValueError> {
             format!("{} {currency}", quote(text)),
         )
     })?;
+
     Ok(Money::new(minor, currency))
 }
 
@@ -279,18 +286,18 @@ impl ExactDecimal {
             _ => (false, text),
         };
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        let all_digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
+        let all_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
         if (whole.is_empty() && fraction.is_empty()) || !all_digits(whole) || !all_digits(fraction)
         {
             return None;
         }
-        let (whole, fraction) = (
-            whole.trim_start_matches('0'),
-            fraction.trim_end_matches('0'),
-        );
+
+        let whole = whole.trim_start_matches('0');
+        let fraction = fraction.trim_end_matches('0');
         if whole.len() + fraction.len() > DIGITS_MAX || fraction.len() > SCALE_MAX {
             return None;
         }
+
         let magnitude = format!("0{whole}{fraction}").parse::<i128>().ok()?;
         let scale = u32::try_from(fraction.len()).ok()?;
         Some(Self {
@@ -355,6 +362,7 @@ impl std::fmt::Display for ExactDecimal {
         );
         let (whole, fraction) = digits.split_at(digits.len() - scale);
         let sign = if self.coefficient < 0 { "-" } else { "" };
+
         write!(
             f,
             "{sign}{whole}{}{fraction}",
@@ -387,9 +395,11 @@ mod tests {
             (Value::Lei, "506700GE1G29325QX363"),
             (Value::Uetr, "00000000-0000-4000-8000-000000000001"),
         ];
+
         for (value, text) in good {
             assert_eq!(value.check(text), Ok(()), "{value:?} {text}");
         }
+
         let bad = [
             (Value::Text(4), "四川省农信", MessageErrorCode::ValueTooLong),
             (Value::Text(4), " \n", MessageErrorCode::ValueEmpty),
@@ -440,6 +450,7 @@ mod tests {
                 MessageErrorCode::ValuePattern,
             ),
         ];
+
         for (value, text, code) in bad {
             assert_eq!(value.check(text).unwrap_err().0, code, "{value:?} {text}");
         }
@@ -481,11 +492,11 @@ mod tests {
 
         #[test]
         fn decimals_add_exactly(a in -1_000_000_000_000_i64..1_000_000_000_000, b in -1_000_000_000_000_i64..1_000_000_000_000) {
-            let text = |n: i64, scale: u32| {
+            let text = |number: i64, scale: u32| {
                 let power = 10_i64.pow(scale);
-                format!("{}{}.{:0width$}", if n < 0 { "-" } else { "" }, n.abs() / power, n.abs() % power, width = scale as usize)
+                format!("{}{}.{:0width$}", if number < 0 { "-" } else { "" }, number.abs() / power, number.abs() % power, width = scale as usize)
             };
-            let parse = |t: &str| ExactDecimal::parse(t).unwrap();
+            let parse = |input: &str| ExactDecimal::parse(input).unwrap();
             // Add operands with different scales.
             let sum = parse(&text(a, 2)).checked_add(parse(&text(b * 10, 3))).unwrap();
             prop_assert_eq!(sum, parse(&text(a + b, 2)));

@@ -132,13 +132,15 @@ pub fn parse(bytes: &[u8]) -> Result<Document, MessageErrors> {
         let detail = format!("{} bytes exceed the limit of {BYTES_MAX}", bytes.len());
         return Err(xml_error(MessageErrorCode::XmlTooLarge, detail));
     }
+
     let text = decode(bytes)?;
-    if let Some(at) = text.find(|c| !is_allowed(c)) {
+    if let Some(at) = text.find(|character| !is_allowed(character)) {
         return Err(xml_error(
             MessageErrorCode::XmlMalformed,
             format!("a character that XML does not allow at byte {at}"),
         ));
     }
+
     Parser::default().run(&text)
 }
 
@@ -150,18 +152,24 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, MessageErrors> {
         let declaration = head
             .strip_prefix("<?xml")
             .and_then(|rest| rest.split("?>").next());
-        let Some(label) =
-            declaration.and_then(|it| it.split_once("encoding")?.1.split(['"', '\'']).nth(1))
-        else {
+        let Some(label) = declaration.and_then(|declaration| {
+            declaration
+                .split_once("encoding")?
+                .1
+                .split(['"', '\''])
+                .nth(1)
+        }) else {
             return Ok(UTF_8);
         };
+
         // A declaration that is readable as ASCII is not in UTF-16, whatever it states.
         let encoding =
             Encoding::for_label_no_replacement(label.as_bytes()).map(Encoding::output_encoding);
         encoding.ok_or_else(|| invalid(format!("the encoding {} is unknown", quote(label))))
     };
+
     let (encoding, mark) =
-        Encoding::for_bom(bytes).map_or_else(|| declared().map(|it| (it, 0)), Ok)?;
+        Encoding::for_bom(bytes).map_or_else(|| declared().map(|encoding| (encoding, 0)), Ok)?;
     let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
     text.ok_or_else(|| invalid(format!("the bytes are not valid {}", encoding.name())))
 }
@@ -205,6 +213,7 @@ impl Parser {
     fn run(mut self, text: &str) -> Result<Document, MessageErrors> {
         let mut reader = NsReader::from_str(text);
         reader.config_mut().check_comments = true;
+
         let mut first = true;
         loop {
             let (resolved, event) = reader.read_resolved_event().map_err(malformed)?;
@@ -234,8 +243,10 @@ impl Parser {
                 }
                 Event::Eof => break,
             }
+
             first = false;
         }
+
         match (self.root, self.namespace) {
             _ if self.elements == 0 || self.envelopes + self.open.len() > 0 => {
                 Err(malformed("the document ends before its root element does"))
@@ -260,12 +271,14 @@ impl Parser {
                 format!("more than {ELEMENTS_MAX} elements"),
             ));
         }
+
         if self.envelopes + self.open.len() + self.skipped >= DEPTH_MAX {
             return Err(xml_error(
                 MessageErrorCode::XmlTooLarge,
                 format!("elements nest deeper than {DEPTH_MAX}"),
             ));
         }
+
         let local = start.local_name();
         let name = local.into_inner();
         if self.open.is_empty() {
@@ -285,10 +298,12 @@ impl Parser {
             self.skipped += 1;
             return Ok(());
         }
+
         let ResolveResult::Bound(Namespace(namespace)) = resolved else {
             let detail = format!("element {} has no namespace", quote(name));
             return Err(xml_error(MessageErrorCode::MessageUnexpected, detail));
         };
+
         match &self.namespace {
             None => self.namespace = Some((*namespace).to_owned()),
             Some(first) if first == namespace => {}
@@ -297,23 +312,29 @@ impl Parser {
                 return Err(xml_error(MessageErrorCode::MessageUnexpected, detail));
             }
         }
+
         let mut element = Element::new(name);
         for (n, attribute) in start.attributes().enumerate() {
             if n >= ATTRIBUTES_MAX {
                 let detail = format!("more than {ATTRIBUTES_MAX} attributes");
                 return Err(xml_error(MessageErrorCode::XmlTooLarge, detail));
             }
+
             let attribute = attribute.map_err(malformed)?;
             let key = attribute.key.into_inner();
             let value = attribute
                 .normalized_value(XmlVersion::Implicit1_0)
                 .map_err(malformed)?;
-            if let Some(c) = value.chars().find(|c| !is_allowed(*c) || *c == '<') {
+            if let Some(c) = value
+                .chars()
+                .find(|character| !is_allowed(*character) || *character == '<')
+            {
                 return Err(malformed(format!(
                     "character {:#x} in an attribute",
                     u32::from(c)
                 )));
             }
+
             let harmless = key == "xmlns"
                 || key.starts_with("xmlns:")
                 || key.starts_with("xsi:")
@@ -324,6 +345,7 @@ impl Parser {
                 element.unknown_attributes.push(key.into());
             }
         }
+
         self.open.push(element);
         Ok(())
     }
@@ -403,10 +425,12 @@ fn write_element(element: &Element, namespace: Option<&str>, out: &mut String) {
         (None, None) => write!(out, "<{}>", element.name),
     };
     written.expect("writing to a String cannot fail");
+
     // Escape carriage returns, which parsers would normalize to line feeds.
     out.push_str(&escape(&*element.text).replace('\r', "&#13;"));
     for child in &element.children {
         write_element(child, None, out);
     }
+
     write!(out, "</{}>", element.name).expect("writing to a String cannot fail");
 }

@@ -22,7 +22,7 @@ macro_rules! institution_id {
             /// Validates the format.
             pub fn new(id: impl Into<String>) -> Result<Self, InstitutionIdError> {
                 let id = id.into();
-                let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+                let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
                 let ok = (1..=ID_CHARS_MAX).contains(&id.len())
                     && id.bytes().all(plain)
                     && !id.starts_with('-')
@@ -132,11 +132,10 @@ mod tests {
         for bad in ["", "-a", "a-", "A", "眉山", "a b", &"x".repeat(33)] {
             assert!(BranchId::new(bad).is_err(), "{bad}");
         }
-        let (member, branch) = (
-            MemberId::new("meishan").unwrap(),
-            BranchId::new("1").unwrap(),
-        );
-        let party = |n: u32| PartyId::new(format!("C-{n}")).unwrap();
+
+        let member = MemberId::new("meishan").unwrap();
+        let branch = BranchId::new("1").unwrap();
+        let party = |number: u32| PartyId::new(format!("C-{number}")).unwrap();
         let of = |holders| AccountOwner::customers(member.clone(), branch.clone(), holders);
         assert!(of(vec![party(1), party(2)]).is_ok());
         assert_eq!(of(vec![]), Err(HoldersError));

@@ -38,7 +38,7 @@ mod tests {
     proptest! {
         #[test]
         fn masks_at_least_half(text in "\\PC{1,40}") {
-            let hidden = number(&text).chars().filter(|c| *c == HIDDEN).count();
+            let hidden = number(&text).chars().filter(|character| *character == HIDDEN).count();
             prop_assert!(hidden * 2 >= text.chars().count());
             prop_assert_eq!(number(&text).chars().count(), text.chars().count());
         }

@@ -55,7 +55,9 @@ impl PartyId {
     pub fn new(id: impl Into<String>) -> Result<Self, PartyError> {
         let id = id.into();
         let ok = (1..=32).contains(&id.len())
-            && id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+            && id
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         if ok {
             Ok(Self(id))
         } else {
@@ -178,6 +180,7 @@ impl Party {
             documents: Vec::new(),
         };
         party.add_document(document)?;
+
         Ok(party)
     }
 
@@ -189,6 +192,7 @@ impl Party {
         {
             return Err(PartyError::Validity);
         }
+
         match (&self.kind, &document.document) {
             (PartyKind::Person { born, .. }, IdentityDocument::Resident(id))
                 if id.born() != *born =>
@@ -204,9 +208,11 @@ impl Party {
             }
             _ => {}
         }
+
         if self.documents.len() >= DOCUMENTS_MAX {
             return Err(PartyError::TooMany);
         }
+
         self.documents.push(document);
         Ok(())
     }
@@ -302,6 +308,7 @@ mod tests {
         assert!(party.has_valid_document(date(2029, 12, 31)));
         assert!(!party.has_valid_document(date(2030, 1, 1)));
         assert_eq!(person(date(1950, 1, 1), card()), Err(PartyError::Birth));
+
         let code = IdentityDocument::CreditCode(CreditCode::parse("91350100M000100Y43").unwrap());
         assert_eq!(
             person(
@@ -313,11 +320,13 @@ mod tests {
             ),
             Err(PartyError::Document)
         );
+
         let inverse = KycDocument {
             valid_until: Some(date(2009, 1, 1)),
             ..card()
         };
         assert_eq!(person(born, inverse), Err(PartyError::Validity));
+
         let company = Party::new(
             PartyId::new("C-2").unwrap(),
             Name::new("青神县竹编专业合作社").unwrap(),
@@ -325,6 +334,7 @@ mod tests {
             card(),
         );
         assert_eq!(company, Err(PartyError::Document));
+
         let mut party = party;
         assert!((1..DOCUMENTS_MAX).all(|_| party.add_document(card()).is_ok()));
         assert_eq!(party.add_document(card()), Err(PartyError::TooMany));

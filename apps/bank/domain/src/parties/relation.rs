@@ -120,16 +120,19 @@ pub fn validate_relation(
     if existing.len() >= RELATIONS_MAX {
         return Err(Error::TooMany);
     }
+
     let is_person = matches!(holder.kind(), PartyKind::Person { .. });
     let of_company = matches!(subject.kind(), PartyKind::Company);
     if !is_person {
         return Err(Error::NotAPerson);
     }
+
     // Minors can inherit shares, so only beneficial owners need no legal capacity.
     let needs_capacity = !matches!(relation.kind, RelationKind::BeneficialOwner { .. });
     if needs_capacity && !holder.has_legal_capacity(relation.from) {
         return Err(Error::NotCapable);
     }
+
     match relation.kind {
         RelationKind::LegalRepresentative | RelationKind::BeneficialOwner { .. } if !of_company => {
             return Err(Error::NotACompany);
@@ -149,6 +152,7 @@ pub fn validate_relation(
         }
         _ => {}
     }
+
     check_conflicts(relation, existing)
 }
 
@@ -177,6 +181,7 @@ fn check_conflicts(relation: &Relation, existing: &[Relation]) -> Result<(), Rel
             _ => {}
         }
     }
+
     match relation.kind {
         RelationKind::BeneficialOwner { share_bp }
             if shares + u32::from(share_bp) > FULL_OWNERSHIP_BP =>
@@ -207,14 +212,17 @@ pub enum KycGap {
 /// Returns the unmet KYC requirements; empty if the party can be activated.
 pub fn kyc_gaps(party: &Party, relations: &[Relation], day: Date) -> Vec<KycGap> {
     let has = |expected: fn(RelationKind) -> bool| {
-        relations
-            .iter()
-            .any(|r| r.subject == *party.id() && r.is_effective_on(day) && expected(r.kind))
+        relations.iter().any(|relation| {
+            relation.subject == *party.id()
+                && relation.is_effective_on(day)
+                && expected(relation.kind)
+        })
     };
     let mut missing = Vec::new();
     if !party.has_valid_document(day) {
         missing.push(KycGap::Document);
     }
+
     match party.kind() {
         PartyKind::Company => {
             if !has(|kind| kind == RelationKind::LegalRepresentative) {
@@ -230,5 +238,6 @@ pub fn kyc_gaps(party: &Party, relations: &[Relation], day: Date) -> Vec<KycGap>
             }
         }
     }
+
     missing
 }

@@ -339,6 +339,7 @@ impl AccountState {
         if !self.lifecycle.permits(action) {
             return Err(StateError::NotPermitted(self.lifecycle, action));
         }
+
         let mut frozen: Option<Money> = None;
         for block in self
             .blocks
@@ -362,6 +363,7 @@ impl AccountState {
                 }
             }
         }
+
         Ok(frozen)
     }
 
@@ -402,6 +404,7 @@ impl AccountState {
             }
             (lifecycle, step) => return Err(StateError::InvalidTransition(lifecycle, step)),
         };
+
         if next == Lifecycle::Closed {
             if let Some(block) = self.blocks.iter().find(|block| block.is_effective_on(day)) {
                 return Err(StateError::StillBlocked(block.id));
@@ -413,6 +416,7 @@ impl AccountState {
                 return Err(StateError::PendingItems);
             }
         }
+
         self.lifecycle = next;
         Ok(())
     }
@@ -429,6 +433,7 @@ impl AccountState {
         if self.blocks.len() >= BLOCKS_MAX {
             return invalid("the account has the maximum number of blocks");
         }
+
         let note = block.note.trim();
         if note.is_empty() || note.chars().count() > NAME_CHARS_MAX {
             return invalid("the block note must have 1 to 140 characters");
@@ -439,6 +444,7 @@ impl AccountState {
         if block.amount.is_some_and(|amount| amount.minor <= 0) {
             return invalid("the block amount must be positive");
         }
+
         match block.until {
             Some(until) if until < block.from => {
                 return invalid("the block's end date precedes its start date");
@@ -454,6 +460,7 @@ impl AccountState {
             }
             _ => {}
         }
+
         self.blocks.push(block);
         Ok(())
     }
@@ -470,6 +477,7 @@ impl AccountState {
                 "only the originator can lift a block",
             ));
         }
+
         Ok(self.blocks.remove(at))
     }
 

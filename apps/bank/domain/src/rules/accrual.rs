@@ -153,6 +153,7 @@ impl Accrual {
                 to,
             });
         }
+
         resolved.check(to)?;
         // Work on a copy so that an error leaves `self` unchanged.
         let mut next = self.clone();
@@ -160,6 +161,7 @@ impl Accrual {
             .terms
             .balance_basis
             .of(Money::zero(self.currency).checked_add(balance)?);
+
         match resolved.terms.fixing {
             Fixing::SettlementDay if interest_base >= 0 => {
                 next.accumulate_balance(to, interest_base, resolved)?;
@@ -171,6 +173,7 @@ impl Accrual {
                 next.accrue_segment(to, interest_base, resolved)?;
             }
         }
+
         *self = next;
         Ok(())
     }
@@ -194,6 +197,7 @@ impl Accrual {
                 )?)?;
                 Ok(())
             };
+
             if interest_base < 0 {
                 add(&mut self.overdraft, -i128::from(interest_base), overdraft)?;
             } else {
@@ -206,6 +210,7 @@ impl Accrual {
                 })?;
             }
         }
+
         self.until = to;
         Ok(())
     }
@@ -223,6 +228,7 @@ impl Accrual {
         } else if self.minor_days.len() != tiers {
             return Err(RuleError::TiersChanged);
         }
+
         let days = i128::from(terms.day_count.days_within(self.from, self.until, to));
         let waiting = &mut self.minor_days;
         terms.rate.for_each_tier(interest_base, |tier, minor| {
@@ -233,6 +239,7 @@ impl Accrual {
             Ok(())
         })?;
         self.until = to;
+
         Ok(())
     }
 
@@ -246,10 +253,12 @@ impl Accrual {
         if self.minor_days.is_empty() {
             return Ok(self.exact);
         }
+
         let (rates, _) = resolved.rates(on)?;
         if rates.len() != self.minor_days.len() {
             return Err(RuleError::TiersChanged);
         }
+
         let year = resolved.terms.day_count.year();
         self.minor_days
             .iter()
@@ -299,8 +308,10 @@ impl Accrual {
                 requested: until,
             });
         }
+
         let value = self.value(rate_date, resolved)?;
         let interest_minor = value.rounded()?;
+
         // Negative interest is not taxed.
         let tax_minor = percentage_of(interest_minor.max(0), resolved.tax(rate_date)?)?;
         let interest = Money::new(interest_minor, self.currency);
@@ -315,19 +326,19 @@ impl Accrual {
             net: interest.checked_sub(tax)?.checked_sub(overdraft)?,
             unbooked: interest.checked_sub(Money::new(self.booked_minor, self.currency))?,
         };
+
         let carried = |exact: Interest, settled: Money| match resolved.terms.remainder {
             Remainder::Carried => exact.minus(Interest::from_minor(settled.minor)),
             Remainder::Dropped => Ok(Interest::ZERO),
         };
-        let (exact, overdraft) = (
-            carried(value, interest)?,
-            carried(self.overdraft, overdraft)?,
-        );
+        let exact = carried(value, interest)?;
+        let overdraft = carried(self.overdraft, overdraft)?;
         *self = Self {
             exact,
             overdraft,
             ..Self::start(until, self.currency)
         };
+
         Ok(settled)
     }
 }

@@ -32,11 +32,13 @@ pub fn months_and_days(from: Date, to: Date) -> Result<(i32, i32), RuleError> {
     if to < from {
         return Err(RuleError::InvalidDateRange { from, to });
     }
+
     let years = i32::from(to.year()) - i32::from(from.year());
     let mut months = years * 12 + i32::from(to.month()) - i32::from(from.month());
     if add_months(from, months)? > to {
         months -= 1;
     }
+
     Ok((months, calendar_days(add_months(from, months)?, to)))
 }
 
@@ -68,10 +70,12 @@ impl BusinessDays {
         if let Some(both) = self.closed.intersection(&self.open).next() {
             return Err(RuleError::OpenAndClosed(*both));
         }
+
         for day in &self.closed {
             // Leave two days for a preceding weekend.
             self.nearest(*day, CLOSED_DAYS_MAX - 2, Date::tomorrow)?;
         }
+
         Ok(())
     }
 
@@ -90,10 +94,9 @@ impl BusinessDays {
         if self.is_open(date) {
             return Ok(date);
         }
-        let (next, last) = (
-            || self.nearest(date, CLOSED_DAYS_MAX, Date::tomorrow),
-            || self.nearest(date, CLOSED_DAYS_MAX, Date::yesterday),
-        );
+
+        let next = || self.nearest(date, CLOSED_DAYS_MAX, Date::tomorrow);
+        let last = || self.nearest(date, CLOSED_DAYS_MAX, Date::yesterday);
         match convention {
             BusinessDayConvention::Following => next(),
             BusinessDayConvention::Preceding => last(),
@@ -121,6 +124,7 @@ impl BusinessDays {
                 return Ok(day);
             }
         }
+
         Err(RuleError::NoBusinessDay(from))
     }
 }
@@ -146,6 +150,7 @@ mod tests {
         for (from, months, to) in cases {
             assert_eq!(add_months(from, months), Ok(to), "{from} + {months}");
         }
+
         assert_eq!(add_months(date(9999, 12, 1), 1), Err(RuleError::OutOfRange));
         assert_eq!(
             add_months(date(2024, 1, 1), i32::MAX),
@@ -165,6 +170,7 @@ mod tests {
         for (from, to, expected) in cases {
             assert_eq!(months_and_days(from, to), Ok(expected), "{from} {to}");
         }
+
         assert!(months_and_days(date(2024, 3, 15), date(2024, 3, 14)).is_err());
     }
 
@@ -195,15 +201,17 @@ mod tests {
         // Closed for `days` days from Monday, 6 January 2025.
         let closed_for = |days: i64| {
             let closed = (0..days)
-                .map(|n| date(2025, 1, 6).checked_add(n.days()).unwrap())
+                .map(|offset| date(2025, 1, 6).checked_add(offset.days()).unwrap())
                 .collect();
             BusinessDays {
                 closed,
                 open: BTreeSet::new(),
             }
         };
+
         let longest = closed_for(29);
         assert_eq!(longest.check(), Ok(()));
+
         for day in 0..40 {
             let date = date(2025, 1, 1).checked_add(day.days()).unwrap();
             for convention in [Following, ModifiedFollowing, Preceding] {
@@ -213,10 +221,12 @@ mod tests {
                 );
             }
         }
+
         assert_eq!(
             closed_for(30).check(),
             Err(RuleError::NoBusinessDay(date(2025, 1, 6)))
         );
+
         let both = BusinessDays {
             closed: [date(2025, 1, 1)].into(),
             open: [date(2025, 1, 1)].into(),

@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn matches_isda_30_360_table() {
         for &(from, to, bond, euro) in ISDA {
-            let (a, b) = (date(from.0, from.1, from.2), date(to.0, to.1, to.2));
+            let a = date(from.0, from.1, from.2);
+            let b = date(to.0, to.1, to.2);
             assert_eq!(DayCount::Thirty360.days(a, b), bond, "30/360 {a} {b}");
             assert_eq!(DayCount::ThirtyE360.days(a, b), euro, "30E/360 {a} {b}");
         }
@@ -130,6 +131,7 @@ mod tests {
             assert_eq!(DayCount::Act360.days(from, to), days, "{from} {to}");
             assert_eq!(DayCount::Act365F.days(from, to), days, "{from} {to}");
         }
+
         let all = [
             DayCount::Act360,
             DayCount::Act365F,
@@ -141,7 +143,9 @@ mod tests {
 
     #[test]
     fn days_within_is_additive() {
-        let (start, cut, end) = (date(2025, 1, 15), date(2025, 1, 31), date(2025, 2, 1));
+        let start = date(2025, 1, 15);
+        let cut = date(2025, 1, 31);
+        let end = date(2025, 2, 1);
         let count = DayCount::Thirty360;
         assert_eq!(count.days(start, cut) + count.days(cut, end), 17);
         assert_eq!(count.days(start, end), 16);

@@ -60,6 +60,7 @@ impl FixedDeposit {
         let Some(convention) = convention else {
             return Ok(self.clone());
         };
+
         let term = self.unadjusted_maturity()?;
         let ends = Some(calendar.adjust(term, convention)?).filter(|ends| *ends != term);
         Ok(Self {
@@ -82,8 +83,10 @@ impl FixedDeposit {
                 to: on,
             });
         }
+
         let matures = self.maturity()?;
         let mut earned = InterestBreakdown::default();
+
         // A withdrawal on or after the unadjusted maturity is not early.
         if on < matures.min(self.unadjusted_maturity()?) {
             earned.add_days(RateReason::Early, minor, current, (self.opened, on))?;
@@ -99,6 +102,7 @@ impl FixedDeposit {
             )?;
             earned.add_days(RateReason::Overdue, minor, current, (to, on))?;
         }
+
         Ok(earned)
     }
 
@@ -158,6 +162,7 @@ mod tests {
         let current = "0.2%".parse().unwrap();
         let whole = deposit(TermCount::WholeMonths);
         assert_eq!(whole.maturity(), Ok(date(2025, 2, 28)));
+
         // (day, fen of interest): a year is 1500 yuan; a day at the current rate 10,000,000 · 0.002 / 360 = 55.5 fen.
         let cases = [
             (date(2024, 2, 29), 0),
@@ -170,6 +175,7 @@ mod tests {
             let earned = whole.withdraw(10_000_000, on, current).unwrap();
             assert_eq!(earned.interest_minor(), Ok(fen), "{on}");
         }
+
         // 365 actual days of 360.
         let actual = deposit(TermCount::ActualDays)
             .withdraw(10_000_000, date(2025, 2, 28), current)
@@ -189,6 +195,7 @@ mod tests {
             (RateReason::Early, 182)
         );
         assert_eq!(early.interest_minor(), Ok(4044));
+
         let rest = FixedDeposit {
             principal: Money::new(6_000_000, Currency::CNY),
             ..whole.clone()
@@ -214,8 +221,10 @@ mod tests {
             while day <= date(2025, 3, 2) {
                 let accrued = deposit.accrued(day).unwrap();
                 assert!(accrued >= before, "{count:?} {day}");
-                (before, day) = (accrued, day.tomorrow().unwrap());
+                before = accrued;
+                day = day.tomorrow().unwrap();
             }
+
             let paid = deposit
                 .withdraw(10_000_000, date(2025, 2, 28), Rate::ZERO)
                 .unwrap();
@@ -233,6 +242,7 @@ mod tests {
             ..BusinessDays::default()
         };
         let current = "0.2%".parse().unwrap();
+
         // A day at 1.5 % is 10,000,000 · 0.015 / 360 = 416.7 fen.
         for (convention, ends, fen) in [
             (None, date(2025, 2, 28), 150_000),
@@ -244,9 +254,11 @@ mod tests {
                 .adjust_maturity(convention, &calendar)
                 .unwrap();
             assert_eq!(deposit.maturity(), Ok(ends), "{convention:?}");
+
             let earned = deposit.withdraw(10_000_000, ends, current).unwrap();
             assert_eq!(earned.interest_minor(), Ok(fen), "{convention:?}");
             assert_eq!(deposit.accrued(ends), earned.exact(), "{convention:?}");
+
             let renewed = deposit
                 .renew(Money::new(0, Currency::CNY), current)
                 .unwrap();
@@ -256,6 +268,7 @@ mod tests {
                 "{convention:?}"
             );
         }
+
         // A withdrawal between the unadjusted and the adjusted maturity is not early.
         let longer = deposit(TermCount::WholeMonths)
             .adjust_maturity(Some(Following), &calendar)

@@ -30,6 +30,7 @@ impl Interest {
             0,
             "a year of 360 or 365 days"
         );
+
         let atoms = minor_days.checked_mul(i128::from(rate.units()));
         let atoms =
             atoms.and_then(|atoms| atoms.checked_mul(YEAR_BASIS_LCM / i128::from(year_days)));
@@ -98,6 +99,7 @@ mod tests {
         for _ in 0..365 {
             sum = sum.plus(day).unwrap();
         }
+
         assert_eq!(sum, Interest::from_minor(7200));
         assert_eq!(
             (day.rounded(), Interest::from_minor(-3).rounded()),

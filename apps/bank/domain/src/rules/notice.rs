@@ -88,13 +88,16 @@ impl NoticeDeposit {
                 to: on,
             });
         }
+
         let mut rest = self.clone();
         rest.principal.minor -= minor;
         terms.check_remainder(rest.principal.minor)?;
+
         let (agreed, ineligible_reason) = eligible_amount(terms, self.opened, minor, on, notice);
         let mut earned = InterestBreakdown::default();
         let mut lapsed = rest.take_lapsed(minor);
         rest.lapse_unused(notice, minor);
+
         // Apply forfeitures to the validly notified portion first, which has the higher rate.
         for (reason, amount, rate) in [
             (RateReason::Agreed, agreed, rates.notice),
@@ -109,6 +112,7 @@ impl NoticeDeposit {
                 &mut lapsed,
             )?;
         }
+
         Ok((earned, rest))
     }
 
@@ -123,6 +127,7 @@ impl NoticeDeposit {
                 ..*notice
             });
         }
+
         self.lapsed.retain(|notice| notice.minor > 0);
         taken.retain(|notice| notice.minor > 0);
         taken
@@ -157,6 +162,7 @@ fn eligible_amount(
     if minor < terms.withdrawal_min_minor {
         return (0, RateReason::BelowMinimum);
     }
+
     match notice {
         Some(notice) if calendar_days(notice.given, notice.withdraws) < notice_days => {
             (0, RateReason::NoNotice)
@@ -185,6 +191,7 @@ fn add_interest(
             earned.add_days(RateReason::NoticeLapsed, -part, rate, days)?;
         }
     }
+
     Ok(())
 }
 
@@ -247,6 +254,7 @@ mod tests {
             earned(10_000_000, on, None),
             (9_100, vec![RateReason::NoNotice])
         );
+
         let late = Notice {
             given: date(2024, 5, 25),
             ..agreed
@@ -255,6 +263,7 @@ mod tests {
             earned(10_000_000, on, Some(&late)),
             (9_100, vec![RateReason::NoNotice])
         );
+
         let (more, reasons) = earned(12_000_000, on, Some(&agreed));
         assert_eq!(
             (more, reasons),
@@ -291,6 +300,7 @@ mod tests {
                 min_minor: 5_000_000,
             })
         };
+
         // (withdrawal, expected remainder) from a balance of 20,000,000 fen.
         for (minor, left) in [
             (15_000_000, Ok(5_000_000)),
@@ -305,6 +315,7 @@ mod tests {
                 "{minor}"
             );
         }
+
         // 91 days: 51,188 on the notified amount and 4,550 on the rest.
         let reasons = vec![RateReason::Agreed, RateReason::MoreThanNotified];
         assert_eq!(
@@ -321,6 +332,7 @@ mod tests {
             .withdraw(&TERMS, 10_000_000, on, Some(&requested), rates())
             .unwrap();
         assert_eq!(rest.lapsed, [notice(5_000_000)]);
+
         // 101 days at 1.35 % of 10,000,000, less 7 days of 5,000,000.
         let later = Notice {
             given: date(2024, 6, 3),

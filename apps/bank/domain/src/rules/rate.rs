@@ -84,6 +84,7 @@ impl FromStr for Rate {
         let units = ten_thousandths
             .checked_mul(RATE_STEP)
             .ok_or_else(malformed)?;
+
         if units < -Self::ONE {
             Err(malformed())
         } else {
@@ -158,6 +159,7 @@ fn parse_decimal(text: &str, decimals: usize) -> Option<i64> {
     if !all_digits(whole) || !all_digits(fraction) || fraction.len() > decimals {
         return None;
     }
+
     let units: i64 = format!("{whole}{fraction:0<decimals$}").parse().ok()?;
     Some(if negative { -units } else { units })
 }
@@ -167,10 +169,8 @@ fn format_decimal(units: i64, decimals: usize) -> String {
     let digits = format!("{:0>width$}", units.unsigned_abs(), width = decimals + 1);
     let (whole, fraction) = digits.split_at(digits.len() - decimals);
     let fraction = fraction.trim_end_matches('0');
-    let (sign, dot) = (
-        if units < 0 { "-" } else { "" },
-        if fraction.is_empty() { "" } else { "." },
-    );
+    let sign = if units < 0 { "-" } else { "" };
+    let dot = if fraction.is_empty() { "" } else { "." };
     format!("{sign}{whole}{dot}{fraction}")
 }
 
@@ -291,12 +291,14 @@ mod tests {
             let rate: Rate = text.parse().unwrap();
             assert_eq!((rate.units(), rate.to_string().as_str()), (units, text));
         }
+
         assert_eq!("4.3500%".parse::<Rate>().unwrap().to_string(), "4.35%");
         for bad in [
             "0.72", "0.00001%", "1,5%", "%", "1001%", "-101%", "1e2%", "+1%", ".5%", "1.%", "--1%",
         ] {
             assert!(bad.parse::<Rate>().is_err(), "{bad}");
         }
+
         let json: Rate = serde_json::from_str("\"3.45%\"").unwrap();
         assert_eq!(serde_json::to_string(&json).unwrap(), "\"3.45%\"");
         assert!(serde_json::from_str::<Rate>("3.45").is_err());
@@ -330,10 +332,12 @@ mod tests {
         posted
             .publish("current", date(2024, 7, 25), "0.15%".parse().unwrap())
             .unwrap();
+
         let at = |day| posted.at("current", day).map(|rate| rate.to_string());
         assert_eq!(at(date(2024, 7, 24)).unwrap(), "0.2%");
         assert_eq!(at(date(2024, 7, 25)).unwrap(), "0.15%");
         assert!(at(date(2023, 12, 31)).is_err() && posted.at("other", date(2024, 7, 25)).is_err());
+
         let rates = posted.named("current").unwrap();
         let changes = |from, to| rates.changes(from, to).collect::<Vec<_>>();
         assert_eq!(
@@ -347,6 +351,7 @@ mod tests {
                 .publish("current", date(2024, 7, 25), Rate::ZERO)
                 .is_err()
         );
+
         let unordered =
             r#"[{"from":"2024-02-01","value":"1%"},{"from":"2024-01-01","value":"1%"}]"#;
         assert!(serde_json::from_str::<Timeline<Rate>>(unordered).is_err());

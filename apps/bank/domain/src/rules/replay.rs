@@ -53,6 +53,7 @@ pub fn replay(
             .or_default()
             .push(movement.minor);
     }
+
     let mut accrual = Accrual::open(opening, currency);
     let mut balance = Money::zero(currency);
     let mut settled: Vec<SettledInterest> = Vec::new();
@@ -61,6 +62,7 @@ pub fn replay(
         for minor in due.remove(&day).unwrap_or_default() {
             balance = balance.checked_add(Money::new(minor, currency))?;
         }
+
         let quotes_now = resolved.at(day).ok_or_else(|| RuleError::NoValue {
             name: "terms".into(),
             on: day,
@@ -71,6 +73,7 @@ pub fn replay(
             settlement.map(tomorrow).transpose()?,
             resolved.changes(day, until).next(),
         ];
+
         let next = next.into_iter().flatten().fold(until, Date::min);
         accrual.advance(next, balance, quotes_now)?;
         if let Some(day) = settlement.filter(|day| tomorrow(*day) == Ok(next)) {
@@ -78,12 +81,14 @@ pub fn replay(
             if quotes_now.terms().compounds {
                 balance = balance.checked_add(paid.net)?;
             }
+
             settled.push(paid);
             if settled.len() > SETTLEMENTS_MAX {
                 return Err(RuleError::TooManyPeriods(SETTLEMENTS_MAX));
             }
         }
     }
+
     Ok(ReplayResult {
         settled,
         accrual,
@@ -107,6 +112,7 @@ fn rates_by_day<'terms>(
         .iter()
         .filter(|since| since.from > opening.on && since.from < until);
     starts.extend(later.map(|since| (since.from, since.value)));
+
     let mut resolved = Vec::with_capacity(starts.len());
     for (index, (from, terms)) in starts.iter().enumerate() {
         let to = starts.get(index + 1).map_or(until, |next| next.0);
@@ -115,5 +121,6 @@ fn rates_by_day<'terms>(
             value: terms.resolve_rates(posted, opening, *from, to.max(*from))?,
         });
     }
+
     Timeline::new(resolved)
 }

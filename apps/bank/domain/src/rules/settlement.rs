@@ -43,7 +43,9 @@ impl Settlement {
             Self::Yearly { month: only, day } => (month == only).then_some(day),
             Self::AtEnd => None,
         };
-        let (mut year, mut month) = (date.year(), date.month());
+        let mut year = date.year();
+        let mut month = date.month();
+
         // Scan 13 months because this month's settlement day may have passed.
         for _ in 0..=12 {
             if let Some(day) = due(month) {
@@ -58,6 +60,7 @@ impl Settlement {
                 (year, month + 1)
             };
         }
+
         Ok(None)
     }
 }
@@ -124,9 +127,11 @@ mod tests {
             ),
             (Settlement::AtEnd, date(2023, 2, 1), None),
         ];
+
         for (settlement, from, expected) in cases {
             assert_eq!(settlement.next(from), Ok(expected), "{settlement:?} {from}");
         }
+
         assert_eq!(
             Settlement::Monthly { day: 1 }.next(date(9999, 12, 31)),
             Err(RuleError::OutOfRange)

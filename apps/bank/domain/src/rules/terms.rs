@@ -173,6 +173,7 @@ impl InterestTerms {
     ) -> Result<ResolvedRates<'_>, RuleError> {
         let mut sources = self.rate.sources(opening.months)?;
         sources.extend(&self.overdraft);
+
         let rates = if self.fixing == Fixing::OpeningDay {
             let value = rates_on(&sources, opening.on, posted)?;
             Timeline::new(vec![DatedValue {
@@ -182,6 +183,7 @@ impl InterestTerms {
         } else {
             by_day(&sources, posted, from, to)?
         };
+
         let taxed: Vec<&RateSource> = self.tax.iter().collect();
         let tax = by_day(&taxed, posted, from, to)?;
         let tax = tax.iter().map(|since| DatedValue {
@@ -224,6 +226,7 @@ fn by_day(
     days.push(from);
     days.sort_unstable();
     days.dedup();
+
     let since = |day| {
         Ok(DatedValue {
             from: day,
@@ -316,6 +319,7 @@ impl<'terms> ResolvedRates<'terms> {
         let (tiers, overdraft) = rates
             .split_at_checked(self.terms.rate.rates_len())
             .ok_or(RuleError::TiersChanged)?;
+
         Ok((tiers, overdraft.first().copied().unwrap_or(Rate::ZERO)))
     }
 

@@ -80,6 +80,7 @@ impl InterestBreakdown {
         if minor == 0 || days == 0 {
             return Ok(());
         }
+
         let minor_days = i128::from(minor) * i128::from(days);
         let interest = Interest::earned(minor_days, rate, DayCount::Act360.year())?;
         self.parts.push(InterestSegment {
@@ -91,6 +92,7 @@ impl InterestBreakdown {
             days,
             interest,
         });
+
         Ok(())
     }
 

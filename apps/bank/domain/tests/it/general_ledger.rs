@@ -54,9 +54,11 @@ fn standard_chart_is_complete() {
             "{class:?}"
         );
     }
+
     for purpose in Purpose::ALL {
         assert!(chart.is_postable(chart.for_purpose(purpose)), "{purpose:?}");
     }
+
     assert_eq!(Purpose::from_name("in_transit"), Some(Purpose::InTransit));
     assert_eq!(Purpose::from_name("pocket"), None);
     assert_eq!(
@@ -180,8 +182,10 @@ fn maps_events_to_standard_codes() {
             entries.each_ref().map(|entry| entry.side),
             [Side::Debit, Side::Credit]
         );
+
         entries.map(|entry| entry.code.to_string())
     };
+
     assert_eq!(
         codes(Event::CashDeposit, "personal-current", None),
         ["100101", "201101"]
@@ -222,6 +226,7 @@ fn maps_events_to_standard_codes() {
         codes(Event::UnitTransferSent, "personal-current", None)[1],
         chart.for_purpose(Purpose::InTransit).to_string()
     );
+
     let entries = |event, product: &str, other: Option<&ProductClass>, minor| {
         mapping
             .entries(event, &here, &class(product), other, yuan(minor))
@@ -245,17 +250,18 @@ fn maps_events_to_standard_codes() {
 fn applies_and_validates_overrides() {
     let (chart, mut mapping) = standard();
     let code = |text| Code::parse(text).unwrap();
-    let (cash, vault, reserves) = (code("100101"), code("100102"), code("100302"));
-    let (member, branch) = (
-        MemberId::new("qingshen").unwrap(),
-        BranchId::new("1").unwrap(),
-    );
+    let cash = code("100101");
+    let vault = code("100102");
+    let reserves = code("100302");
+    let member = MemberId::new("qingshen").unwrap();
+    let branch = BranchId::new("1").unwrap();
     mapping
         .add_override(&chart, member.clone(), None, cash, vault)
         .unwrap();
     mapping
         .add_override(&chart, member.clone(), Some(branch), cash, reserves)
         .unwrap();
+
     let debit = |member, branch| {
         let entries = mapping.entries(
             Event::CashDeposit,
@@ -269,11 +275,13 @@ fn applies_and_validates_overrides() {
     assert_eq!(debit("qingshen", "1"), reserves);
     assert_eq!(debit("qingshen", "2"), vault);
     assert_eq!(debit("danling", "1"), cash);
+
     let mut other = mapping.clone();
     assert!(matches!(
         other.add_override(&chart, member.clone(), None, cash, code("201101")),
         Err(MappingError::Code(_))
     ));
+
     for (standard, replacement) in [("300101", "300201"), ("300201", "300102")] {
         let clears = other.add_override(
             &chart,
@@ -287,6 +295,7 @@ fn applies_and_validates_overrides() {
             "{standard} {replacement}"
         );
     }
+
     assert!(matches!(
         other.add_override(&chart, member, None, cash, code("1001")),
         Err(MappingError::Code(_))
@@ -307,22 +316,26 @@ fn reports_imbalances() {
         )
         .unwrap()
         .to_vec();
+
     assert!(
         TrialBalance::of(&chart, &entries)
             .unwrap()
             .imbalances()
             .is_empty()
     );
+
     let good = entries.clone();
     // Equal amounts in different branches.
     entries[1].entity = booking_entity("qingshen", "2");
+
     let off: Vec<_> = TrialBalance::of(&chart, &entries)
         .unwrap()
         .imbalances()
         .iter()
-        .map(|i| i.difference_minor)
+        .map(|imbalance| imbalance.difference_minor)
         .collect();
     assert_eq!(off, [100, -100]);
+
     // Or in two currencies.
     entries = good.clone();
     entries[1].amount = Money::new(100, "USD".parse().unwrap());
@@ -333,18 +346,21 @@ fn reports_imbalances() {
             .len(),
         2
     );
+
     entries = good.clone();
     entries[1].code = Code::parse("2011").unwrap();
     assert!(matches!(
         TrialBalance::of(&chart, &entries),
         Err(TrialError::Code { .. })
     ));
+
     entries = good.clone();
     entries[1].amount = yuan(0);
     assert!(matches!(
         TrialBalance::of(&chart, &entries),
         Err(TrialError::Amount { .. })
     ));
+
     let drawn = mapping
         .entries(
             Event::CashWithdrawal,
@@ -354,12 +370,13 @@ fn reports_imbalances() {
             yuan(30),
         )
         .unwrap();
+
     let unusual = TrialBalance::of(&chart, &drawn)
         .unwrap()
         .abnormal_balances(&chart);
     let actual: Vec<_> = unusual
         .iter()
-        .map(|u| (u.code.to_string(), u.balance_minor))
+        .map(|line| (line.code.to_string(), line.balance_minor))
         .collect();
     assert_eq!(
         actual,
@@ -381,6 +398,7 @@ fn tracks_amounts_in_transit() {
             )
             .unwrap()
     };
+
     let mut entries = book(Event::BranchTransferSent, "1", 70).to_vec();
     let open = |entries: &[Entry]| {
         let trial = TrialBalance::of(&chart, entries).unwrap();
@@ -390,8 +408,10 @@ fn tracks_amounts_in_transit() {
             .collect::<Vec<_>>()
     };
     assert_eq!(open(&entries), [-70]);
+
     entries.extend(book(Event::BranchTransferReceived, "2", 70));
     assert_eq!(open(&entries), [0]);
+
     entries.extend(book(Event::UnitTransferSent, "1", 5));
     let trial = TrialBalance::of(&chart, &entries).unwrap();
     assert_eq!(
@@ -597,8 +617,8 @@ fn validates_vouchers() {
     codes.extend(
         Purpose::ALL
             .into_iter()
-            .filter(|p| !manual.contains(p))
-            .map(|p| chart.for_purpose(p)),
+            .filter(|purpose| !manual.contains(purpose))
+            .map(|purpose| chart.for_purpose(purpose)),
     );
     for code in codes {
         let entries = [
@@ -633,6 +653,7 @@ fn year_end_zeroes_income_and_expense() {
         line("670101", Debit, dollars(4)),
         line("670101", Credit, dollars(4)),
     ];
+
     let mut trial = TrialBalance::of(&chart, &entries).unwrap();
     let closing = year_end::closing_entries(&chart, &trial).unwrap();
     let expected = [
@@ -646,10 +667,12 @@ fn year_end_zeroes_income_and_expense() {
             line("641101", Credit, dollars(5)),
         ],
     ];
+
     assert_eq!(closing, expected);
     for posting in &closing {
         trial.merge(&TrialBalance::of(&chart, posting).unwrap());
     }
+
     assert!(trial.imbalances().is_empty());
     assert!(
         year_end::closing_entries(&chart, &trial)
@@ -657,6 +680,7 @@ fn year_end_zeroes_income_and_expense() {
             .is_empty(),
         "nothing left to close"
     );
+
     let loss = [
         line("641101", Debit, yuan(3)),
         line("100101", Credit, yuan(3)),

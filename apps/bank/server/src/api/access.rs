@@ -78,8 +78,10 @@ impl FromRequestParts<Arc<ApiState>> for Access {
         else {
             return Err(denied("the endpoint has no access rule").into());
         };
+
         let principal = Principal::new(claims)?;
         principal.require(scope)?;
+
         let routing = Routing::new(context.clone());
         Ok(Self {
             state: Arc::clone(state),
@@ -113,10 +115,8 @@ impl Access {
         claims: serde_json::Value,
     ) -> Result<Self, Failure> {
         let claims = serde_json::from_value(claims).map_err(|error| internal_error(&error))?;
-        let (principal, routing) = (
-            Principal::new(Arc::new(claims)).map_err(Failure::Rejected)?,
-            Routing::new(context.clone()),
-        );
+        let principal = Principal::new(Arc::new(claims)).map_err(Failure::Rejected)?;
+        let routing = Routing::new(context.clone());
         Ok(Self {
             state: Arc::clone(state),
             context: context.clone(),
@@ -178,6 +178,7 @@ impl Access {
             Err(Failure::Rejected(_)) => None,
             Err(_) => return found,
         };
+
         if self.is_officer()
             || self
                 .principal
@@ -186,6 +187,7 @@ impl Access {
         {
             Box::pin(self.read(&NoWork)).await?;
         }
+
         found
     }
 
@@ -243,6 +245,7 @@ impl Access {
         if let HoldAction::Capture { to, .. } = command.action {
             self.require_capacity(&InstructionKind::transfer(self.unit(), command.account, to))?;
         }
+
         self.state
             .holds
             .submit(&self.context, (self.principal.clone(), command))
@@ -318,6 +321,7 @@ impl Access {
                 .await?
                 .reply();
         }
+
         // The key is bound to the task, not to the request, so a retry may use another endpoint.
         let task = Task::from_instruction(&order, value_day);
         let content = serde_json::to_vec(&task).map_err(|error| internal_error(&error))?;
@@ -346,6 +350,7 @@ impl Access {
             let admitted = admitted
                 .map(|(order, _)| (self.principal.clone(), order))
                 .collect();
+
             let mut responses = self
                 .state
                 .postings
@@ -362,12 +367,14 @@ impl Access {
                 .map(|check| check.and_then(|()| next()).map(Submission::Decided))
                 .collect());
         }
+
         if orders.len() > OFFICER_BATCH_MAX {
             let detail = format!(
                 "an officer submits at most {OFFICER_BATCH_MAX} transfers per request; split it"
             );
             return Err(Failure::rejected(Code::RequestInvalid, detail));
         }
+
         let mut results = Vec::with_capacity(orders.len());
         for order in orders {
             results.push(
@@ -376,6 +383,7 @@ impl Access {
                     .and_then(|reply| Submission::of(&reply)),
             );
         }
+
         Ok(results)
     }
 
@@ -397,6 +405,7 @@ impl Access {
         if self.is_officer() {
             officers::active_officer(tx, &self.principal, Mode::Read).await?;
         }
+
         let mut segments = self.uri.path().split('/').skip(2);
         let resource = match (segments.next(), segments.next()) {
             (Some("accounts"), Some(number)) => {
@@ -407,13 +416,15 @@ impl Access {
             (Some("products" | "rates"), _) if mode == Mode::Read => return Ok(()),
             _ => return Err(Failure::Rejected(denied("the resource has no access rule"))),
         };
+
         lookup::authorize(tx, &self.principal, mode, resource).await
     }
 }
 
 impl Submission {
     fn of(reply: &Reply) -> Result<Self, Failure> {
-        let (body, replayed) = (reply.outcome.body(), reply.replayed);
+        let body = reply.outcome.body();
+        let replayed = reply.replayed;
         let decided = |outcome| Self::Decided(InstructionResult { outcome, replayed });
         let parsed = if reply.outcome.status() >= 400 {
             serde_json::from_str(body).map(Err).map(decided)
@@ -422,6 +433,7 @@ impl Submission {
         } else {
             serde_json::from_str(body).map(|order| Self::Pending { order, replayed })
         };
+
         parsed.map_err(|error| Failure::internal(format!("malformed order outcome: {error}")))
     }
 }
@@ -453,6 +465,7 @@ impl TransactionBody for DebitDenials<'_> {
                 result => result?,
             }
         }
+
         Ok(denials)
     }
 }
@@ -475,6 +488,7 @@ fn reject_unstorable(failure: Failure) -> Failure {
     else {
         return failure;
     };
+
     let detail = match error.code() {
         Some(&SqlState::CHARACTER_NOT_IN_REPERTOIRE | &SqlState::UNTRANSLATABLE_CHARACTER) => {
             "a text contains a NUL character; remove it"
@@ -482,5 +496,6 @@ fn reject_unstorable(failure: Failure) -> Failure {
         Some(&SqlState::DATETIME_FIELD_OVERFLOW) => "a date is out of range; check its year",
         _ => return failure,
     };
+
     Failure::rejected(Code::RequestInvalid, detail)
 }

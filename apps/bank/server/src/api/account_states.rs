@@ -94,6 +94,7 @@ pub(super) async fn get_state(
             block.lifted_by = None;
         }
     }
+
     Ok(Json(view))
 }
 
@@ -119,6 +120,7 @@ pub(super) async fn change_account_state(
         to,
         text: write.body.text,
     };
+
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -135,6 +137,7 @@ impl StepRequest {
             .resolve_optional(self.to.as_deref())
             .await?;
         let invalid = |detail| Err(Failure::rejected(Code::RequestInvalid, detail));
+
         match to {
             Some(_) if self.step != LifecycleTransition::Close => {
                 invalid("`to` is only valid when closing an account")
@@ -173,6 +176,7 @@ pub(super) async fn place_block(
     } = write.body;
     let amount = amount.as_ref().map(Amount::check).transpose()?;
     input::text(&note)?;
+
     let task = Task::Block {
         account,
         scope,
@@ -181,6 +185,7 @@ pub(super) async fn place_block(
         amount,
         until,
     };
+
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -214,5 +219,6 @@ pub(super) async fn lift_block(
         block: number,
         reason: write.body.reason,
     };
+
     Ok(access.execute(&write.key, task).await?)
 }

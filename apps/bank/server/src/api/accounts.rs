@@ -151,6 +151,7 @@ impl TransactionBody for ListEntries {
         if tx.query_opt(FIND, &[&account]).await?.is_none() {
             return Err(account_not_found(self.account));
         }
+
         // The extra row indicates whether there is a next page.
         let rows = tx
             .query(
@@ -164,6 +165,7 @@ impl TransactionBody for ListEntries {
             .take(usize::from(self.limit))
             .map(Entry::from_row)
             .collect::<Result<Vec<_>, _>>()?;
+
         let next_before = entries.last().filter(|_| more).map(|last| last.entry);
         Ok(Entries {
             entries,
@@ -190,6 +192,7 @@ pub(super) async fn list_entries(
             format!("limit must be between 1 and {PAGE_MAX}"),
         ));
     }
+
     let account = input::routed_account(&access, &account)?;
     let work = ListEntries {
         account,

@@ -123,6 +123,7 @@ impl TransactionBody for GetBalance {
                     .ok_or_else(|| Failure::internal("balance overflow"))?
             }
         };
+
         Ok(BalanceAsOf {
             account: number,
             as_of: self.as_of,

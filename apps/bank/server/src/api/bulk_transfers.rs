@@ -146,6 +146,7 @@ impl BulkTransfer {
             })?;
             request.to_instruction(access, &access.scoped_key(key), from)
         });
+
         (self.key, instruction)
     }
 }
@@ -221,8 +222,10 @@ pub(super) async fn submit_each(
             })
         })
         .collect();
+
     let responses = access.submit_all(submitted).await?;
     fail_if_none_executed(&errors, &responses)?;
+
     let written = written_header(&responses);
     let mut responses = responses.into_iter();
     let results = errors.into_iter().map(|error| match error {
@@ -232,6 +235,7 @@ pub(super) async fn submit_each(
             .unwrap_or_else(|| Err(Failure::internal("an instruction has no result")))
             .map_err(|failure| Rejection::from(failure).0),
     });
+
     Ok((written, results.collect()))
 }
 
@@ -259,6 +263,7 @@ fn written_header(responses: &[Result<Submission, Failure>]) -> HeaderMap {
     let is_known = !responses
         .iter()
         .any(|response| matches!(response, Err(Failure::Unknown { .. })));
+
     if is_known && (1..=PREFIXES_MAX).contains(&prefixes.len()) {
         let text = |prefix: u128| {
             let mut id = Uuid::from_u128(prefix << COUNT_BITS).to_string();
@@ -270,6 +275,7 @@ fn written_header(responses: &[Result<Submission, Failure>]) -> HeaderMap {
             headers.insert(HEADER_WRITTEN, ids);
         }
     }
+
     headers
 }
 
@@ -285,6 +291,7 @@ fn fail_if_none_executed(
             _ => return Ok(()),
         }
     }
+
     match first {
         Some(problem) if errors.iter().all(Option::is_none) => Err(Rejection(problem.clone())),
         _ => Ok(()),
@@ -313,16 +320,20 @@ mod tests {
     fn header_lists_prefixes_only_for_known_outcomes() {
         let ids: Vec<Uuid> = sequential_ids().take(5_000).collect();
         assert!(ids.is_sorted() && ids.iter().all(|id| id.get_version_num() == 7));
+
         let prefix = &ids[0].to_string()[..ID_PREFIX];
         assert!(ids.iter().all(|id| id.to_string().starts_with(prefix)));
+
         let mut responses: Vec<_> = ids.iter().map(|id| Ok(done(*id))).collect();
         assert_eq!(written_header(&responses)[HEADER_WRITTEN], prefix);
+
         // A replayed posting has a different prefix.
         responses.push(Ok(done(sequential_ids().next().unwrap())));
         assert_eq!(
             written_header(&responses)[HEADER_WRITTEN].len(),
             2 * ID_PREFIX + 1
         );
+
         responses.push(Err(Failure::Unknown {
             reason: "the connection broke",
             source: None,

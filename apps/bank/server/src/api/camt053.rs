@@ -145,11 +145,12 @@ impl GetStatement {
 
 /// The references, parties and remittance information of an entry's payment.
 fn details(row: &Row, kind: PostingKind) -> Result<Details, Failure> {
-    let (stated, text) = (PaymentDetails::from_row(row)?, |column| {
-        row.try_get::<_, Option<String>>(column)
-    });
+    let stated = PaymentDetails::from_row(row)?;
+    let text = |column| row.try_get::<_, Option<String>>(column);
+
     // The posting's own account is the payer's if it names a payee, and the payee's if the payer is elsewhere.
-    let (own, to) = ((text("holder")?, text("account")?), text("to_account")?);
+    let own = (text("holder")?, text("account")?);
+    let to = text("to_account")?;
     let (debtor, creditor) = match stated.debtor_account.or(text("debtor_account")?) {
         Some(from) => ((stated.debtor.or(text("debtor")?), Some(from)), own),
         None if to.is_some() => (
@@ -161,6 +162,7 @@ fn details(row: &Row, kind: PostingKind) -> Result<Details, Failure> {
         ),
         None => Default::default(),
     };
+
     let return_reason = match kind {
         PostingKind::PaymentReturn => text("reason")?,
         PostingKind::TransitReturn => text("reason")?.map(|code| reason(&code).to_owned()),
@@ -209,6 +211,7 @@ fn code(kind: PostingKind, credit: bool, at_notice: bool) -> TransactionCode {
         (_, true) => ("PMNT", "RCDT", "BOOK"),
         (_, false) => ("PMNT", "ICDT", "BOOK"),
     };
+
     TransactionCode::new(domain, family, subfamily)
 }
 
@@ -243,6 +246,7 @@ pub(super) async fn get_statement(
             statements: vec![statement],
         })
     };
+
     let written = state.xml.run(write).await?;
     Ok(Xml(written.map_err(|faults| {
         Failure::internal(format!("cannot write the statement: {faults}"))

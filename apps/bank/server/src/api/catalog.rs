@@ -39,6 +39,7 @@ pub(crate) fn routed_name(access: &Access, name: &str) -> Result<(), Failure> {
         );
         return Err(Failure::rejected(Code::RequestInvalid, detail));
     }
+
     access.require(slot_of(name.as_bytes()))
 }
 
@@ -125,6 +126,7 @@ impl TransactionBody for Publish<'_> {
         for item in &items {
             self.peers.broadcast(tx, CATALOG_MESSAGE, item).await?;
         }
+
         let published = Publication {
             items: items.len(),
             units: self.peers.count(),

@@ -39,6 +39,7 @@ pub(super) async fn open_credit_line(
 ) -> Result<Reply, Rejection> {
     let limit = write.body.limit.check()?;
     input::product(&write.body.product)?;
+
     let origin = input::routed_account(&access, &account)?;
     let task = Task::CreditLine(OpenCreditLine {
         origin,

@@ -62,6 +62,7 @@ pub(super) async fn put_customer(
 ) -> Result<Reply, Rejection> {
     let name = input::name(&write.body.name)?;
     input::routed_customer(&access, &customer)?;
+
     let member = write
         .body
         .member
@@ -92,6 +93,7 @@ impl TransactionBody for GetCustomer<'_> {
         let Some(row) = tx.query_opt(FIND, &[&self.customer]).await? else {
             return Err(customer_not_found(self.customer));
         };
+
         let accounts = tx.query(ACCOUNTS, &[&self.customer, &self.member]).await?;
         Ok(CustomerWithAccounts {
             customer: Customer {

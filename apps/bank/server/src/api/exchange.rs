@@ -51,6 +51,7 @@ pub(super) async fn exchange(
         let detail = "both accounts must be in the same unit; exchange first, then transfer";
         return Err(Rejection::new(BankCode::AccountInOtherUnit, detail));
     }
+
     Ok(access
         .execute(
             &write.key,

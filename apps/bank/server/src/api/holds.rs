@@ -78,13 +78,12 @@ impl TransactionBody for ListHolds {
             .ok_or_else(|| account_not_found(self.0))?;
         let currency = currency_of(&row)?;
         let column = |name: &str| -> Result<i64, Failure> { Ok(row.try_get(name)?) };
-        let (balance, held, limit) = (
-            column("balance_minor")?,
-            column("held_minor")?,
-            column("limit_minor")?,
-        );
+        let balance = column("balance_minor")?;
+        let held = column("held_minor")?;
+        let limit = column("limit_minor")?;
         let available = balance.saturating_sub(held).saturating_sub(limit).max(0);
         let holds = tx.query(LIST, &[&number]).await?;
+
         Ok(Holds {
             balance: Money::new(balance, currency),
             held: Money::new(held, currency),
@@ -133,6 +132,7 @@ pub(super) async fn place_hold(
     let detail = format!("seconds must be between 1 and {SECONDS_MAX}");
     let seconds = seconds.ok_or_else(|| Rejection::new(Code::RequestInvalid, detail))?;
     let account = input::routed_account(&access, &account)?;
+
     let action = HoldAction::Place {
         amount,
         seconds,
@@ -206,6 +206,7 @@ pub(super) async fn capture(
             "payer and payee must be different accounts",
         ));
     }
+
     let action = HoldAction::Capture {
         hold: hold_id(&hold)?,
         to,

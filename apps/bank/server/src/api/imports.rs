@@ -128,10 +128,12 @@ async fn execute(access: Access, Path((_, import)): ImportPath, action: Action) 
             "the name of an import has 1 to 100 of A-Z, a-z, 0-9 and '-'",
         ));
     }
+
     if let Action::Load(batch) | Action::Lookup(batch) = &action {
         input::text(batch.delta.as_deref().unwrap_or_default())?;
         check_batch(unit, batch)?;
     }
+
     let is_write = match &action {
         Action::Change(_) | Action::Totals | Action::Verdict(_) | Action::Unload => true,
         Action::Load(batch) => !batch.dry_run,
@@ -141,6 +143,7 @@ async fn execute(access: Access, Path((_, import)): ImportPath, action: Action) 
         import: &import,
         action: &action,
     };
+
     Ok(Json(if is_write {
         Box::pin(unit.write(&work)).await
     } else {
@@ -151,7 +154,7 @@ async fn execute(access: Access, Path((_, import)): ImportPath, action: Action) 
 fn check_batch(unit: &UnitContext, batch: &RecordBatch) -> Result<(), Failure> {
     let kind = record_types::describe()
         .into_iter()
-        .find(|it| it.name == batch.kind)
+        .find(|record_type| record_type.name == batch.kind)
         .ok_or_else(|| record_types::unknown(&batch.kind))?;
     let mut keys = std::collections::HashSet::with_capacity(batch.records.len());
     for record in &batch.records {
@@ -171,6 +174,7 @@ fn check_batch(unit: &UnitContext, batch: &RecordBatch) -> Result<(), Failure> {
             record.get(&kind.route_by).map_or(&[][..], String::as_bytes),
         ))?;
     }
+
     Ok(())
 }
 
@@ -194,6 +198,7 @@ impl TransactionBody for ImportWork<'_> {
                 if !batch.dry_run {
                     lifecycle::admit(tx, import, batch).await?;
                 }
+
                 let records = Records {
                     import,
                     kind: &batch.kind,
@@ -247,15 +252,14 @@ async fn credit(
     Path(account): Path<String>,
     write: Write<CreditRequest>,
 ) -> Result<Reply, Rejection> {
-    let (to, amount) = (
-        input::routed_account(&access, &account)?,
-        write.body.amount.check()?,
-    );
+    let to = input::routed_account(&access, &account)?;
+    let amount = write.body.amount.check()?;
     let work = LegacyCredit {
         to,
         amount,
         text: input::text(&write.body.text)?,
         key: write.key.as_str(),
     };
+
     Ok(access.once(&write.key, &work).await?)
 }

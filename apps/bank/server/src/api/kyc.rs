@@ -112,6 +112,7 @@ pub(super) async fn end_relation(
             "a relation number must be a positive integer",
         )
     })?;
+
     let task = Task::RelationEnd {
         customer,
         relation,
@@ -170,6 +171,7 @@ impl TransactionBody for ListKycExpired<'_> {
                 until: last_day_of_grace(since),
             });
         }
+
         Ok(listed)
     }
 }

@@ -63,6 +63,7 @@ pub(super) async fn disburse_loan(
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
     input::product(&write.body.product)?;
+
     let deposit = input::routed_account(&access, &account)?;
     let LoanRequest {
         product,
@@ -77,6 +78,7 @@ pub(super) async fn disburse_loan(
         method,
         months,
     });
+
     Ok(access.execute(&write.key, task).await?)
 }
 
@@ -162,7 +164,9 @@ impl TransactionBody for GetLoan {
         let currency = currency_of(&row)?;
         let agreement: LoanAgreement = serde_json::from_value(row.try_get("agreement")?)
             .map_err(|error| internal_error(&error))?;
-        let (drawn_on, until): (Date, Date) = (row.try_get("drawn_on")?, row.try_get("until")?);
+        let drawn_on: Date = row.try_get("drawn_on")?;
+        let until: Date = row.try_get("until")?;
+
         // The rate of the last processed day can no longer change.
         let last_processed = until
             .yesterday()
@@ -175,6 +179,7 @@ impl TransactionBody for GetLoan {
             .floating
             .map(|floating| FloatingView::of(floating, last_processed))
             .transpose()?;
+
         let mut schedule = Vec::new();
         for due in tx.query(SCHEDULE, &[&account]).await? {
             schedule.push(InstalmentView {
@@ -185,6 +190,7 @@ impl TransactionBody for GetLoan {
                 interest_paid_minor: due.try_get("interest_paid_minor")?,
             });
         }
+
         Ok(Loan {
             principal: Money::new(row.try_get("principal_minor")?, currency),
             rate: rate.to_string(),
@@ -274,6 +280,7 @@ pub(super) async fn repay_early(
         .map(Amount::check)
         .transpose()?;
     let loan = input::routed_account(&access, &account)?;
+
     Ok(access
         .execute(&write.key, Task::EarlyRepayment { loan, principal })
         .await?)

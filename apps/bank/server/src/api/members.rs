@@ -67,6 +67,7 @@ impl TransactionBody for PublishMember<'_> {
         for message in &all {
             self.peers.broadcast(tx, STAFF_MESSAGE, message).await?;
         }
+
         let published = Publication {
             items: all.len(),
             units: self.peers.count(),

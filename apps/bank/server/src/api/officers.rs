@@ -59,6 +59,7 @@ pub(super) async fn put_officer(
 ) -> Result<Reply, Rejection> {
     routed_member(&access, &member)?;
     input::customer_number(&officer)?;
+
     let OfficerRequest {
         name,
         role,
@@ -66,10 +67,12 @@ pub(super) async fn put_officer(
         active,
     } = write.body;
     input::line("name", &name, NAME_LEN_MAX)?;
+
     let invalid = |error: dujiang_bank_domain::parties::institution::InstitutionIdError| {
         Rejection::new(Code::RequestInvalid, error.to_string())
     };
     BranchId::new(branch.as_str()).map_err(invalid)?;
+
     let change = OfficerChange {
         member,
         officer,
@@ -78,6 +81,7 @@ pub(super) async fn put_officer(
         branch,
         active,
     };
+
     Ok(access.execute(&write.key, Task::Officer(change)).await?)
 }
 

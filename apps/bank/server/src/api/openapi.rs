@@ -33,6 +33,7 @@ pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
         .components
         .get_or_insert_default()
         .add_security_scheme(BEARER, SecurityScheme::Http(bearer.build()));
+
     for (route, item) in &mut document.paths.paths {
         for (method, operation) in operations(item) {
             let scope = Scope::of_endpoint(method, route).map(Scope::name);
@@ -41,10 +42,12 @@ pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
             if method != "GET" {
                 add_idempotency_key(operation);
             }
+
             for parameter in operation.parameters.iter_mut().flatten() {
                 let RefOr::T(parameter) = parameter else {
                     continue;
                 };
+
                 let form = PATTERNS.iter().find(|(name, _)| *name == parameter.name);
                 if let Some((_, pattern)) = form {
                     let text = ObjectBuilder::new()
@@ -55,6 +58,7 @@ pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
             }
         }
     }
+
     document
 }
 
@@ -83,6 +87,7 @@ fn add_idempotency_key(operation: &mut Operation) {
         .description(Some("Unique for each new request; reuse it for retries"))
         .build();
     let parameters = operation.parameters.get_or_insert_default();
+
     if !parameters
         .iter()
         .any(|parameter| matches!(parameter, RefOr::T(own) if own.name == header.name))
@@ -102,5 +107,6 @@ fn operations(item: &mut PathItem) -> impl Iterator<Item = (&'static str, &mut O
     let methods = ["GET", "PUT", "POST", "DELETE", "PATCH"]
         .into_iter()
         .zip(all);
+
     methods.filter_map(|(method, operation)| Some((method, operation.as_mut()?)))
 }

@@ -36,7 +36,8 @@ pub(super) async fn receive_payments(
     XmlWrite(bytes): XmlWrite<BYTES_MAX>,
 ) -> Result<Xml, Rejection> {
     input::routed_account(&access, &account)?;
-    let (unit, message) = (access.whole_unit()?, bytes.clone());
+    let unit = access.whole_unit()?;
+    let message = bytes.clone();
     let parsed = state.xml.run(move || read(&message)).await?;
     Ok(Xml(credit_all(
         unit,

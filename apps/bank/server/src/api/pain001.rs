@@ -75,8 +75,10 @@ pub(super) async fn initiate(
             return Ok((HeaderMap::new(), document(state.xml.run(rejection).await?)?));
         }
     };
+
     if let Some(due) = next_day_after(&file, due_through) {
-        let (message_id, sender) = (&file.message_id, access.stored_claims());
+        let message_id = &file.message_id;
+        let sender = access.stored_claims();
         access
             .annotate(&ScheduleFile {
                 account,
@@ -87,6 +89,7 @@ pub(super) async fn initiate(
             })
             .await?;
     }
+
     let (due, future): (Vec<_>, Vec<_>) = to_instructions(&state, &access, &debtors, &file)
         .into_iter()
         .partition(|(day, _)| *day <= due_through);
@@ -97,6 +100,7 @@ pub(super) async fn initiate(
         .flatten()
         .filter_map(replayed_in_transit)
         .collect();
+
     let arrived = if resent.is_empty() {
         HashMap::new()
     } else {
@@ -112,8 +116,9 @@ pub(super) async fn initiate(
                 return future
                     .next()
                     .and_then(|(_, it)| it.err())
-                    .map_or_else(|| scheduled(day), |it| payment_status(Err(it)));
+                    .map_or_else(|| scheduled(day), |error| payment_status(Err(error)));
             }
+
             let response = responses.next().unwrap_or_else(missing);
             let posting = response.as_ref().ok().and_then(replayed_in_transit);
             if let Some((posting, reason)) =
@@ -121,14 +126,17 @@ pub(super) async fn initiate(
             {
                 return ended(*posting, reason.as_deref());
             }
+
             match response {
                 Ok(Submission::Decided(response)) => payment_status(Ok(response)),
                 Ok(Submission::Pending { order, .. }) => awaiting_approval(&order.location),
                 Err(problem) => payment_status(Err(problem)),
             }
         };
+
         Report::to_customer(message_header(), &file, outcome).write_pain002()
     };
+
     Ok((written, document(state.xml.run(report).await?)?))
 }
 
@@ -154,7 +162,7 @@ fn document(response: Result<Vec<u8>, MessageErrors>) -> Result<Xml, Rejection> 
 pub(super) fn next_day_after(file: &Initiation, day: Date) -> Option<Date> {
     file.instructions
         .iter()
-        .map(|it| it.execution.day())
+        .map(|instruction| instruction.execution.day())
         .filter(|execution| *execution > day)
         .min()
 }
@@ -181,6 +189,7 @@ async fn parse_file(
         Ok(file) => file,
         Err(faults) => return Ok((bytes, Err(faults))),
     };
+
     let debtors = resolve_debtors(access, &file).await?;
     let debtor = |instruction| payer(state, access, &debtors, instruction).ok();
     let mut accounts: BTreeSet<_> = file
@@ -194,16 +203,20 @@ async fn parse_file(
         .copied()
         .filter(|other| *other != account)
         .collect();
+
     let denials = access.debit_denials(&others).await?;
     // A sender must not occupy a `MsgId` of someone else's account.
     accounts.retain(|account| !denials.contains_key(account));
-    let (digest, earliest) = (Sha256::digest(&bytes), next_day_after(&file, Date::MIN));
+
+    let digest = Sha256::digest(&bytes);
+    let earliest = next_day_after(&file, Date::MIN);
     let receipt = RegisterFile {
         accounts: &accounts,
         message_id: &file.message_id,
         digest: &digest,
         earliest,
     };
+
     match access.annotate(&receipt).await? {
         Ok(FileDates {
             window,
@@ -213,11 +226,12 @@ async fn parse_file(
             let mut future = file
                 .instructions
                 .iter()
-                .filter(|it| it.execution.day() > due_through);
+                .filter(|instruction| instruction.execution.day() > due_through);
             if let Some(denial) = future.find_map(|instruction| denials.get(&debtor(instruction)?))
             {
                 return Err(Failure::Rejected(denial.clone()));
             }
+
             let (bytes, file) = read(bytes, window).await?;
             Ok((bytes, file.map(|file| (file, debtors, due_through))))
         }
@@ -256,6 +270,7 @@ pub(super) fn to_instructions(
             orders.push((instruction.execution.day(), order));
         }
     }
+
     orders
 }
 
@@ -281,6 +296,7 @@ fn payer(
             "DbtrAgt names another bank; send the file to that bank",
         ));
     }
+
     let number = domestic_number(&instruction.debtor_account);
     let payer = debtors.get(number)?;
     access.require(payer.slot()).map_err(|_| {
@@ -288,6 +304,7 @@ fn payer(
             format!("{number} belongs to another unit; send its transfers in a separate file");
         Problem::new(BankCode::AccountInOtherUnit, detail)
     })?;
+
     Ok(payer)
 }
 
@@ -316,14 +333,11 @@ fn to_instruction(
         minor: transfer.amount.minor.into(),
         currency,
     };
-    let (text, account) = (
-        narrative(&transfer.remittance),
-        domestic_number(&transfer.creditor_account),
-    );
-    let (name, reference) = (
-        one_line(transfer.creditor.name.as_deref().unwrap_or_default()),
-        one_line(&transfer.end_to_end_id),
-    );
+    let text = narrative(&transfer.remittance);
+    let account = domestic_number(&transfer.creditor_account);
+    let name = one_line(transfer.creditor.name.as_deref().unwrap_or_default());
+    let reference = one_line(&transfer.end_to_end_id);
+
     let is_elsewhere = |agent: &&Agent| {
         state
             .identity
@@ -343,6 +357,7 @@ fn to_instruction(
             &name,
             Some(&reference),
         )?;
+
         PostingInstruction::new(
             key,
             state.interbank_payment(payer, to)?,
@@ -358,14 +373,17 @@ fn to_instruction(
         }
         .to_instruction(access, key, payer)?
     };
-    let (end_to_end_id, creditor, remittance) =
-        (Some(reference), Some(name), transfer.remittance.clone());
+
+    let end_to_end_id = Some(reference);
+    let creditor = Some(name);
+    let remittance = transfer.remittance.clone();
     let details = PaymentDetails {
         end_to_end_id,
         creditor,
         remittance,
         ..PaymentDetails::default()
     };
+
     Ok(PostingInstruction {
         details: Some(Box::new(details)),
         ..instruction
@@ -379,7 +397,7 @@ fn is_placeholder(agent: &Agent) -> bool {
         && agent
             .other
             .as_ref()
-            .is_some_and(|it| it.id == "NOTPROVIDED")
+            .is_some_and(|other| other.id == "NOTPROVIDED")
 }
 
 #[cfg(test)]
@@ -393,6 +411,7 @@ mod tests {
         let payer = AccountNumber::new(Slot::new(1).unwrap(), 7).unwrap();
         let one = key(payer, "m", "i", 1);
         assert_eq!(one, key(payer, "m", "i", 1));
+
         for other in [
             key(payer, "m", "i", 11),
             key(payer, "mi", "", 1),
@@ -400,6 +419,7 @@ mod tests {
         ] {
             assert_ne!(one, other);
         }
+
         assert!(dujiang_sdk::check_key(&one).is_err());
     }
 }

@@ -170,6 +170,7 @@ impl TransferRequest {
                 to: to.to_owned(),
             },
         };
+
         Ok(PostingInstruction::new(key, kind, amount, text))
     }
 }
@@ -219,6 +220,7 @@ pub(super) async fn pay(
         &body.name,
         body.end_to_end_id.as_deref(),
     )?;
+
     let kind = state.interbank_payment(from, to)?;
     let instruction = PostingInstruction::new(write.key.as_str(), kind, amount, text);
     Ok(access.submit(instruction, None).await?)

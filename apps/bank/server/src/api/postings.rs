@@ -136,6 +136,7 @@ impl TransactionBody for GetPosting {
         if posting.receipt.kind == PostingKind::Exchange {
             posting.exchange = Some(AppliedRates::read(tx, self.posting).await?);
         }
+
         Ok(posting)
     }
 }
@@ -195,5 +196,6 @@ pub(super) async fn reverse(
         posting,
         text: text.to_owned(),
     };
+
     Ok(access.execute(&write.key, task).await?)
 }

@@ -92,7 +92,8 @@ async fn query_units<T: DeserializeOwned>(
         .map(|(unit, slot)| async move {
             let response = async {
                 // Any account number in the unit's slots routes to it.
-                let (mesh, account) = (context.units.mesh(), AccountNumber::new(slot, 0)?);
+                let mesh = context.units.mesh();
+                let account = AccountNumber::new(slot, 0)?;
                 let url = format!(
                     "{}/v1/accounts/{account}/{resource}",
                     mesh.trim_end_matches('/')
@@ -101,6 +102,7 @@ async fn query_units<T: DeserializeOwned>(
                     .gateway
                     .get(url)
                     .header(AUTHORIZATION, headers.get(AUTHORIZATION)?);
+
                 let response = request.timeout(TIMEOUT).send().await.ok()?;
                 match response.status() {
                     StatusCode::OK => response.json().await.ok().map(Ok),
@@ -115,6 +117,7 @@ async fn query_units<T: DeserializeOwned>(
             };
             Ok((unit.to_string(), response.await.transpose()?))
         });
+
     stream::iter(queries)
         .buffer_unordered(CONCURRENCY)
         .try_collect()
@@ -135,6 +138,7 @@ fn incomplete<T>(units: &UnitResponses<T>) -> Option<AppReport> {
             format!("{missing} 无响应"),
         ),
     };
+
     Some(AppReport {
         status: ReportStatus::Unknown,
         summary,
@@ -165,6 +169,7 @@ fn business_days(units: &UnitResponses<BusinessDay>) -> AppReport {
                 "-".into(),
             ];
         };
+
         let closing = closing.as_ref().map_or_else(|| "-".into(), progress);
         let closed = closed.map_or_else(|| "-".to_owned(), |day| day.to_string());
         vec![
@@ -174,6 +179,7 @@ fn business_days(units: &UnitResponses<BusinessDay>) -> AppReport {
             closed.into(),
         ]
     });
+
     let tables = vec![ReportTable {
         title: Text::new("Business days", "营业日"),
         columns: vec![
@@ -188,6 +194,7 @@ fn business_days(units: &UnitResponses<BusinessDay>) -> AppReport {
     if let Some(report) = incomplete(units) {
         return AppReport { tables, ..report };
     }
+
     let summary = Text::new("All units responded", "所有单元均已响应");
     AppReport {
         status: ReportStatus::Ok,
@@ -218,6 +225,7 @@ fn progress(
         "trial_balance" => "试算平衡",
         other => other,
     };
+
     Text::new(
         format!("{day}: {}{done}", step.replace('_', " ")),
         format!("{day}：{zh}{done}"),
@@ -228,9 +236,11 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
     if let Some(report) = incomplete(units) {
         return report;
     }
+
     let mut accounts: BTreeMap<(Currency, &str), (Text, [i128; 2])> = BTreeMap::new();
     let mut totals: BTreeMap<Currency, [i128; 2]> = BTreeMap::new();
-    let (mut balanced, mut notes) = (true, Vec::new());
+    let mut balanced = true;
+    let mut notes = Vec::new();
     for (unit, trial) in units
         .iter()
         .filter_map(|(unit, trial)| Some((unit, trial.as_ref()?)))
@@ -266,6 +276,7 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
             }
         }
     }
+
     for (currency, [debits, credits]) in &totals {
         balanced &= debits == credits;
         let [received, sent] = accounts
@@ -277,6 +288,7 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
             format!("单元间在途资金：{net}"),
         ));
     }
+
     let row = |code: &str, name: Text, currency: Currency, [debits, credits]: [i128; 2]| {
         let [debits, credits, balance] =
             [debits, credits, debits - credits].map(|minor| amount(minor, currency).into());
@@ -289,6 +301,7 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
             currency.code().into(),
         ]
     };
+
     let day = day.map(|day| format!(" ({day})")).unwrap_or_default();
     let table = ReportTable {
         title: Text::new(format!("Trial balance{day}"), format!("试算平衡表{day}")),
@@ -309,6 +322,7 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
             .map(|(currency, sums)| row("", Text::new("Total", "合计"), currency, sums))
             .collect(),
     };
+
     let (status, summary) = if balanced {
         (
             ReportStatus::Ok,
@@ -323,6 +337,7 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
             ),
         )
     };
+
     AppReport {
         status,
         summary,
@@ -343,6 +358,7 @@ fn amount(minor: i128, currency: Currency) -> String {
         }
         text.push(digit);
     }
+
     if decimals > 0 {
         text + "." + fraction
     } else {
@@ -392,8 +408,10 @@ mod tests {
                 line(IN_TRANSIT_CODE, 100_000_000, 0),
             ],
         );
+
         let report = consolidate(json!({"unit-1": sent, "unit-2": received}));
         assert_eq!(report.status, ReportStatus::Ok);
+
         let rows = [
             "201101|name|1,234,567.89|1,000,000.00|234,567.89|CNY",
             "300101|name|1,000,000.00|1,234,567.89|-234,567.89|CNY",
@@ -438,6 +456,7 @@ mod tests {
             "b": {"open": "2026-12-18", "closing": closing, "closed": "2026-12-16"}});
         let report = business_days(&serde_json::from_value(units).unwrap());
         assert_eq!(report.status, ReportStatus::Unknown);
+
         let rows = [
             "a|2026-12-18|-|-",
             "b|2026-12-18|2026-12-17: trial balance|2026-12-16",

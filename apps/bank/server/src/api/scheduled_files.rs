@@ -43,6 +43,7 @@ pub(crate) async fn run(unit: UnitContext, state: &Arc<ApiState>) {
                 tracing::warn!(unit = %unit.unit().name(), error, message_id = key.1, "a scheduled payment file will be retried");
             }
         }
+
         tokio::time::sleep(POLL).await;
     }
 }
@@ -53,18 +54,17 @@ async fn execute(
     key: &FileKey,
     row: &Row,
 ) -> Result<(), Failure> {
-    let (
-        FileDates {
-            window,
-            due_through,
-        },
-        due,
-    ) = (FileDates::from_row(row)?, row.try_get::<_, Date>("due")?);
+    let FileDates {
+        window,
+        due_through,
+    } = FileDates::from_row(row)?;
+    let due = row.try_get::<_, Date>("due")?;
     let content: Vec<u8> = row.try_get("content")?;
     let file = state
         .xml
         .run(move || pain001::read(&content, window))
         .await?;
+
     let file = file.map_err(|errors| {
         Failure::internal(format!("a stored payment file is invalid: {errors}"))
     })?;
@@ -75,6 +75,7 @@ async fn execute(
         .filter(|(day, _)| (due..=due_through).contains(day))
         .map(|(_, order)| order)
         .collect();
+
     for chunk in orders.chunks(access.batch_max()) {
         let (_, results) = submit_each(&access, chunk.to_vec())
             .await
@@ -87,6 +88,7 @@ async fn execute(
             return Err(Failure::Rejected(problem));
         }
     }
+
     unit.write(&Advance(key, next_day_after(&file, due_through)))
         .await
 }

@@ -146,10 +146,12 @@ impl TransactionBody for GetStatement {
             .map(|row| row.try_get("minor"))
             .transpose()?
             .unwrap_or_default();
+
         let opening = opening_balance(tx, self.account, self.from)
             .await?
             .checked_add(skipped);
         let opening = opening.ok_or_else(|| Failure::internal("balance overflow"))?;
+
         // The extra row indicates whether there is a next page.
         let page_size = usize::from(self.limit);
         let limit = i64::from(self.limit) + 1;
@@ -159,6 +161,7 @@ impl TransactionBody for GetStatement {
                 &[&account, &self.from, &self.to, &self.after, &limit],
             )
             .await?;
+
         let mut balance = opening;
         let entries = rows
             .iter()
@@ -166,6 +169,7 @@ impl TransactionBody for GetStatement {
             .map(|row| StatementEntry::from_row(row, currency, &mut balance));
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
         let last = entries.last().filter(|_| rows.len() > page_size);
+
         Ok(Statement {
             account,
             opening: Money::new(opening, currency),
@@ -197,18 +201,21 @@ pub(super) async fn get_statement(
         limit,
     } = period;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
+
     if !(1..=PAGE_MAX).contains(&limit) {
         return Err(Rejection::new(
             Code::RequestInvalid,
             format!("limit must be between 1 and {PAGE_MAX}"),
         ));
     }
+
     if from > to {
         return Err(Rejection::new(
             Code::RequestInvalid,
             "the period ends before it begins",
         ));
     }
+
     let account = input::routed_account(&access, &account)?;
     Ok(Json(
         access

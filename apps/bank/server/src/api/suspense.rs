@@ -107,6 +107,7 @@ pub(super) async fn place_in_suspense(
         amount,
         text: text.to_owned(),
     };
+
     Ok(access.execute(&write.key, task).await?)
 }
 

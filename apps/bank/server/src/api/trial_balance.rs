@@ -97,6 +97,7 @@ impl TransactionBody for GetTrialBalance {
                 format!("{day} is not closed"),
             ));
         }
+
         let mut trial = closed_turnover(tx, self.day.or(days.closed)).await?;
         if self.year_closed {
             if !self.day.is_some_and(is_year_end) {
@@ -105,6 +106,7 @@ impl TransactionBody for GetTrialBalance {
             }
             trial.merge(&year_end::closing(&trial)?);
         }
+
         if self.day.is_none() {
             let mut now = TrialBalance::default();
             for day in days.unclosed() {
@@ -113,9 +115,11 @@ impl TransactionBody for GetTrialBalance {
                     now.merge(&sum_entries(tx, day, part).await?);
                 }
             }
+
             now.clear(accounting_rules()?.chart, centre()?);
             trial.merge(&now);
         }
+
         report(self.day.unwrap_or(days.open), &trial)
     }
 }
@@ -127,7 +131,8 @@ fn report(day: Date, trial: &TrialBalance) -> Result<TrialBalanceReport, Failure
     let chart = accounting_rules()?.chart;
     let mut all: BTreeMap<(String, String, Currency), BranchLedger> = BTreeMap::new();
     for (place, currency, code, turnover) in trial.lines() {
-        let (member, branch) = (place.member.to_string(), place.branch.to_string());
+        let member = place.member.to_string();
+        let branch = place.branch.to_string();
         let ledger = all
             .entry((member.clone(), branch.clone(), currency))
             .or_insert_with(|| BranchLedger {
@@ -137,8 +142,10 @@ fn report(day: Date, trial: &TrialBalance) -> Result<TrialBalanceReport, Failure
                 difference_minor: 0,
                 lines: Vec::new(),
             });
+
         let balance_minor = to_i64(turnover.balance())?;
         ledger.difference_minor = ledger.difference_minor.saturating_add(balance_minor);
+
         let account = chart.get(code);
         ledger.lines.push(TrialBalanceLine {
             code: code.to_string(),
@@ -153,6 +160,7 @@ fn report(day: Date, trial: &TrialBalance) -> Result<TrialBalanceReport, Failure
             balance_minor,
         });
     }
+
     Ok(TrialBalanceReport {
         day,
         balanced: trial.imbalances().is_empty(),
@@ -182,5 +190,6 @@ pub(super) async fn get_trial_balance(
             .member_filter()
             .is_none_or(|member| ledger.member == member)
     });
+
     Ok(Json(trial))
 }

@@ -102,5 +102,6 @@ pub(super) async fn reverse_voucher(
         posting,
         text,
     };
+
     Ok(access.execute(&write.key, task).await?)
 }

@@ -124,7 +124,8 @@ impl StoredAgreement {
 
     fn loan(&self, kind: &Value, [accrued, penalty_accrued, allowance]: [&str; 3]) -> Option<Loan> {
         let agreement = self.agreement.as_ref()?;
-        let (terms, penalty) = (&agreement["terms"], &agreement["penalty"]);
+        let terms = &agreement["terms"];
+        let penalty = &agreement["penalty"];
         Some(Loan {
             principal_minor: self.lent_minor?,
             rate: terms["rate"].as_str()?.to_owned(),
@@ -209,12 +210,11 @@ fn revolving(credit: &Value) -> Option<Revolving> {
         remainder,
         ..
     } = terms(&credit["interest"])?;
+
     let [Tier { rate, .. }] = <[Tier; 1]>::try_from(tiers).ok()?;
     let expected = fixing == Fixing::EachDay && settles_in.len() == 12 && !whole_units;
-    let (flat, share) = (
-        &credit["minimum_payment"]["flat"],
-        &credit["minimum_payment"]["share"],
-    );
+    let flat = &credit["minimum_payment"]["flat"];
+    let share = &credit["minimum_payment"]["share"];
     let (minimum, minimum_minor) = match flat["minor"].as_i64() {
         Some(minor) => ("0%", minor),
         None if share["max_minor"].is_null() => {
@@ -222,6 +222,7 @@ fn revolving(credit: &Value) -> Option<Revolving> {
         }
         None => return None,
     };
+
     (expected && remainder == Remainder::Carried).then(|| Revolving {
         rate,
         days,
@@ -262,6 +263,7 @@ fn time_deposit(kind: &Value, accrued: &str, versions: &[ContractVersion]) -> Op
     let Some(first) = &versions.first()?.contract else {
         return Some(Product::Plain);
     };
+
     let (rate, term) = match first.deposit.months {
         None => (rate_of(&kind["rate"])?, None),
         Some(months) => (
@@ -269,6 +271,7 @@ fn time_deposit(kind: &Value, accrued: &str, versions: &[ContractVersion]) -> Op
             Some(term(kind, months, first.renews)?),
         ),
     };
+
     Some(Product::Time(TimeDeposit {
         accrued: accrued.to_owned(),
         rate,
@@ -321,7 +324,8 @@ fn term(kind: &Value, months: u16, renews: bool) -> Option<Term> {
 /// affects the interest. A withdrawal on the notified day counts as fulfilling the notice.
 fn notices(versions: &[ContractVersion]) -> Option<Vec<NoticeRecord>> {
     let mut given = Vec::new();
-    let (mut previous, mut minor): (Option<NoticeRecord>, i64) = (None, 0);
+    let mut previous: Option<NoticeRecord> = None;
+    let mut minor: i64 = 0;
     for ContractVersion { since, contract } in versions {
         let current = contract
             .as_ref()
@@ -330,17 +334,20 @@ fn notices(versions: &[ContractVersion]) -> Option<Vec<NoticeRecord>> {
             .as_ref()
             .map_or(0, |contract| contract.deposit.principal.minor);
         let withdrawn = left < minor;
+
         if let Some(ended) = previous.filter(|previous| current.as_ref() != Some(previous)) {
             let on_schedule = ended.withdraws < *since || ended.withdraws == *since && withdrawn;
             if withdrawn && !on_schedule {
                 return None;
             }
+
             let taken_back = (!on_schedule).then(|| NoticeCancellation::at_end_of(*since));
             given.push(NoticeRecord {
                 cancelled: taken_back,
                 ..ended
             });
         }
+
         // A notice given and cancelled on the same day does not affect that day's withdrawals.
         let lapsed = contract
             .iter()
@@ -353,8 +360,10 @@ fn notices(versions: &[ContractVersion]) -> Option<Vec<NoticeRecord>> {
                     ..notice.clone()
                 }),
         );
-        (previous, minor) = (current, left);
+        previous = current;
+        minor = left;
     }
+
     given.extend(previous);
     Some(given)
 }
@@ -375,6 +384,7 @@ fn terms(interest: &Value) -> Option<DepositTerms> {
         "whole_balance" | "marginal" => rate.as_array()?.iter().map(tier).collect::<Option<_>>()?,
         _ => return None,
     };
+
     let (settles_in, settles_on) = settlement(&interest["settlement"])?;
     Some(DepositTerms {
         tiers,
@@ -410,6 +420,7 @@ fn rate_of(source: &Value) -> Option<RateRef> {
     if let Some(rate) = source["fixed"].as_str() {
         return Some(RateRef::Fixed(rate.to_owned()));
     }
+
     let posted = &source["posted"];
     let spread = posted["spread"].as_str().unwrap_or("0%");
     Some(RateRef::Posted(
@@ -423,6 +434,7 @@ fn settlement(when: &Value) -> Option<(Vec<i8>, i8)> {
     if when == "at_end" {
         return Some((Vec::new(), 1));
     }
+
     let (how, when) = when.as_object()?.iter().next()?;
     let number = |field: &str| i8::try_from(when[field].as_i64()?).ok();
     let months = match how.as_str() {
@@ -431,6 +443,7 @@ fn settlement(when: &Value) -> Option<(Vec<i8>, i8)> {
         "yearly" => vec![number("month")?],
         _ => return None,
     };
+
     Some((months, number("day")?))
 }
 
@@ -450,7 +463,8 @@ mod tests {
 
     #[test]
     fn resolves_only_constant_terms() {
-        let (old, new) = (version("1%", "opening"), version("2%", "opening"));
+        let old = version("1%", "opening");
+        let new = version("2%", "opening");
         let versions =
             terms(&in_force(&[old.clone(), new.clone()], 1).unwrap()["interest"]).unwrap();
         assert_eq!(versions.tiers[0].rate, RateRef::Fixed("1%".into()));
@@ -499,9 +513,11 @@ mod tests {
             minor: 500,
             cancelled: back.map(|day| NoticeCancellation::at_end_of(february(day))),
         };
-        let (first, second) = (document(3, 10), document(10, 17));
+        let first = document(3, 10);
+        let second = document(10, 17);
         let opened = version_on(1, 10, None, &[]);
         let current = version_on(3, 10, Some(&first), &[]);
+
         // Versions after the notice, and the expected notices.
         for (later, expected) in [
             (vec![], Some(vec![notice(3, 10, None)])),
@@ -553,6 +569,7 @@ mod tests {
             early: None,
             contract: Some(contract),
         };
+
         let class = Class::of("personal-term.saving").unwrap();
         assert_eq!(agreed.product(class, &kind), Some(Product::Plain));
         assert_eq!(

@@ -70,6 +70,7 @@ pub(super) fn conditions(
     days.push(opened.on);
     days.sort_unstable();
     days.dedup();
+
     let mut all = Vec::with_capacity(days.len());
     for day in days {
         let begun = own_launches.iter().filter(|launch| launch.from <= day);
@@ -84,6 +85,7 @@ pub(super) fn conditions(
                 &today[group]
             }
         };
+
         let limit = |name: &str| of("limits")[name].as_i64();
         all.push(Conditions {
             account: opened.account.to_owned(),
@@ -99,9 +101,11 @@ pub(super) fn conditions(
             day_max_minor: limit("day_max_minor"),
         });
     }
+
     if !all.iter().any(has_fees_or_limits) {
         all.clear();
     }
+
     Some(all)
 }
 
@@ -119,6 +123,7 @@ fn has_fees_or_limits(conditions: &Conditions) -> bool {
         largest_minor,
         largest_day_minor,
     ];
+
     let costs_by_date = conditions.opening_minor != 0 || conditions.month_minor != 0;
     costs_by_date || !conditions.fees.is_empty() || limits.into_iter().any(Option::is_some)
 }
@@ -152,7 +157,9 @@ fn fee(fee: &Value) -> Option<Fee> {
         "transfer_out" => Kind::Payment,
         _ => return None,
     };
-    let (flat, share) = (&fee["amount"]["flat"], &fee["amount"]["share"]);
+    let flat = &fee["amount"]["flat"];
+    let share = &fee["amount"]["share"];
+
     let (rate, at_least_minor) = match flat["minor"].as_i64() {
         Some(minor) => ("0%", minor),
         None => (
@@ -160,6 +167,7 @@ fn fee(fee: &Value) -> Option<Fee> {
             share["min_minor"].as_i64().unwrap_or(0),
         ),
     };
+
     Some(Fee {
         kind,
         free: u32::try_from(fee["free_per_month"].as_u64().unwrap_or(0)).ok()?,
@@ -197,6 +205,7 @@ mod tests {
             from: may(day),
             audience,
         };
+
         let launches = [
             launch(1, 1, json!({})),
             launch(2, 10, json!({"members": ["0002"]})),
@@ -219,12 +228,15 @@ mod tests {
                     one.day_max_minor,
                 )
             };
+
             all.iter().map(brief).collect::<Vec<_>>()
         };
+
         assert_eq!(
             all("0001", "", 5, 1),
             [(5, None, None), (20, Some(100), Some(5))]
         );
+
         let member = [
             (5, None, None),
             (10, Some(100), Some(5)),
@@ -236,6 +248,7 @@ mod tests {
             [(25, Some(200), Some(5))],
             "fees are fixed at opening"
         );
+
         let early = conditions(
             &AccountOpening {
                 account: "6",
@@ -248,6 +261,7 @@ mod tests {
             &launches[..1],
         );
         assert_eq!(early, Some(Vec::new()), "it has none");
+
         let unknown = json!({"fees": [flat("smile", 1)]});
         let opened = AccountOpening {
             account: "6",
@@ -276,6 +290,7 @@ mod tests {
             on: may(5),
             version: 1,
         };
+
         let all = conditions(&opened, &versions, &[launch(1, 1), launch(2, 20)]).unwrap();
         let brief = |one: &Conditions| (one.from.day(), one.opening_minor, one.month_minor);
         assert_eq!(

@@ -65,6 +65,7 @@ impl AuditExtract {
                 .or_default()
                 .push(unit);
         }
+
         Ok(families.into_values().collect())
     }
 
@@ -83,6 +84,7 @@ impl AuditExtract {
                     .iter()
                     .any(|member| slot.is_some_and(|slot| member.unit().owns(slot)))
             };
+
             if row.try_get("is_splitting")?
                 || !row
                     .try_get::<_, Vec<i32>>("slots")?
@@ -93,36 +95,40 @@ impl AuditExtract {
                     "the unit was split; wait for the cleanup, and connect to the homes of all its parts",
                 ));
             }
+
             let mut snapshot = unit.read(&Snapshot).await?;
             later.push(std::mem::take(&mut snapshot[LATER_ENTRIES]));
+
             let mut part = Self::from_snapshot(&snapshot)?;
             for closing in &mut part.input.closings {
                 closing.last_entry = family_number(closing.last_entry, index, family);
             }
+
             whole = Some(match whole {
                 Some(whole) => whole.merge(part)?,
                 None => part,
             });
         }
+
         let mut whole = whole.ok_or_else(|| Failure::internal("the family has no unit"))?;
         for ((index, unit), mut rows) in family.iter().enumerate().zip(later) {
-            let (first, mut page) = (
-                whole.input.entries.len(),
-                Page {
-                    through: whole.input.closed_through,
-                    after: 0,
-                },
-            );
+            let first = whole.input.entries.len();
+            let mut page = Page {
+                through: whole.input.closed_through,
+                after: 0,
+            };
             loop {
                 whole.add(&rows)?;
                 rows = unit.read(&page).await?;
                 let Some(last) = rows.last() else { break };
                 page.after = last.try_get("entry")?;
             }
+
             for entry in &mut whole.input.entries[first..] {
                 entry.number = family_number(entry.number, index, family);
             }
         }
+
         Ok(whole)
     }
 
@@ -141,6 +147,7 @@ impl AuditExtract {
                 "the parts of a split unit have closed different days; repeat the audit later",
             ));
         }
+
         self.indexes.extend(
             indexes
                 .into_iter()
@@ -149,6 +156,7 @@ impl AuditExtract {
         for (product, count) in skipped {
             *self.skipped.entry(product).or_default() += count;
         }
+
         input.accounts.extend(other.accounts);
         input.balances.extend(other.balances);
         input.conditions.extend(other.conditions);
@@ -157,9 +165,11 @@ impl AuditExtract {
             own.restricted.extend(other.restricted);
             own.dormant.extend(other.dormant);
         }
+
         for (own, other) in input.closings.iter_mut().zip(other.closings) {
             own.last_entry = own.last_entry.max(other.last_entry);
         }
+
         for line in other.trial {
             let is_same = |own: &&mut ReportedLine| {
                 (&own.entity, own.currency, &own.code) == (&line.entity, line.currency, &line.code)
@@ -174,6 +184,7 @@ impl AuditExtract {
                 None => input.trial.push(line),
             }
         }
+
         Ok(self)
     }
 
@@ -196,6 +207,7 @@ impl AuditExtract {
             dormant,
             launches,
         ] = snapshot;
+
         let through = through
             .first()
             .ok_or_else(|| Failure::internal("the unit has no business day"))?;
@@ -205,6 +217,7 @@ impl AuditExtract {
             branches: "300102".to_owned(),
             members: "300103".to_owned(),
         };
+
         let input = AuditInput {
             closed_through: through.try_get("day")?,
             accounts: Vec::with_capacity(accounts.len()),
@@ -241,12 +254,14 @@ impl AuditExtract {
             balances: Vec::with_capacity(accounts.len()),
             trial: trial.iter().map(line).collect::<Result<_, _>>()?,
         };
+
         let mut extract = Self {
             input,
             skipped: BTreeMap::new(),
             indexes: HashMap::new(),
         };
         let mut lines: HashMap<&str, ProductHistory> = HashMap::new();
+
         for row in products {
             lines
                 .entry(row.try_get("code")?)
@@ -254,6 +269,7 @@ impl AuditExtract {
                 .versions
                 .push(row.try_get("product")?);
         }
+
         for row in launches {
             lines
                 .entry(row.try_get("code")?)
@@ -261,9 +277,11 @@ impl AuditExtract {
                 .launches
                 .extend(Launch::from_row(row)?);
         }
+
         for row in accounts {
             extract.add_account(row, &lines)?;
         }
+
         extract.add(later)?;
         Ok(extract)
     }
@@ -278,6 +296,7 @@ impl AuditExtract {
             }
             self.input.entries.push(entry);
         }
+
         Ok(())
     }
 
@@ -286,7 +305,8 @@ impl AuditExtract {
         row: &Row,
         lines: &HashMap<&str, ProductHistory>,
     ) -> Result<(), Failure> {
-        let (account, code): (String, &str) = (row.try_get("account")?, row.try_get("product")?);
+        let account: String = row.try_get("account")?;
+        let code: &str = row.try_get("product")?;
         let class = Class::of(code).ok_or_else(|| {
             Failure::internal(format!("{account} is of an unknown class: {code}"))
         })?;
@@ -297,9 +317,11 @@ impl AuditExtract {
             early: row.try_get("early")?,
             contract: row.try_get("contract")?,
         };
+
         let opened_under = row.try_get("product_version")?;
         let none = ProductHistory::default();
         let line = lines.get(code).unwrap_or(&none);
+
         // An imported contract began in the legacy system, and an account that is not live may continue there.
         let is_unverifiable: bool = row.try_get("is_unverifiable")?;
         let terms = in_force(&line.versions, opened_under).filter(|_| !is_unverifiable);
@@ -315,6 +337,7 @@ impl AuditExtract {
                         .collect(),
                 )
             });
+
         // Only current accounts have fees and limits.
         if line
             .versions
@@ -333,8 +356,10 @@ impl AuditExtract {
                 || Failure::internal(format!("the fees or limits of {code} are malformed"));
             self.input.conditions.extend(conditions.ok_or_else(unread)?);
         }
+
         self.indexes
             .insert(account.clone(), self.input.accounts.len());
+
         let balance_minor = row.try_get("balance_minor")?;
         self.input.balances.push(ReportedBalance {
             account: account.clone(),
@@ -353,6 +378,7 @@ impl AuditExtract {
             principal: class.principal.to_owned(),
             product,
         });
+
         Ok(())
     }
 
@@ -373,10 +399,10 @@ impl AuditExtract {
     }
 
     fn entry(&self, row: &Row) -> Result<Entry, Failure> {
-        let (ordered_for, account): (String, String) =
-            (row.try_get("ordered_for")?, row.try_get("account")?);
-        let (posting, gives_back): (String, Option<String>) =
-            (row.try_get("posting")?, row.try_get("gives_back")?);
+        let ordered_for: String = row.try_get("ordered_for")?;
+        let account: String = row.try_get("account")?;
+        let posting: String = row.try_get("posting")?;
+        let gives_back: Option<String> = row.try_get("gives_back")?;
         let kind = match kind(row.try_get("kind")?) {
             // A transaction fee has its instruction's ID as UUID version 8. Other fees are prepayment fees.
             Kind::Fee if gives_back.is_none() && posting.as_bytes().get(14) != Some(&b'8') => {
@@ -384,11 +410,13 @@ impl AuditExtract {
             }
             kind => kind,
         };
+
         let is_customers = account.starts_with(|first: char| first.is_ascii_digit());
         let (place, code) = match row.try_get::<_, Option<&str>>("gl")? {
             Some(key) => parse_gl_key(key)?,
             None => self.default_gl(&account, &ordered_for)?,
         };
+
         // Interest accruals and receivables are internal accounts, but are attributed to a customer account.
         let is_attributed =
             matches!(kind, Kind::Interest | Kind::Tax | Kind::Repayment) || code == RECEIVABLES;
@@ -440,6 +468,7 @@ impl AuditExtract {
             }
             None => home(account),
         };
+
         found.ok_or_else(|| {
             Failure::internal(format!("an entry of {account} has no general ledger key"))
         })

@@ -145,6 +145,7 @@ pub(super) fn announced<T>(
             tables.push(table.ok_or_else(|| Failure::internal(format!("{name} cannot be read")))?);
         }
     }
+
     Ok(tables)
 }
 
@@ -184,7 +185,8 @@ pub(super) fn holidays(from: Date, table: &Value) -> Option<Holidays> {
 }
 
 pub(super) fn exchange_rate(row: &Row) -> Result<ExchangeRate, Failure> {
-    let (buying, selling) = (row.try_get("buying")?, row.try_get("selling")?);
+    let buying = row.try_get("buying")?;
+    let selling = row.try_get("selling")?;
     Ok(ExchangeRate {
         currency: currency(row)?,
         since: row.try_get("since")?,
@@ -238,6 +240,7 @@ pub(super) fn parse_gl_key(key: &str) -> Result<(BookingEntity, String), Failure
             "malformed general ledger key {key:?}"
         )));
     };
+
     Ok((
         BookingEntity {
             member: member.to_owned(),

@@ -104,6 +104,7 @@ pub(crate) async fn product_items(
             product,
         });
     }
+
     for row in tx.query(ALL_LAUNCHES, &[&code]).await? {
         let version: Option<i32> = row.try_get("version")?;
         let malformed = || Failure::internal("a launch of the catalog is malformed");
@@ -121,6 +122,7 @@ pub(crate) async fn product_items(
             terms,
         });
     }
+
     Ok(items)
 }
 
@@ -132,12 +134,14 @@ pub(crate) async fn rate_item(tx: &Transaction, name: &str) -> Result<CatalogIte
         let rate = rate.map_err(|_| Failure::internal("an announced rate is malformed"))?;
         history.push((row.try_get("first_day")?, rate));
     }
+
     if history.is_empty() {
         return Err(Failure::rejected(
             BankCode::RateUnknown,
             "no rate of that name was announced",
         ));
     }
+
     Ok(CatalogItem::Rate {
         name: name.to_owned(),
         history,
@@ -182,6 +186,7 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
             if *launch <= existing.launches {
                 return Ok(());
             }
+
             require_next(*launch, existing.launches)?;
             if terms
                 .version
@@ -189,6 +194,7 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
             {
                 return Err(out_of_order());
             }
+
             // A late launch takes effect on the open day, so past days never change.
             let open = open_day(tx).await?;
             let effective = Launch {
@@ -199,6 +205,7 @@ pub(crate) async fn apply_replicated(tx: &Transaction, item: &CatalogItem) -> Re
                 .from
                 .yesterday()
                 .map_err(|error| internal_error(&error))?;
+
             match add_launch(tx, code, *launch, &effective, previous_day).await {
                 // The message with the referenced rate is still in flight.
                 Err(Failure::Rejected(problem)) if problem.code == BankCode::RateUnknown => {
@@ -243,6 +250,7 @@ async fn require_same_version(
     if serde_json::from_value::<Product>(known).is_ok_and(|known| known == *product) {
         return Ok(());
     }
+
     let detail = format!("version {version} of {code} differs from this unit's copy");
     Err(Failure::rejected(BankCode::ProductInvalid, detail))
 }
@@ -261,9 +269,11 @@ pub(crate) async fn add_version(
         );
         return Err(Failure::rejected(BankCode::ProductInvalid, detail));
     }
+
     let mut line = product_line(tx, code).await?;
     line.add(product.clone())
         .map_err(|error| invalid_product(&error))?;
+
     let document = serde_json::to_value(product).map_err(|error| internal_error(&error))?;
     tx.query(ADD_VERSION, &[&code, &version, &document])
         .await
@@ -290,6 +300,7 @@ pub(crate) async fn add_launch(
             tx.query(HAS_CONDITIONS, &[&code]).await?;
         }
     }
+
     let version = launch.version.map(i32::try_from).transpose();
     let version = version.map_err(|_| Failure::internal("too many versions"))?;
     let audience = audience_json(&launch.audience)?;
@@ -324,6 +335,7 @@ fn require_rates(
             .into_iter()
             .try_for_each(|source| source.on(from, rates).map(drop)),
     };
+
     known.map_err(|error| {
         Failure::rejected(
             BankCode::RateUnknown,
@@ -355,10 +367,12 @@ pub(crate) async fn add_rate(
         })?,
         None => open,
     };
+
     if from < effective {
         let detail = format!("the new rate must take effect on {effective} or later");
         return Err(Failure::rejected(BankCode::RateUnknown, detail));
     }
+
     add_rates(tx, name, &[(from, rate)], open).await
 }
 
@@ -387,6 +401,7 @@ fn invalid_product(error: &LineError) -> Failure {
                 .map(|fault| format!("{}: {}, {}", fault.field, fault.message, fault.remedy)),
         );
     }
+
     Failure::rejected(BankCode::ProductInvalid, details.join("; "))
 }
 

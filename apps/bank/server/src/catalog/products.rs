@@ -121,6 +121,7 @@ fn lines_from_rows(
             .0
             .push(row.try_get("product")?);
     }
+
     for row in launches {
         let launch = json!({
             "version": row.try_get::<_, Option<i32>>("version")?,
@@ -133,6 +134,7 @@ fn lines_from_rows(
             .1
             .push(launch);
     }
+
     let line = |(code, (versions, launches)): (String, _)| {
         let document = json!({"code": code, "versions": Value::Array(versions), "launches": Value::Array(launches)});
         let line = serde_json::from_value(document);
@@ -141,6 +143,7 @@ fn lines_from_rows(
             line.map_err(|error| Failure::internal(format!("malformed catalog product: {error}")))?,
         ))
     };
+
     documents.into_iter().map(line).collect()
 }
 
@@ -158,6 +161,7 @@ pub(crate) async fn posted_rates(tx: &Transaction) -> Result<PostedRates, Failur
             .publish(row.try_get("name")?, from, rate)
             .map_err(|_| malformed())?;
     }
+
     Ok(rates)
 }
 
@@ -204,11 +208,13 @@ pub(crate) async fn offer(
         );
         return Err(Failure::rejected(BankCode::CurrencyMismatch, detail));
     }
+
     let Some(interest) = current_account_terms(product) else {
         let detail =
             format!("{code} is not a current account product; open it from a current account");
         return Err(Failure::rejected(BankCode::ProductNotOffered, detail));
     };
+
     let version = i32::try_from(version).map_err(|_| Failure::internal("too many versions"))?;
     let fee_minor = FeeEvent::Opening.scheduled_fee(&product.fees);
     let fee_minor = fee_minor.map_err(|error| internal_error(&error))?;
@@ -248,6 +254,7 @@ mod tests {
             assert!(current_account_terms(&product).is_some());
             names.push(product.name);
         }
+
         assert_eq!(
             names,
             ["Personal current deposit", "Corporate current deposit"]

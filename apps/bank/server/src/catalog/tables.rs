@@ -75,6 +75,7 @@ fn dated<T: DeserializeOwned>(rows: &[Row], name: &str) -> Result<Timeline<T>, F
             });
         }
     }
+
     Timeline::new(values).map_err(|_| malformed())
 }
 
@@ -91,6 +92,7 @@ pub(crate) fn check(name: &str, table: &Value) -> Result<(), Failure> {
             .check(),
         _ => return Err(unknown()),
     };
+
     checked.map_err(|error| invalid(&error))
 }
 
@@ -104,6 +106,7 @@ pub(crate) async fn history(tx: &Transaction, name: &str) -> Result<Vec<(Date, V
     for row in tx.query(HISTORY, &[&name]).await? {
         history.push((row.try_get("first_day")?, row.try_get("document")?));
     }
+
     if history.is_empty() {
         Err(unknown())
     } else {
@@ -120,6 +123,7 @@ pub(crate) async fn add(
 ) -> Result<(), Failure> {
     check(name, table)?;
     tx.query(LOCK_CATALOG, &[]).await?;
+
     let open = open_day(tx).await?;
     let last = history(tx, name).await?.last().map(|(last, _)| *last);
     let begins = last.map_or(open, |last| last.max(open));
@@ -127,6 +131,7 @@ pub(crate) async fn add(
         let detail = format!("the new table must take effect after {begins}");
         return Err(Failure::rejected(Code::Rejected, detail));
     }
+
     write(tx, name, &[(from, table.clone())], open).await
 }
 
@@ -171,10 +176,13 @@ mod tests {
     #[test]
     fn validates_tables() {
         let mut documents = documents(include_str!("../../migrations/004_catalog.sql"));
-        let (holidays, risk) = (documents.pop().unwrap(), documents.pop().unwrap());
+        let holidays = documents.pop().unwrap();
+        let risk = documents.pop().unwrap();
         assert!(check("loan-risk", &risk).is_ok() && check("holidays", &holidays).is_ok());
+
         let mut falls = risk.clone();
         falls["provisions"]["doubtful"] = json!("20%");
+
         let mut unknown = risk.clone();
         unknown["classes"]["lost_after"] = json!(1);
         for (name, table) in [

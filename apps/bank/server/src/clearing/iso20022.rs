@@ -31,6 +31,7 @@ pub(crate) fn deterministic_id(parts: &[&str]) -> Uuid {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
+
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&hash.finalize()[..16]);
     uuid::Builder::from_custom_bytes(bytes).into_uuid()
@@ -88,7 +89,7 @@ impl BankIdentity {
         let by_code = agent
             .clearing
             .as_ref()
-            .map(|it| Some(&it.member) == self.code.as_ref());
+            .map(|clearing| Some(&clearing.member) == self.code.as_ref());
         let institution = |bic: &String| bic.get(..BIC_INSTITUTION_CHARS).map(str::to_owned);
         by_code.or_else(|| {
             Some(institution(agent.bic.as_ref()?) == self.bic.as_ref().and_then(institution))
@@ -128,6 +129,7 @@ mod tests {
             bic: bank.bic.clone(),
             ..Agent::cnaps("102651000015")
         };
+
         let agents = [
             bank.agent().unwrap(),
             bic("DUJGCNBD001"),

@@ -49,6 +49,7 @@ impl PaymentIdentity {
                 .map(|bic| bic.chars().take(BIC_INSTITUTION_CHARS).collect()),
             lei: bank.lei.clone(),
         };
+
         (identity.uetr.is_some() || identity.transaction_id.is_some()).then_some(identity)
     }
 

@@ -57,10 +57,12 @@ impl SimulatedClearing {
         let failed = |faults: MessageErrors| {
             Unreachable(format!("cannot write the status report: {faults}"))
         };
+
         // Status reports need no response.
         let Ok(payments) = pacs008::read(message, DateWindow::on(now_in_china().date())) else {
             return Ok(());
         };
+
         let mut state = self.state();
         if state
             .queues
@@ -69,6 +71,7 @@ impl SimulatedClearing {
         {
             return Err(Unreachable("the inbound queue is full".into()));
         }
+
         state.respond(unit, &payments).map_err(failed)
     }
 }
@@ -76,7 +79,8 @@ impl SimulatedClearing {
 impl State {
     /// Queues one report for the prompt outcomes of a message, and one for the late ones.
     fn respond(&mut self, unit: &UnitId, payments: &Transfers) -> Result<(), MessageErrors> {
-        let (mut prompt, mut late) = (Vec::new(), Vec::new());
+        let mut prompt = Vec::new();
+        let mut late = Vec::new();
         for transfer in &payments.transfers {
             let to = transfer.creditor_account.id.number();
             if let Some(account) = to.strip_prefix(REFUND_PREFIX) {
@@ -87,11 +91,12 @@ impl State {
                 prompt.push(transfer.clone());
                 continue;
             }
+
             match to.as_bytes().last() {
                 Some(b'6') => late.push(transfer.clone()),
                 Some(b'7') => [&mut prompt, &mut late]
                     .into_iter()
-                    .for_each(|it| it.push(transfer.clone())),
+                    .for_each(|transfers| transfers.push(transfer.clone())),
                 Some(b'8')
                     if self
                         .lost
@@ -100,6 +105,7 @@ impl State {
                 _ => prompt.push(transfer.clone()),
             }
         }
+
         for (after, transfers) in [(Duration::ZERO, prompt), (LATE, late)] {
             if !transfers.is_empty() {
                 let report = Report::to_bank(
@@ -110,6 +116,7 @@ impl State {
                 self.enqueue(unit, after, report.write_pacs002()?);
             }
         }
+
         Ok(())
     }
 

@@ -62,10 +62,8 @@ impl Audit {
 
     fn print(&self, unit: &str) -> std::io::Result<()> {
         let mut out = std::io::stdout().lock();
-        let (counts, findings) = (
-            self.report.coverage,
-            self.report.counts.values().sum::<u64>(),
-        );
+        let counts = self.report.coverage;
+        let findings = self.report.counts.values().sum::<u64>();
         writeln!(
             out,
             "{unit}: {findings} findings; closed through {}; {} entries, {} balances, {} lines of the general ledger; \
@@ -78,12 +76,14 @@ impl Audit {
             counts.time_deposits,
             counts.loans
         )?;
+
         for (product, accounts) in &self.skipped {
             writeln!(
                 out,
                 "{unit}: interest of {accounts} accounts of {product} was not recomputed"
             )?;
         }
+
         self.report
             .findings
             .iter()
@@ -95,7 +95,10 @@ pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
     if args.units.len() != args.secret.len() || args.units.len() != args.identity.len() {
         return Err("--units, --secret and --identity must be given equally often".into());
     }
-    let (mut primaries, mut audits, mut errors) = (Vec::new(), BTreeMap::new(), Vec::new());
+
+    let mut primaries = Vec::new();
+    let mut audits = BTreeMap::new();
+    let mut errors = Vec::new();
     for ((units, secret), identity) in args.units.into_iter().zip(args.secret).zip(args.identity) {
         match (LocalUnits {
             units,
@@ -109,6 +112,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
             Err(error) => errors.push(error.to_string()),
         }
     }
+
     for family in AuditExtract::families(primaries).await? {
         let name = family
             .iter()
@@ -120,6 +124,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
             Err(error) => errors.push(format!("{name}: {error}")),
         }
     }
+
     if args.output == Format::Json {
         writeln!(std::io::stdout(), "{}", serde_json::to_string(&audits)?)?;
     } else {
@@ -127,6 +132,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
             .iter()
             .try_for_each(|(unit, audit)| audit.print(unit))?;
     }
+
     let failed = audits.iter().filter(|(_, audit)| !audit.report.is_clean());
     errors.extend(failed.map(|(unit, _)| format!("the audit of {unit} found discrepancies")));
     if errors.is_empty() {

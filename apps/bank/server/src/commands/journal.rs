@@ -68,6 +68,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Box<dyn Error>> {
                 identity,
             };
             let mut errors = Vec::new();
+
             for unit in home.units().await? {
                 let name = unit.unit().name().to_string();
                 // Continue with the other units after a failure.
@@ -76,6 +77,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Box<dyn Error>> {
                     Err(error) => errors.push(format!("{name}: {error}")),
                 }
             }
+
             if errors.is_empty() {
                 Ok(())
             } else {
@@ -133,12 +135,15 @@ fn verify_file(file: &Path, checkpoints: &[(String, Checkpoint)]) -> Result<(), 
         if is_next || chunk.len() == CHUNK_SIZE {
             finish(&mut verifier, std::mem::take(&mut chunk), is_next)?;
         }
+
         if is_next {
             seen.push(line.journal().to_owned());
             verifier = Some(begin(line.journal()));
         }
+
         chunk.push(line);
     }
+
     finish(&mut verifier, chunk, true)?;
     match checkpoints
         .iter()
@@ -160,6 +165,7 @@ fn finish(
     let Some(mut current) = verifier.take() else {
         return Ok(());
     };
+
     let name = chunk
         .first()
         .map(|line| line.journal().to_owned())
@@ -167,6 +173,7 @@ fn finish(
     current
         .verify_next(chunk)
         .map_err(|error| format!("journal {name}: {error}"))?;
+
     if last {
         let summary = current
             .finish()
@@ -178,6 +185,7 @@ fn finish(
     } else {
         *verifier = Some(current);
     }
+
     Ok(())
 }
 
@@ -195,6 +203,7 @@ async fn export(units: &[UnitContext]) -> Result<(), Box<dyn Error>> {
             }
         }
     }
+
     out.flush()?;
     Ok(())
 }

@@ -26,22 +26,27 @@ pub(crate) async fn run(args: SeedArgs) -> Result<(), Box<dyn std::error::Error>
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     for home in homes {
         let unit = home.unit().name();
-        let (mut opened, mut last_log, mut written) = (0, Instant::now(), Ok(()));
+        let mut opened = 0;
+        let mut last_log = Instant::now();
+        let mut written = Ok(());
         let count = |numbers: &[AccountNumber]| {
             for number in numbers {
                 written = std::mem::replace(&mut written, Ok(()))
                     .and_then(|()| writeln!(out, "{number}"));
             }
+
             opened += numbers.len();
             if last_log.elapsed() >= PROGRESS {
                 last_log = Instant::now();
                 tracing::info!(%unit, opened, of = args.accounts, "accounts");
             }
         };
+
         dujiang_bank::seed(&home, args.accounts, count).await?;
         written?;
         tracing::info!(%unit, opened, "seeded");
     }
+
     out.flush()?;
     Ok(())
 }

@@ -56,6 +56,7 @@ pub(crate) fn principal_code(place: &BookingEntity, class: &ProductClass) -> Res
             Money::new(1, Currency::CNY),
         )
         .map_err(|error| internal_error(&error))?;
+
     Ok(credit.code)
 }
 
@@ -103,15 +104,18 @@ pub(crate) fn account_gl_key(location: &str) -> Result<Arc<str>, Failure> {
     {
         return Ok(Arc::clone(key));
     }
+
     let malformed = || Failure::internal(format!("malformed member/branch/product {location:?}"));
     let mut parts = location.splitn(3, '/');
     let mut next = || parts.next().ok_or_else(malformed);
-    let (place, class) = (booking_entity(next()?, next()?)?, product_class(next()?));
+    let place = booking_entity(next()?, next()?)?;
+    let class = product_class(next()?);
     let key: Arc<str> = gl_key(&place, principal_code(&place, &class)?).into();
     CACHE
         .write()
         .unwrap_or_else(PoisonError::into_inner)
         .insert(location.to_owned(), Arc::clone(&key));
+
     Ok(key)
 }
 
@@ -125,6 +129,7 @@ pub(crate) fn internal_gl_key(name: &str, customer: Option<&str>) -> Option<Stri
     } else {
         centre().ok()?.entity()
     };
+
     Some(gl_key(
         &place,
         accounting_rules().ok()?.chart.for_purpose(purpose),
@@ -138,6 +143,7 @@ pub(crate) fn parse_gl_key(key: &str) -> Result<(BookingEntity, Code), Failure> 
     let [member, branch, code] = parts[..] else {
         return Err(malformed());
     };
+
     Ok((
         booking_entity(member, branch)?,
         Code::parse(code).map_err(|_| malformed())?,
@@ -159,6 +165,7 @@ mod tests {
             ),
             ("a", "x", "201101".into())
         );
+
         for malformed in ["", "a/x", "a/x/20110", "a/x/201101/1", "A/x/201101"] {
             assert!(parse_gl_key(malformed).is_err(), "{malformed}");
         }

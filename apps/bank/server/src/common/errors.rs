@@ -12,6 +12,7 @@ pub(crate) fn internal_error(error: &dyn std::error::Error) -> Failure {
         message.push_str(&cause.to_string());
         source = cause.source();
     }
+
     Failure::internal(message)
 }
 

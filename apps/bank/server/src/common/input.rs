@@ -128,6 +128,7 @@ pub(crate) fn customer_number(text: &str) -> Result<(), Problem> {
     if is_valid {
         return Ok(());
     }
+
     let detail = format!(
         "a customer or officer number must have 1 to {CUSTOMER_LEN_MAX} of A-Z, a-z, 0-9 and '-'"
     );
@@ -211,7 +212,8 @@ pub(crate) fn text(text: &str) -> Result<&str, Problem> {
 /// Validates one line of text. Rejects control characters, including NUL, and the noncharacters that XML
 /// forbids.
 pub(crate) fn line<'a>(field: &str, text: &'a str, len_max: usize) -> Result<&'a str, Problem> {
-    let unreadable = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
+    let unreadable =
+        |character: char| character.is_control() || matches!(character, '\u{fffe}' | '\u{ffff}');
     if text.chars().count() <= len_max && !text.chars().any(unreadable) {
         return Ok(text);
     }
@@ -238,6 +240,7 @@ mod tests {
             check(r#"{"minor": 1000000000000000, "currency": "JPY"}"#),
             Ok(AMOUNT_MINOR_MAX)
         );
+
         let bad = [
             "0",
             "-1",
@@ -251,6 +254,7 @@ mod tests {
             let json = format!(r#"{{"minor": {minor}, "currency": "CNY"}}"#);
             assert_eq!(check(&json), Err(BankCode::AmountInvalid), "{minor}");
         }
+
         for code in ["", "cny", "XXX", "CNYY"] {
             let json = format!(r#"{{"minor": 1, "currency": "{code}"}}"#);
             assert_eq!(check(&json), Err(BankCode::CurrencyUnknown), "{code}");

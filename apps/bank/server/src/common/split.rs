@@ -37,6 +37,7 @@ pub(crate) async fn forward_broadcast(tx: &Transaction, message: &Message) -> Re
     let Some(sent) = message.id.get_timestamp() else {
         return Ok(());
     };
+
     for row in tx
         .query(NEW_UNITS, &[&sent.to_unix().0.cast_signed()])
         .await?
@@ -47,6 +48,7 @@ pub(crate) async fn forward_broadcast(tx: &Transaction, message: &Message) -> Re
         let to = slot
             .and_then(|slot| AccountNumber::new(slot, 0))
             .ok_or_else(|| Failure::internal("a split has no slots"))?;
+
         // The same time of sending lets the receiver pass it on in turn.
         tx.send(
             Uuid::new_v7(sent),
@@ -56,5 +58,6 @@ pub(crate) async fn forward_broadcast(tx: &Transaction, message: &Message) -> Re
         )
         .await?;
     }
+
     Ok(())
 }

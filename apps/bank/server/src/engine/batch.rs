@@ -63,6 +63,7 @@ impl Writes {
             ..
         } = decisions;
         outbox.notify_relay(tx);
+
         Ok(Self {
             rows: PostingRows::of(postings, writer)?,
             outbox,
@@ -119,6 +120,7 @@ impl Batch for PostingEngine {
             .flat_map(|instruction| instruction.accounts())
             .collect();
         let accounts: Vec<String> = numbers.iter().map(ToString::to_string).collect();
+
         let keys: Vec<&str> = instructions
             .iter()
             .map(|instruction| instruction.key.as_str())
@@ -129,6 +131,7 @@ impl Batch for PostingEngine {
         } else {
             TRY_LOCK_ACCOUNTS
         };
+
         // The key lookup is only reliable after the accounts are locked.
         let mut calls = vec![
             BoundStatement::new(lock, &[&accounts]),
@@ -137,10 +140,12 @@ impl Batch for PostingEngine {
         if !connection.wait_for_locks {
             calls.push(BoundStatement::new(EXISTING, &[&accounts]));
         }
+
         let (tx, rows) = connection.begin(&calls).await?;
         let [locked, writer, existing @ ..] = rows.as_slice() else {
             return Err(Failure::internal("a statement returned no result"));
         };
+
         let mut accounts = LockedAccounts::from_rows(locked)?;
         let busy = busy(existing, &mut accounts)?;
         let any_key_used = writer.first().map_or(Ok(false), |row| row.try_get(2))?;
@@ -153,11 +158,13 @@ impl Batch for PostingEngine {
         } else {
             [Vec::new(), Vec::new()]
         };
+
         let recorded = IdempotencyRecords::from_rows(&recorded)?;
         let used_keys = key_uses(&posted, &recorded)?;
         let mut writer = PostingWriter::from_rows(writer)?;
         accounts.read_restrictions(&tx, writer.day()).await?;
         read_conditions(&tx, &mut accounts, &mut writer, instructions.len()).await?;
+
         let mut uses = Vec::with_capacity(requests.len());
         for (principal, instruction) in requests {
             uses.push(AccountUse {
@@ -166,6 +173,7 @@ impl Batch for PostingEngine {
                 owner: accounts.owner(instruction.subject()),
             });
         }
+
         let denied = denials(&tx, Mode::Write, &uses).await?;
         let mut decisions = decide(
             &mut accounts,
@@ -175,6 +183,7 @@ impl Batch for PostingEngine {
             &instructions,
             Uuid::now_v7,
         )?;
+
         let responses = std::mem::take(&mut decisions.responses);
         let writes = Writes::new(&tx, decisions, &accounts, &mut writer)?;
         Ok(BatchPlan {
@@ -201,6 +210,7 @@ fn busy(
             busy.insert(number);
         }
     }
+
     Ok(busy)
 }
 
@@ -227,5 +237,6 @@ fn key_uses<'a>(
             .entry(row.try_get(0)?)
             .or_insert(KeyUse::Posted(prior));
     }
+
     Ok(used_keys)
 }

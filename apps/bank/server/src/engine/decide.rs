@@ -130,17 +130,21 @@ pub(crate) fn decide(
             if let Err(problem) = &outcome {
                 decisions.records.reject(&instruction.key, problem)?;
             }
+
             Ok(InstructionResult {
                 outcome,
                 replayed: false,
             })
         };
+
         // An undecided instruction does not consume its key.
         if response.is_ok() {
             first.entry(instruction.key.as_str()).or_insert(index);
         }
+
         decisions.responses.push(response);
     }
+
     Ok(decisions)
 }
 
@@ -200,6 +204,7 @@ impl Decisions {
         };
         draft.key = Some(instruction.key.as_str().to_owned());
         draft.details.clone_from(&instruction.details);
+
         if draft.kind == PostingKind::TransferOut {
             let debtor = accounts
                 .get(instruction.subject())
@@ -215,6 +220,7 @@ impl Decisions {
                     ..instruction.details.as_deref().cloned().unwrap_or_default()
                 },
             };
+
             let payload = serde_json::to_value(credit).map_err(|error| internal_error(&error))?;
             self.outbox.add(
                 draft.posting,
@@ -224,9 +230,11 @@ impl Decisions {
                 instruction.trace,
             )?;
         }
+
         if let InstructionKind::Payment { to, .. } = &instruction.kind {
             self.payments.add(draft.posting, to);
         }
+
         let receipt = Receipt::of(&draft);
         self.postings.push(draft);
         self.postings.extend(fee);
@@ -249,6 +257,7 @@ fn post_with_fee(
         }
         InstructionKind::Payment { from, .. } => (from, FeeEvent::TransferOut),
     };
+
     let posted = build_posting(accounts, instruction, id).and_then(|draft| {
         let fee = accounts.get(payer)?.charge(event, &draft)?;
         Ok((draft, fee))
@@ -256,6 +265,7 @@ fn post_with_fee(
     if posted.is_err() {
         accounts.restore(before);
     }
+
     posted
 }
 
@@ -271,6 +281,7 @@ fn build_posting(
         InstructionKind::Deposit { to } => {
             let account = accounts.get(*to)?;
             account.require_currency(amount.currency)?;
+
             let legs = vec![Leg::internal(CASH, minus), account.credit(amount.minor)?];
             let draft = NewPosting::new(
                 id,
@@ -279,6 +290,7 @@ fn build_posting(
                 amount,
                 &instruction.text,
             );
+
             Ok(NewPosting { legs, ..draft })
         }
         InstructionKind::Withdrawal { from } => {
@@ -290,6 +302,7 @@ fn build_posting(
                 amount,
                 &instruction.text,
             );
+
             Ok(NewPosting {
                 legs: legs.into(),
                 ..draft
@@ -305,14 +318,16 @@ fn build_posting(
                     instruction
                         .details
                         .as_ref()
-                        .and_then(|it| it.creditor.as_deref()),
+                        .and_then(|details| details.creditor.as_deref()),
                 )?;
+
                 let legs = accounts.transfer(*from, *to, amount)?;
                 (PostingKind::Transfer, PostingState::Completed, legs)
             } else {
                 let legs = debit_to_internal(accounts, *from, amount, IN_TRANSIT)?;
                 (PostingKind::TransferOut, PostingState::InTransit, legs)
             };
+
             let draft = NewPosting::new(id, kind, &from.to_string(), amount, &instruction.text);
             Ok(NewPosting {
                 state,
@@ -330,6 +345,7 @@ fn build_posting(
                 amount,
                 &instruction.text,
             );
+
             Ok(NewPosting {
                 state: PostingState::InTransit,
                 to_account: Some(to.clone()),
@@ -347,6 +363,7 @@ fn build_posting(
                 &instruction.text,
             );
             let state = PostingState::InTransit;
+
             Ok(NewPosting {
                 state,
                 to_account: Some(to.to_string()),

@@ -78,9 +78,11 @@ impl PostingInstruction {
             }
             InstructionKind::Payment { from, to } => ("payment", from.to_string(), to.to_string()),
         };
+
         let minor = amount.minor.to_string();
         let parts = [name, &account, &to, &minor, amount.currency.code(), text].map(str::as_bytes);
-        let (key, trace) = (RequestKey::new(key, &parts), Trace::current());
+        let key = RequestKey::new(key, &parts);
+        let trace = Trace::current();
         Self {
             key,
             kind,

@@ -44,6 +44,7 @@ impl Batch for AccountLookup {
             let account = Account::from_row(row)?;
             accounts.insert(account.number().to_owned(), account);
         }
+
         let response = |number: &&AccountNumber| {
             accounts
                 .get(&number.to_string())

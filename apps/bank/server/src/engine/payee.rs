@@ -44,16 +44,19 @@ impl Payee {
         if bank.len() != 12 || !bank.bytes().all(|byte| byte.is_ascii_digit()) {
             return invalid("bank must be a clearing code of 12 digits".into());
         }
+
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         if !(1..=ACCOUNT_LEN_MAX).contains(&account.len()) || !account.bytes().all(plain) {
             return invalid(format!(
                 "account must have 1 to {ACCOUNT_LEN_MAX} of A-Z, a-z, 0-9 and '-'"
             ));
         }
+
         let name = input::line("name", name, NAME_LEN_MAX)?;
         if name.trim().is_empty() {
             return invalid("name must not be empty".into());
         }
+
         let end_to_end_id = input::line(
             "end_to_end_id",
             end_to_end_id.unwrap_or(NOT_PROVIDED),
@@ -62,6 +65,7 @@ impl Payee {
         if end_to_end_id.trim().is_empty() {
             return invalid("end_to_end_id must not be empty".into());
         }
+
         Ok(Self {
             bank: bank.into(),
             account: account.into(),
@@ -126,12 +130,13 @@ mod tests {
     #[test]
     fn validates_payee() {
         let new = |bank: &str, account: &str, name: &str| {
-            Payee::new(bank, account, name, None).map(|p| p.to_string())
+            Payee::new(bank, account, name, None).map(|payee| payee.to_string())
         };
         assert_eq!(
             new("102651000015", "6222-01", "李冰").unwrap(),
             "102651000015/6222-01"
         );
+
         for (bank, account, name) in [
             ("10265100001", "1", "x"),
             ("10265100001a", "1", "x"),

@@ -30,6 +30,7 @@ impl TransactionBody for UnbatchedInstruction<'_> {
         if let Some(day) = self.value_day {
             validate_value_day(tx, &mut accounts, self.instruction, day, writer.day()).await?;
         }
+
         let receipt = post_unbatched(
             tx,
             &mut accounts,
@@ -38,11 +39,13 @@ impl TransactionBody for UnbatchedInstruction<'_> {
             self.value_day,
         )
         .await?;
+
         if let (Some(day), InstructionKind::Deposit { to } | InstructionKind::Transfer { to, .. }) =
             (self.value_day, &self.instruction.kind)
         {
             recollect(tx, *to, day).await?;
         }
+
         StoredResponse::json(receipt.status(), &receipt)
     }
 }
@@ -65,6 +68,7 @@ pub(crate) async fn post_unbatched(
         &[instruction],
         Uuid::now_v7,
     )?;
+
     let response = decisions
         .responses
         .pop()
@@ -73,6 +77,7 @@ pub(crate) async fn post_unbatched(
     for draft in &mut decisions.postings {
         draft.value_day = value_day;
     }
+
     writer.post(tx, decisions.postings).await?;
     let usage = UsageRows::of(accounts);
     let statements: Vec<_> = decisions
@@ -85,6 +90,7 @@ pub(crate) async fn post_unbatched(
     if !statements.is_empty() {
         tx.write_all(&statements).await?;
     }
+
     decisions.outbox.notify_relay(tx);
     Ok(receipt)
 }

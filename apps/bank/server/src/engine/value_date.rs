@@ -23,6 +23,7 @@ pub(crate) fn require_in_window(day: Date, today: Date) -> Result<(), Failure> {
     if (earliest..=today).contains(&day) {
         return Ok(());
     }
+
     Err(Failure::rejected(
         BankCode::DayRejected,
         format!("value_day must be between {earliest} and {today}"),
@@ -47,6 +48,7 @@ pub(crate) async fn validate_value_day(
         let detail = "only postings within one unit can be back-valued";
         return Err(Failure::rejected(BankCode::AccountInOtherUnit, detail));
     }
+
     require_in_window(day, today)?;
     let names: Vec<String> = instruction
         .accounts()
@@ -54,21 +56,25 @@ pub(crate) async fn validate_value_day(
         .collect();
     let opened = tx.query_opt(OPENED, &[&names]).await?;
     let opened: Option<Date> = opened.map(|row| row.try_get("day")).transpose()?.flatten();
+
     if let Some(opened) = opened.filter(|opened| day < *opened) {
         return Err(Failure::rejected(
             BankCode::DayRejected,
             format!("value_day precedes the opening of an account on {opened}"),
         ));
     }
+
     if matches!(instruction.kind, InstructionKind::Deposit { .. }) {
         return Ok(());
     }
+
     let payer = accounts
         .get(instruction.subject())
         .map_err(Failure::Rejected)?;
     let lowest = ValueDatedBalances::read(tx, payer.number, payer.balance_minor, day)
         .await?
         .lowest_from(day);
+
     if lowest.saturating_sub(instruction.amount.minor) < payer.limit_minor {
         let detail = format!(
             "the balance of {} would be below its limit on or after {day}",
@@ -76,5 +82,6 @@ pub(crate) async fn validate_value_day(
         );
         return Err(Failure::rejected(BankCode::InsufficientFunds, detail));
     }
+
     Ok(())
 }

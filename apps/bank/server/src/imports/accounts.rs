@@ -97,29 +97,31 @@ fn parse<'a>(
             ],
         },
     ])?;
-    let ((member, branch), code, currency) = (
-        place(record, members)?,
-        record.text("product")?,
-        record.currency()?,
-    );
+
+    let (member, branch) = place(record, members)?;
+    let code = record.text("product")?;
+    let currency = record.currency()?;
     let line = catalog
         .line(code)
         .map_err(|_| "product: is not in the catalog; launch it first")?;
     let (version, product) = line
         .on_offer(member, "", *today)
         .map_err(|_| "product: is not on offer to the member")?;
+
     let is_suitable = match &product.kind {
         ProductKind::Current { interest } => records.kind == "account" && interest.compounds,
         ProductKind::FixedTerm { .. } => records.kind == "time-deposit",
         ProductKind::TermLoan(_) => records.kind == "loan",
         _ => false,
     };
+
     if !is_suitable || product.currency != currency {
         return Err(format!(
             "product: is not a product for a record of type {} in this currency",
             records.kind
         ));
     }
+
     record.text("balance")?;
     let mut position = Position {
         balance: record.minor("balance")?,
@@ -127,6 +129,7 @@ fn parse<'a>(
         ..Position::default()
     };
     let state = record.text_or("state", "active")?;
+
     if !matches!(state, "active" | "dormant" | "closed")
         || state == "closed" && position != Position::default()
     {
@@ -134,6 +137,7 @@ fn parse<'a>(
             "state: must be active or dormant, or closed without balance and interest".to_owned(),
         );
     }
+
     let limit_minor = if records.kind == "loan" {
         position.balance
     } else {
@@ -142,6 +146,7 @@ fn parse<'a>(
     if limit_minor > 0 || position.balance < limit_minor {
         return Err("balance: is below the overdraft limit, or has the wrong sign".to_owned());
     }
+
     let mut contract = None;
     if records.kind != "account" && state != "closed" {
         let terms = Contract::parse(
@@ -153,8 +158,10 @@ fn parse<'a>(
         if let Contract::Deposit { deposit, .. } = &terms {
             position.adjustment = contracts::accrued(deposit, *today)? - position.accrued;
         }
+
         contract = Some((record.account(records.import, "linked_account")?, terms));
     }
+
     let number = record.account(records.import, "number")?;
     Ok(ImportedAccount {
         number,
@@ -183,6 +190,7 @@ fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>)
             .try_get("state")
             .is_ok_and(|state: &str| state == "closed")
     };
+
     if let Some(old) = stored.get(&account.name) {
         if old.row.try_get("legacy_number").ok() != Some(account.legacy_number) {
             return Err(
@@ -194,9 +202,11 @@ fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>)
             return Err("number: its member, branch, product or currency changed, or it was reopened; start a new import".to_owned());
         }
     }
+
     let Some((linked, _)) = &account.contract else {
         return Ok(());
     };
+
     let is_suitable = |linked: &StoredAccount| {
         let is_current = linked
             .row
@@ -210,6 +220,7 @@ fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>)
     if stored.get(&linked.to_string()).is_some_and(is_suitable) {
         return Ok(());
     }
+
     Err(
         "linked_account: must be an open current account of the same customer, member and currency"
             .to_owned(),
@@ -232,17 +243,19 @@ pub(super) async fn load(
     if records.dry_run {
         return Ok(());
     }
+
     let linked = rows
         .iter()
         .filter_map(|(_, account)| Some(account.contract.as_ref()?.0.to_string()));
     let stored = StoredAccount::read(
         tx,
-        &[column(&rows, |it| it.name.clone()), linked.collect()].concat(),
+        &[column(&rows, |row| row.name.clone()), linked.collect()].concat(),
     )
     .await?;
     let missing = tx
-        .query(CUSTOMERS, &[&column(&rows, |it| it.customer)])
+        .query(CUSTOMERS, &[&column(&rows, |row| row.customer)])
         .await?;
+
     let missing = missing
         .iter()
         .map(|row| row.try_get(0))
@@ -253,6 +266,7 @@ pub(super) async fn load(
         }
         check(&account, &stored).map(|()| account)
     });
+
     let mut postings = Vec::with_capacity(rows.len());
     for (_, account) in &rows {
         let old = stored
@@ -265,6 +279,7 @@ pub(super) async fn load(
             (old, account.position),
         )?);
     }
+
     let (existing, new): (Vec<_>, Vec<_>) = rows
         .into_iter()
         .partition(|(_, account)| stored.contains_key(&account.name));
@@ -273,12 +288,11 @@ pub(super) async fn load(
         post(tx, postings).await?;
     } else {
         // The balance must stay above the limit at every statement.
-        let (names, limits) = (
-            column(&existing, |it| &it.name),
-            column(&existing, |it| it.limit_minor),
-        );
+        let names = column(&existing, |row| &row.name);
+        let limits = column(&existing, |row| row.limit_minor);
         tx.query(LOWER_LIMITS, &[&names, &limits]).await?;
         post(tx, postings).await?;
+
         let closed: Vec<&str> = existing
             .iter()
             .filter(|(_, it)| it.state == "closed")
@@ -291,12 +305,13 @@ pub(super) async fn load(
             &[
                 &names,
                 &limits,
-                &column(&existing, |it| it.position.accrued),
-                &column(&existing, |it| it.state),
+                &column(&existing, |row| row.position.accrued),
+                &column(&existing, |row| row.state),
             ],
         )
         .await?;
     }
+
     let with_contract = new.iter().chain(&existing).filter_map(|(_, it)| {
         it.contract
             .as_ref()
@@ -319,17 +334,17 @@ async fn insert(
     tx.query(
         INSERT,
         &[
-            &column(new, |it| &it.name),
-            &column(new, |it| it.customer),
-            &column(new, |it| it.legacy_number),
-            &column(new, |it| &it.booking.member),
-            &column(new, |it| &it.booking.branch),
-            &column(new, |it| &it.booking.product),
-            &column(new, |it| it.booking.currency.code()),
-            &column(new, |it| it.version),
-            &column(new, |it| it.limit_minor),
-            &column(new, |it| it.position.accrued),
-            &column(new, |it| it.state),
+            &column(new, |row| &row.name),
+            &column(new, |row| row.customer),
+            &column(new, |row| row.legacy_number),
+            &column(new, |row| &row.booking.member),
+            &column(new, |row| &row.booking.branch),
+            &column(new, |row| &row.booking.product),
+            &column(new, |row| row.booking.currency.code()),
+            &column(new, |row| row.version),
+            &column(new, |row| row.limit_minor),
+            &column(new, |row| row.position.accrued),
+            &column(new, |row| row.state),
             &blocks,
             &records.import,
             &today,

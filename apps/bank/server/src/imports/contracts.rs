@@ -85,10 +85,8 @@ impl Contract {
                 business_days,
                 ..
             } if balance.minor > 0 => {
-                let (opened, months) = (
-                    past_date(record, "term_start", today)?,
-                    record.parse("months", "a number of months")?,
-                );
+                let opened = past_date(record, "term_start", today)?;
+                let months = record.parse("months", "a number of months")?;
                 let deposit = FixedDeposit {
                     principal: balance,
                     opened,
@@ -97,6 +95,7 @@ impl Contract {
                     count: *count,
                     ends: None,
                 };
+
                 let deposit = deposit
                     .adjust_maturity(*business_days, holidays)
                     .map_err(|error| error.to_string())?;
@@ -106,6 +105,7 @@ impl Contract {
                             .to_owned(),
                     );
                 }
+
                 Ok(Self::Deposit {
                     deposit,
                     renews: record.parse("renews", "true or false")?,
@@ -114,6 +114,7 @@ impl Contract {
             ProductKind::TermLoan(product) if balance.minor < 0 => {
                 let start = past_date(record, "period_start", today)?;
                 let agreement = loan_agreement(record, product, start)?;
+
                 // The outstanding principal is amortized over the remaining instalments, so any legacy balance is met exactly.
                 let rows = schedule(
                     &agreement.terms,
@@ -123,6 +124,7 @@ impl Contract {
                 );
                 let mut state =
                     LoanState::term_loan(today, &rows.map_err(|error| error.to_string())?);
+
                 if state
                     .dues
                     .first()
@@ -133,6 +135,7 @@ impl Contract {
                             .to_owned(),
                     );
                 }
+
                 state
                     .adjust_due_dates(&agreement, holidays)
                     .map_err(|error| error.to_string())?;
@@ -178,9 +181,14 @@ pub(super) async fn write(
     today: Date,
     all: &[(AccountNumber, AccountNumber, &Contract)],
 ) -> Result<(), Failure> {
-    let (mut accounts, mut linked, mut documents) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut principals, mut starts, mut interests, mut dues) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut accounts = Vec::new();
+    let mut linked = Vec::new();
+    let mut documents = Vec::new();
+    let mut principals = Vec::new();
+    let mut starts = Vec::new();
+    let mut interests = Vec::new();
+    let mut dues = Vec::new();
+
     for (account, current, contract) in all {
         accounts.push(account.to_string());
         linked.push(current.to_string());
@@ -205,6 +213,7 @@ pub(super) async fn write(
             }
         }
     }
+
     // A batch has one type of record.
     match all.first() {
         None => Ok(()),

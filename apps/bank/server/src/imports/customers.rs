@@ -40,6 +40,7 @@ pub(super) async fn load(
             ],
         )
         .await?;
+
     let conflicts = conflicts
         .iter()
         .map(|row| row.try_get(0))
@@ -51,6 +52,7 @@ pub(super) async fn load(
             Ok(row)
         }
     });
+
     if !records.dry_run {
         tx.query(
             UPSERT,
@@ -62,6 +64,7 @@ pub(super) async fn load(
         )
         .await?;
     }
+
     Ok(())
 }
 
@@ -76,5 +79,6 @@ pub(super) async fn lookup(
             .try_get::<_, Option<String>>(0)?
             .map(|name| fields([("customer", customer), ("name", name)])))
     });
+
     found.collect()
 }

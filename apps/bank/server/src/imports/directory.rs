@@ -44,7 +44,7 @@ impl Batch for AliasLookup {
     ) -> Result<BatchPlan<Self>, Failure> {
         let (numbers, keys): (Vec<_>, Vec<_>) = queries
             .iter()
-            .map(|it| (it.alias.as_str(), it.key.as_deref()))
+            .map(|query| (query.alias.as_str(), query.key.as_deref()))
             .unzip();
         let (tx, rows) = connection
             .begin(&[BoundStatement::new(RESOLVE, &[&numbers, &keys])])
@@ -55,6 +55,7 @@ impl Batch for AliasLookup {
             .zip(queries)
             .map(|(row, query)| target(row, query))
             .collect();
+
         Ok(BatchPlan {
             responses,
             tx,
@@ -92,8 +93,8 @@ async fn resolve(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Row>, Fa
     tx.query(
         RESOLVE,
         &[
-            &records.keys(|it| it.number("number")),
-            &records.keys(|it| it.text("key")),
+            &records.keys(|record| record.number("number")),
+            &records.keys(|record| record.text("key")),
         ],
     )
     .await
@@ -114,6 +115,7 @@ pub(super) async fn lookup_numbers(
             .filter(|stored| Ok(stored) == expected.as_ref())
             .map(|_| record.clone()))
     });
+
     found.collect()
 }
 
@@ -129,6 +131,7 @@ pub(super) async fn load_requests(
             check_key(record.text("key")?).map_err(|problem| format!("key: {}", problem.detail))?,
         ))
     });
+
     if !records.dry_run {
         tx.query(
             INSERT_REQUESTS,
@@ -136,6 +139,7 @@ pub(super) async fn load_requests(
         )
         .await?;
     }
+
     Ok(())
 }
 
@@ -152,5 +156,6 @@ pub(super) async fn lookup_requests(
         };
         Ok(row.try_get::<_, bool>("is_retry")?.then(key))
     });
+
     found.collect()
 }

@@ -65,6 +65,7 @@ pub(super) async fn obstacles(
         .iter()
         .map(|row| row.try_get(0))
         .collect::<Result<_, _>>()?;
+
     Ok((pending.unsigned_abs(), blockers))
 }
 
@@ -83,10 +84,11 @@ pub(crate) async fn export(
     import: &str,
     after: &str,
 ) -> Result<ExportPage, Failure> {
-    let (accounts, mut records) = (page(tx, import, after).await?, Vec::new());
+    let accounts = page(tx, import, after).await?;
+    let mut records = Vec::new();
     for row in tx.query(ENTRIES, &[&accounts]).await? {
-        let (posting, number): (Uuid, String) =
-            (row.try_get("posting")?, row.try_get("legacy_number")?);
+        let posting: Uuid = row.try_get("posting")?;
+        let number: String = row.try_get("legacy_number")?;
         records.push(fields([
             ("id", format!("{}-{number}", posting.simple())),
             ("number", number),
@@ -107,6 +109,7 @@ pub(crate) async fn export(
             ("text", row.try_get("text")?),
         ]));
     }
+
     for (
         name,
         StoredAccount {
@@ -132,6 +135,7 @@ pub(crate) async fn export(
             ]));
         }
     }
+
     Ok(ExportPage {
         records,
         next: accounts.last().cloned(),
@@ -151,6 +155,7 @@ pub(crate) async fn unload(
     if progress.try_get("is_unloaded")? {
         return Ok(false);
     }
+
     let counter = if state == ImportState::Returned {
         SETTLEMENT
     } else {
@@ -158,6 +163,7 @@ pub(crate) async fn unload(
     };
     let accounts = page(tx, import, progress.try_get("unloaded_through")?).await?;
     let mut postings = Vec::new();
+
     for (name, account) in StoredAccount::read(tx, &accounts).await? {
         postings.extend(account.booking.postings(
             (import, counter),
@@ -165,6 +171,7 @@ pub(crate) async fn unload(
             (account.position, Position::default()),
         )?);
     }
+
     post(tx, postings).await?;
     tx.query(END_CONTRACTS, &[&accounts, &open_day(tx).await?])
         .await?;
@@ -172,6 +179,7 @@ pub(crate) async fn unload(
     if accounts.is_empty() {
         general_ledger::unload(tx, import, counter).await?;
     }
+
     tx.query(
         ADVANCE,
         &[
@@ -181,5 +189,6 @@ pub(crate) async fn unload(
         ],
     )
     .await?;
+
     Ok(!accounts.is_empty())
 }

@@ -50,10 +50,12 @@ pub(super) fn place<'a>(
     record: Record<'a>,
     members: &HashSet<String>,
 ) -> Parsed<(&'a str, &'a str)> {
-    let (member, branch) = (record.text("member")?, record.text("branch")?);
+    let member = record.text("member")?;
+    let branch = record.text("branch")?;
     if !members.contains(member) || member == CENTRE {
         return Err("member: is not a credit union of the group".to_owned());
     }
+
     let is_valid = booking_entity(member, branch).is_ok() && branch != CENTRE;
     is_valid.then_some((member, branch)).ok_or_else(|| {
         format!("branch: must have 1 to 32 of a-z, 0-9 and '-', and must not be {CENTRE}")
@@ -95,7 +97,8 @@ pub(super) async fn load(
     records: &Records<'_>,
     result: &mut BatchResult,
 ) -> Result<(), Failure> {
-    let (members, chart) = (members(tx).await?, accounting_rules()?.chart);
+    let members = members(tx).await?;
+    let chart = accounting_rules()?.chart;
     let mut rows = accepted(records.indexed(), result, |record| {
         record.allow(&[&["member", "branch", "code", "currency", "balance"]])?;
         let (member, branch) = place(record, &members)?;
@@ -106,16 +109,19 @@ pub(super) async fn load(
             .and_then(|code| chart.get(code))
             .ok_or("code: is not a posting account of the chart of accounts")?;
         let amount = Money::new(record.minor("balance")?, record.currency()?);
+
         Ok((
             format!("{member}/{branch}/{}", account.code),
             amount,
             account.subledger.is_some(),
         ))
     });
+
     rows.retain(|(_, (.., is_control))| !is_control);
     if records.dry_run {
         return Ok(());
     }
+
     let stored = balances(tx, BALANCES, records.import).await?;
     let postings = rows.iter().filter_map(|(_, (gl, amount, _))| {
         let old = stored
@@ -128,11 +134,10 @@ pub(super) async fn load(
             Money::new(amount.minor - old, amount.currency),
         )
     });
+
     post(tx, postings.collect()).await?;
-    let (keys, currencies) = (
-        column(&rows, |row| &row.0),
-        column(&rows, |row| row.1.currency.code()),
-    );
+    let keys = column(&rows, |row| &row.0);
+    let currencies = column(&rows, |row| row.1.currency.code());
     tx.query(
         UPSERT,
         &[
@@ -164,19 +169,23 @@ pub(super) async fn unload(tx: &Transaction, import: &str, counter: &str) -> Res
 /// Adds a page of entries to the totals, and returns them. Their cost thus depends on what changed since the last call.
 pub(crate) async fn totals(tx: &Transaction, import: &str) -> Result<ImportTotals, Failure> {
     let range = tx.query_one(RANGE, &[&import]).await?;
-    let (after, last): (i64, i64) = (range.try_get(0)?, range.try_get(1)?);
+    let after: i64 = range.try_get(0)?;
+    let last: i64 = range.try_get(1)?;
     let through = last.min(after + TOTALS_PAGE);
     tx.query(ADD_TOTALS, &[&import, &after, &through]).await?;
     if through < last {
         return Ok(ImportTotals::default());
     }
-    let (mut records, mut residuals) = (Vec::new(), BTreeMap::<Currency, i64>::new());
+
+    let mut records = Vec::new();
+    let mut residuals = BTreeMap::<Currency, i64>::new();
     for ((gl, currency), minor) in balances(tx, TOTALS, import).await? {
         let (entity, code) = parse_gl_key(&gl)?;
         if code.to_string() == MIGRATION {
             *residuals.entry(currency).or_default() += minor;
             continue;
         }
+
         records.push(fields([
             ("member", entity.member.to_string()),
             ("branch", entity.branch.to_string()),
@@ -185,6 +194,7 @@ pub(crate) async fn totals(tx: &Transaction, import: &str) -> Result<ImportTotal
             ("balance", decimal(minor, currency)),
         ]));
     }
+
     let residuals = residuals.into_iter().map(|(currency, minor)| {
         (
             format!("migration account in {currency}"),

@@ -94,6 +94,7 @@ pub(super) async fn load(
     if records.dry_run {
         return Ok(());
     }
+
     let mut currencies = HashMap::<String, String>::new();
     for row in tx
         .query(ACCOUNTS, &[&column(&rows, |hold| &hold.account)])
@@ -101,6 +102,7 @@ pub(super) async fn load(
     {
         currencies.insert(row.try_get("account")?, row.try_get("currency")?);
     }
+
     let mut terms = HashMap::<Uuid, (i64, Date, bool)>::new();
     for (id, row) in stored(tx, &column(&rows, |hold| hold.id)).await? {
         terms.insert(
@@ -112,6 +114,7 @@ pub(super) async fn load(
             ),
         );
     }
+
     let today = now_in_china().date();
     let rows = accepted(rows, result, |hold| {
         match terms.get(&hold.id) {
@@ -131,21 +134,19 @@ pub(super) async fn load(
         _ => Ok(hold),
     }
     });
-    let (ids, accounts, minors) = (
-        column(&rows, |it| it.id),
-        column(&rows, |it| &it.account),
-        column(&rows, |it| it.minor),
-    );
-    let (currencies, texts, days) = (
-        column(&rows, |it| it.currency),
-        column(&rows, |it| it.reference),
-        column(&rows, |it| it.last_day),
-    );
+
+    let ids = column(&rows, |row| row.id);
+    let accounts = column(&rows, |row| &row.account);
+    let minors = column(&rows, |row| row.minor);
+    let currencies = column(&rows, |row| row.currency);
+    let texts = column(&rows, |row| row.reference);
+    let days = column(&rows, |row| row.last_day);
     tx.query(
         INSERT,
         &[&ids, &accounts, &minors, &currencies, &texts, &days],
     )
     .await?;
+
     let ended: Vec<Uuid> = rows
         .iter()
         .filter(|(_, hold)| !hold.is_open)
@@ -185,6 +186,7 @@ pub(super) async fn lookup(
             ),
         ]))
     };
+
     ids.iter()
         .map(|id| stored.get(id).map(describe).transpose())
         .collect()

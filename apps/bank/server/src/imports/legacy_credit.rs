@@ -31,6 +31,7 @@ impl TransactionBody for LegacyCredit<'_> {
         } = *self;
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[to], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
+
         let account = accounts.get(to).map_err(Failure::Rejected)?;
         let credit = account
             .require_currency(amount.currency)
@@ -43,6 +44,7 @@ impl TransactionBody for LegacyCredit<'_> {
             ),
             credit,
         ];
+
         let draft = NewPosting::new(
             Uuid::now_v7(),
             PostingKind::LegacyCredit,
@@ -61,6 +63,7 @@ impl TransactionBody for LegacyCredit<'_> {
                 }],
             )
             .await?;
+
         StoredResponse::json(StatusCode::CREATED, &receipt)
     }
 }

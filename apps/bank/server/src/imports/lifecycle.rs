@@ -186,6 +186,7 @@ pub(crate) async fn change(
         }
         _ => {}
     }
+
     let is_start = matches!(next, ImportState::Loading | ImportState::Draining);
     if is_start
         && !tx
@@ -198,6 +199,7 @@ pub(crate) async fn change(
             "end-of-day processing or the cleanup of a split is running; retry afterwards",
         ));
     }
+
     tx.query(UPSERT, &[&import, &next.to_string()])
         .await
         .map(drop)
@@ -217,12 +219,14 @@ pub(crate) async fn status(tx: &Transaction, import: &str) -> Result<ImportStatu
         pending: 0,
         blockers: Vec::new(),
     };
+
     if matches!(
         status.state,
         ImportState::Live | ImportState::Draining | ImportState::Sealed
     ) {
         (status.pending, status.blockers) = fallback::obstacles(tx, import).await?;
     }
+
     Ok(status)
 }
 

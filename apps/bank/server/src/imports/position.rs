@@ -92,7 +92,8 @@ impl StoredAccount {
         tx: &Transaction,
         numbers: &[String],
     ) -> Result<HashMap<String, Self>, Failure> {
-        let (mut all, mut managed) = (HashMap::with_capacity(numbers.len()), Vec::<String>::new());
+        let mut all = HashMap::with_capacity(numbers.len());
+        let mut managed = Vec::<String>::new();
         for row in tx.query(ACCOUNTS, &[&numbers]).await? {
             let is_open = row.try_get::<_, &str>("state")? != "closed";
             let optional = |name| row.try_get::<_, Option<i64>>(name);
@@ -107,11 +108,10 @@ impl StoredAccount {
                 adjustment: 0,
                 allowance: optional("allowance_minor")?.unwrap_or_default(),
             };
-            let (member, branch, product) = (
-                row.try_get("member")?,
-                row.try_get("branch")?,
-                row.try_get("product")?,
-            );
+
+            let member = row.try_get("member")?;
+            let branch = row.try_get("branch")?;
+            let product = row.try_get("product")?;
             let booking = Booking {
                 member,
                 branch,
@@ -121,6 +121,7 @@ impl StoredAccount {
             if is_open && row.try_get("is_managed")? {
                 managed.push(row.try_get("account")?);
             }
+
             let position = if is_open {
                 position
             } else {
@@ -136,6 +137,7 @@ impl StoredAccount {
                 },
             );
         }
+
         if !managed.is_empty() {
             for row in tx.query(CONTRACTS, &[&managed]).await? {
                 if let Some(account) = all.get_mut(row.try_get::<_, &str>("account")?) {
@@ -143,6 +145,7 @@ impl StoredAccount {
                 }
             }
         }
+
         Ok(all)
     }
 
@@ -153,6 +156,7 @@ impl StoredAccount {
             .map(serde_json::from_value)
             .transpose()
             .map_err(malformed)?;
+
         if let Some(Holding::FixedTerm { deposit, renews }) = contract {
             let on = |name| {
                 accrued(&deposit, self.row.try_get::<_, Date>(name)?).map_err(Failure::internal)
@@ -170,6 +174,7 @@ impl StoredAccount {
             self.terms =
                 describe_loan(&serde_json::from_value(agreement).map_err(malformed)?, row)?;
         }
+
         self.terms.extend(
             row.try_get::<_, Option<String>>("linked")?
                 .map(|linked| ("linked_account".to_owned(), linked)),
@@ -179,17 +184,20 @@ impl StoredAccount {
 
     /// The account as a record.
     pub(super) fn describe(&self) -> Result<Fields, Failure> {
-        let (mut record, row) = (self.terms.clone(), &self.row);
+        let mut record = self.terms.clone();
+        let row = &self.row;
         for name in [
             "customer", "member", "branch", "product", "currency", "state",
         ] {
             record.insert(name.to_owned(), row.try_get(name)?);
         }
+
         record.insert(
             "number".to_owned(),
             row.try_get::<_, Option<String>>("legacy_number")?
                 .unwrap_or_default(),
         );
+
         // The limit of a loan is its principal.
         let is_managed: bool = row.try_get("is_managed")?;
         let limit = if is_managed {
@@ -197,6 +205,7 @@ impl StoredAccount {
         } else {
             -row.try_get::<_, i64>("limit_minor")?
         };
+
         for (name, minor) in [
             ("balance", self.position.balance),
             ("accrued_interest", self.position.accrued),
@@ -204,6 +213,7 @@ impl StoredAccount {
         ] {
             record.insert(name.to_owned(), decimal(minor, self.booking.currency));
         }
+
         Ok(record)
     }
 }
@@ -238,6 +248,7 @@ pub(super) async fn post(tx: &Transaction, postings: Vec<NewPosting>) -> Result<
     if entries == 0 {
         return Ok(());
     }
+
     PostingWriter::from_rows(&tx.query(ALLOCATE, &[&entries]).await?)?
         .post(tx, postings)
         .await
@@ -246,10 +257,8 @@ pub(super) async fn post(tx: &Transaction, postings: Vec<NewPosting>) -> Result<
 impl Booking {
     /// The general ledger keys that an event debits and credits.
     fn keys(&self, event: Event) -> Result<[String; 2], Failure> {
-        let (entity, class) = (
-            booking_entity(&self.member, &self.branch)?,
-            product_class(&self.product),
-        );
+        let entity = booking_entity(&self.member, &self.branch)?;
+        let class = product_class(&self.product);
         let entries = accounting_rules()?.mapping.entries(
             event,
             &entity,
@@ -257,6 +266,7 @@ impl Booking {
             None,
             Money::new(1, self.currency),
         );
+
         Ok(entries
             .map_err(|error| internal_error(&error))?
             .each_ref()
@@ -277,8 +287,10 @@ impl Booking {
             currency,
         } = self;
         let money = |minor| Money::new(minor, *currency);
-        let (balance, accrued) = (new.balance - old.balance, new.accrued - old.accrued);
+        let balance = new.balance - old.balance;
+        let accrued = new.accrued - old.accrued;
         let default_gl = Some(account_gl_key(&format!("{member}/{branch}/{product}"))?);
+
         let mut legs = vec![
             Leg {
                 balance_after: Some(new.balance),
@@ -290,20 +302,24 @@ impl Booking {
                 money(-balance - accrued),
             ),
         ];
+
         let overdraft = new.overdraft - old.overdraft;
         if overdraft != 0 {
             let [key, _] = self.keys(Event::OverdraftInterestAccrued)?;
             legs.push(Leg::general(key, money(-overdraft)));
         }
+
         if accrued + overdraft != 0 {
             // Every product has one account for accrued interest, whichever side it is on.
             let [_, key] = self.keys(Event::DepositInterestAccrued)?;
             legs.push(Leg::general(key, money(accrued + overdraft)));
         }
+
         let expense = |kind, event, minor: i64| -> Result<_, Failure> {
             if minor == 0 {
                 return Ok(None);
             }
+
             let [debit, credit] = self.keys(event)?;
             Ok(posting(
                 kind,
@@ -315,6 +331,7 @@ impl Booking {
                 ],
             ))
         };
+
         let postings = [
             posting(PostingKind::Migration, account, import, legs),
             expense(
@@ -328,6 +345,7 @@ impl Booking {
                 new.allowance - old.allowance,
             )?,
         ];
+
         Ok(postings.into_iter().flatten())
     }
 }

@@ -32,6 +32,7 @@ pub(crate) fn describe() -> Vec<RecordType> {
         ]
         .map(|(to, from)| (to, from.to_owned())),
     );
+
     let groupings: [&[&str]; 4] = [
         &["currency"],
         &["member", "currency"],
@@ -46,6 +47,7 @@ pub(crate) fn describe() -> Vec<RecordType> {
         reserves: BTreeMap::from([("number".to_owned(), own_number.clone())]),
         ..new(name, &["customer", "number"], "customer")
     };
+
     vec![
         new("customer", &["customer"], "customer"),
         account("account", refers("customer", &["customer"])),
@@ -100,6 +102,7 @@ pub(crate) async fn load(tx: &Transaction, records: &Records<'_>) -> Result<Batc
         "ledger" => general_ledger::load(tx, records, &mut result).await,
         kind => Err(unknown(kind)),
     }?;
+
     Ok(result)
 }
 

@@ -65,6 +65,7 @@ pub(crate) async fn run(
                 } else {
                     tracing::debug!(%unit, %error, "clearing will retry");
                 }
+
                 RETRY
             }
         };
@@ -84,6 +85,7 @@ async fn round(
     for message in due {
         config.system.send(name, message).await?;
     }
+
     for received in 0..INBOUND_PER_ROUND {
         let Some(inbound) = config.system.receive(name).await? else {
             return Ok(match sent {
@@ -92,9 +94,11 @@ async fn round(
                 _ => Progress::Done,
             });
         };
+
         process(unit, config, bank, resolver, &inbound).await?;
         config.system.acknowledge(name, inbound.number).await?;
     }
+
     Ok(Progress::Partial)
 }
 
@@ -112,6 +116,7 @@ async fn process(
             .iter()
             .any(|fault| fault.code == MessageErrorCode::MessageUnexpected)
     };
+
     match status::read_pacs002(&inbound.message) {
         Ok(report) => settle_all(unit, &report).await?,
         Err(faults) if other(&faults) => {
@@ -129,5 +134,6 @@ async fn process(
             tracing::error!(%faults, "cannot parse a status report from the clearing system")
         }
     }
+
     Ok(())
 }

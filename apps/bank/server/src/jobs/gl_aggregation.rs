@@ -45,6 +45,7 @@ pub(crate) async fn run(unit: UnitContext) {
                 tracing::debug!(unit = %unit.unit().name(), %failure, "general ledger aggregation will retry");
             }
         }
+
         tokio::time::sleep(POLL).await;
     }
 }
@@ -81,8 +82,10 @@ impl TransactionBody for AggregateChunk {
         for day in Days::read(tx).await?.unclosed() {
             parts.push((day, sum_entries(tx, day, self.0.clone()).await?));
         }
+
         // Write last, because event readers and end-of-day workers wait for writers.
-        let (before, last) = (self.0.start() - 1, self.0.end());
+        let before = self.0.start() - 1;
+        let last = self.0.end();
         if tx
             .query_opt(ADVANCE_WATERMARK, &[&before, last])
             .await?
@@ -91,10 +94,12 @@ impl TransactionBody for AggregateChunk {
             // Another instance did this just before it lost the unit.
             return Ok(());
         }
+
         // Aggregates of a day closed meanwhile are never read; the next closing deletes them.
         for (day, part) in &parts {
             write_turnovers(tx, ADD, *day, part).await?;
         }
+
         Ok(())
     }
 }

@@ -36,6 +36,7 @@ pub(crate) async fn expire(unit: UnitContext) {
                 tracing::debug!(unit = %unit.unit().name(), %failure, "hold expiry will retry")
             }
         }
+
         tokio::time::sleep(pause).await;
     }
 }
@@ -50,12 +51,14 @@ impl TransactionBody for Expire {
         if due.is_empty() {
             return Ok(0);
         }
-        let (mut holds, mut accounts) =
-            (Vec::with_capacity(due.len()), Vec::with_capacity(due.len()));
+
+        let mut holds = Vec::with_capacity(due.len());
+        let mut accounts = Vec::with_capacity(due.len());
         for row in &due {
             holds.push(row.try_get::<_, Uuid>(0)?);
             accounts.push(row.try_get::<_, String>(1)?);
         }
+
         tx.query(LOCK_ACCOUNTS, &[&accounts]).await?;
         tx.query(EXPIRE, &[&holds]).await?;
         Ok(i64::try_from(holds.len()).unwrap_or(i64::MAX))

@@ -60,6 +60,7 @@ pub(crate) async fn record_system_change(
             approval: None,
         });
     }
+
     append(tx, events).await
 }
 
@@ -92,6 +93,7 @@ pub(crate) async fn append(tx: &Transaction, events: Vec<JournalAction>) -> Resu
     if events.is_empty() {
         return Ok(());
     }
+
     let [_, head] = tx
         .batch(&[
             BoundStatement::new(LOCK, &[]),
@@ -103,6 +105,7 @@ pub(crate) async fn append(tx: &Transaction, events: Vec<JournalAction>) -> Resu
         .ok_or_else(|| Failure::internal("the journal ID is missing"))?;
     let id = JournalId::new(head.try_get::<_, &str>("id")?);
     let id = id.ok_or_else(|| Failure::internal("the journal ID is malformed"))?;
+
     let mut chain = match head.try_get::<_, Option<i64>>("number")? {
         Some(_) => Chain::resume(
             id,
@@ -113,22 +116,22 @@ pub(crate) async fn append(tx: &Transaction, events: Vec<JournalAction>) -> Resu
         ),
         None => Chain::begin(id),
     };
+
     for event in events {
         let record = chain
             .append(event)
             .map_err(|error| Failure::internal(format!("cannot append to the journal: {error}")))?;
         add(tx, &record).await?;
     }
+
     Ok(())
 }
 
 async fn add(tx: &Transaction, record: &Record) -> Result<(), Failure> {
     let number =
         i64::try_from(record.number).map_err(|_| Failure::internal("the journal is full"))?;
-    let (previous, digest) = (
-        record.previous.as_bytes().as_slice(),
-        record.digest.as_bytes().as_slice(),
-    );
+    let previous = record.previous.as_bytes().as_slice();
+    let digest = record.digest.as_bytes().as_slice();
     let JournalAction {
         actor: who,
         at,
@@ -139,6 +142,7 @@ async fn add(tx: &Transaction, record: &Record) -> Result<(), Failure> {
         after,
         approval,
     } = &record.action;
+
     let approved_by = approval.as_ref().map(|approval| &approval.by.id);
     let approved_role = approval.as_ref().map(|approval| &approval.by.role);
     let approved_at = approval.as_ref().map(|approval| approval.at);

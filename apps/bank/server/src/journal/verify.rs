@@ -142,6 +142,7 @@ pub fn journal_checkpoint(text: &str) -> Result<(String, Checkpoint), String> {
     let [journal, number, digest] = parts.as_slice() else {
         return Err("a checkpoint must have the form JOURNAL:NUMBER:DIGEST".into());
     };
+
     let number = number
         .parse()
         .map_err(|_| format!("invalid record number {number:?}"))?;
@@ -206,12 +207,14 @@ impl JournalVerifier {
         let Some(first) = lines.first() else {
             return Ok(());
         };
+
         let place = self.last_number() + 1;
         let journal = match &self.journal {
             Some(journal) => journal.clone(),
             None => JournalId::new(first.journal.as_str())
                 .ok_or(Tampering::Changed { position: place })?,
         };
+
         if let Some(at) = lines
             .iter()
             .position(|line| line.journal != journal.as_str())
@@ -220,6 +223,7 @@ impl JournalVerifier {
                 position: place + at as u64,
             });
         }
+
         let records: Vec<Record> = lines.into_iter().map(JournalLine::record).collect();
         let last = records.last().map_or(0, |record| record.number);
         let intact = verify(
@@ -230,6 +234,7 @@ impl JournalVerifier {
         )?;
         self.head = Some(intact.head);
         self.journal = Some(journal);
+
         Ok(())
     }
 
@@ -249,6 +254,7 @@ impl JournalVerifier {
                 .filter(|(name, _)| own(name))
                 .map(|(_, known)| known.number)
                 .max();
+
             let lost = lost.filter(|number| *number > 0);
             return lost.map_or(Ok(None), |checkpoint| {
                 Err(Tampering::Truncated {
@@ -257,8 +263,10 @@ impl JournalVerifier {
                 })
             });
         };
+
         let known = self.checkpoints_through(journal, u64::MAX);
         verify(journal, Some(head), &[], &known)?;
+
         let proven = known.iter().map(|known| known.number).max().unwrap_or(0);
         let name = format!("{}:{}:{}", journal.as_str(), head.number, head.digest);
         Ok(Some((
@@ -293,6 +301,7 @@ mod tests {
                 after: Some("{}".into()),
                 approval: None,
             };
+
             let record = chain.append(act).unwrap();
             JournalLine {
                 journal: journal.into(),
@@ -310,6 +319,7 @@ mod tests {
                 digest: record.digest.to_string(),
             }
         };
+
         (1..=count).map(record).collect()
     }
 
@@ -327,6 +337,7 @@ mod tests {
         for chunk in lines.chunks(size) {
             verifier.verify_next(chunk.to_vec())?;
         }
+
         verifier.finish()
     }
 
@@ -335,12 +346,14 @@ mod tests {
         let all = lines("a", 10);
         let (last, intact) = check(&all, 10, &[]).unwrap().unwrap();
         assert_eq!((intact.head.number, intact.unproven), (10, 10));
+
         let other = check(
             &lines("b", 0),
             1,
             &["b:7:0000000000000000000000000000000000000000000000000000000000000000"],
         );
         assert_eq!(other, Ok(None), "of another journal");
+
         for size in 1..11 {
             let (again, intact) = check(&all, size, &[&last]).unwrap().unwrap();
             assert_eq!(
@@ -348,6 +361,7 @@ mod tests {
                 (last.as_str(), 0),
                 "{size}"
             );
+
             let cut = check(&all[..9], size, &[&last]);
             assert_eq!(
                 cut,
@@ -357,6 +371,7 @@ mod tests {
                 }),
                 "{size}"
             );
+
             let mut changed = all.clone();
             changed[4].object = "6".into();
             assert_eq!(
@@ -365,6 +380,7 @@ mod tests {
                 "{size}"
             );
         }
+
         assert_eq!(
             check(&[], 1, &[&last]),
             Err(Tampering::Truncated {

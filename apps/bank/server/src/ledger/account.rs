@@ -60,7 +60,9 @@ fn parse_status(name: &str) -> Result<Lifecycle, Failure> {
 
 impl LockedAccount {
     pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {
-        let (currency, blocks): (&str, i16) = (row.try_get(1)?, row.try_get(6)?);
+        let currency: &str = row.try_get(1)?;
+        let blocks: i16 = row.try_get(6)?;
+
         // Limits and fees do not apply to bank-managed accounts.
         let has_conditions = row.try_get::<_, bool>(7)? && blocks & BANK_MANAGED != BANK_MANAGED;
         Ok(Self {
@@ -90,6 +92,7 @@ impl LockedAccount {
         if self.currency == currency {
             return Ok(());
         }
+
         let detail = format!(
             "{} is denominated in {}, but the amount is in {currency}",
             self.number, self.currency
@@ -113,10 +116,12 @@ impl LockedAccount {
         if let Some(conditions) = &self.conditions {
             conditions.check(self.number, self.balance_minor, self.held_minor, -minor)?;
         }
+
         let leg = self.debit_for(AccountAction::Debit, minor)?;
         if let Some(conditions) = &mut self.conditions {
             conditions.record_debit(minor);
         }
+
         Ok(leg)
     }
 
@@ -159,10 +164,12 @@ impl LockedAccount {
             let detail = format!("the balance of {} would fall below its limit", self.number);
             return Err(Problem::new(BankCode::InsufficientFunds, detail));
         }
+
         // Holds and blocked amounts must both remain covered.
         if blocked.is_some_and(|blocked| available.is_none_or(|available| available < blocked)) {
             return Err(self.not_permitted());
         }
+
         Ok(self.apply(-minor, after.unwrap_or_default()))
     }
 
@@ -180,6 +187,7 @@ impl LockedAccount {
         if !self.is_restricted() {
             return Ok(None);
         }
+
         // Fail closed if the restrictions were not loaded.
         let restrictions = self
             .restrictions
@@ -215,6 +223,7 @@ impl LockedAccount {
         if let Some(conditions) = &self.conditions {
             conditions.check(self.number, self.balance_minor, self.held_minor, minor)?;
         }
+
         let after = self
             .balance_minor
             .checked_add(minor)
@@ -225,6 +234,7 @@ impl LockedAccount {
                 format!("the balance of {} would be too large", self.number),
             )
         })?;
+
         Ok(self.apply(minor, after))
     }
 
@@ -240,6 +250,7 @@ impl LockedAccount {
                 format!("{} would owe more than its limit", self.number),
             )
         })?;
+
         Ok(self.apply(-minor, after))
     }
 
@@ -333,6 +344,7 @@ mod tests {
             code(held(BALANCE_MINOR_MAX, 0).credit(1)),
             Err(BankCode::AmountInvalid)
         );
+
         let back = held(BALANCE_MINOR_MAX, 0).force_credit(1).unwrap();
         assert_eq!(back.balance_after, Some(BALANCE_MINOR_MAX + 1));
     }
@@ -373,6 +385,7 @@ mod tests {
                     false
                 }
             };
+
             assert_eq!(
                 allowed(fresh.clone().debit(1)),
                 debit,
@@ -414,6 +427,7 @@ mod tests {
             from: date(2026, 12, 18),
             until: None,
         };
+
         let with = |blocks| {
             let restrictions = Restrictions::new(blocks, None, date(2026, 12, 18));
             let restrictions = Some(Box::new(restrictions));
@@ -424,6 +438,7 @@ mod tests {
                 ..test_account(1, 100, -50)
             }
         };
+
         let two = with(vec![block(1, Some(30)), block(2, Some(20))]);
         assert_eq!(code(two.clone().debit(41)), Err(BankCode::AccountBlocked));
         assert_eq!(code(two.clone().debit(40)), Ok(60));
@@ -438,6 +453,7 @@ mod tests {
             Ok(-40),
             "expired blocks have no effect"
         );
+
         // The restrictions were not loaded.
         let unread = LockedAccount {
             restrictions: None,

@@ -52,6 +52,7 @@ impl UsageCounters {
         } else {
             0
         };
+
         Ok(Self {
             day: today,
             out_minor,
@@ -98,14 +99,13 @@ impl Conditions {
         movement_minor: i64,
     ) -> Result<(), Problem> {
         let held_minor = if movement_minor > 0 { 0 } else { held_minor };
-        let (left, out) = (
-            balance_minor.saturating_sub(held_minor),
-            self.used.out_minor.saturating_add(held_minor),
-        );
+        let left = balance_minor.saturating_sub(held_minor);
+        let out = self.used.out_minor.saturating_add(held_minor);
         let breach = match self.limits.check(left, movement_minor, out) {
             Ok(()) => return Ok(()),
             Err(breach) => breach,
         };
+
         // Errors omit the balance, because the account may not be the caller's.
         Err(match breach {
             Breach::BalanceTooLow { .. } => {

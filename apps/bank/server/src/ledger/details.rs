@@ -44,28 +44,28 @@ impl PaymentDetails {
         if details.remittance.is_empty() {
             details.remittance = Remittance::line(row.try_get("text")?);
         }
+
         Ok(details)
     }
 }
 
 /// Compares names by their letters and digits, ignoring case and full-width forms.
 pub(crate) fn is_same_name(stated: &str, holder: &str) -> bool {
-    let narrow = |c: char| match c {
-        '！'..='～' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
-        _ => c,
+    let narrow = |character: char| match character {
+        '！'..='～' => char::from_u32(u32::from(character) - 0xfee0).unwrap_or(character),
+        _ => character,
     };
     let key = |name: &str| {
         name.chars()
             .map(narrow)
-            .filter(|c| c.is_alphanumeric())
+            .filter(|character| character.is_alphanumeric())
             .flat_map(char::to_lowercase)
             .collect::<String>()
     };
-    let (is_truncated, stated, holder) = (
-        stated.chars().count() >= TRUNCATED_CHARS_MIN,
-        key(stated),
-        key(holder),
-    );
+
+    let is_truncated = stated.chars().count() >= TRUNCATED_CHARS_MIN;
+    let stated = key(stated);
+    let holder = key(holder);
     stated == holder
         || is_truncated
             && 2 * stated.chars().count() >= TRUNCATED_CHARS_MIN

@@ -80,6 +80,7 @@ impl LockedAccounts {
                 "the account is being migrated",
             ));
         }
+
         Ok(locked)
     }
 
@@ -97,11 +98,10 @@ impl LockedAccounts {
                 BoundStatement::new(ALLOCATE, &[&entries]),
             ])
             .await?;
-        let (mut accounts, writer) = (
-            Self::from_rows(&accounts)?,
-            PostingWriter::from_rows(&writer)?,
-        );
+        let mut accounts = Self::from_rows(&accounts)?;
+        let writer = PostingWriter::from_rows(&writer)?;
         accounts.read_restrictions(tx, writer.day()).await?;
+
         Ok((accounts, writer))
     }
 
@@ -174,12 +174,14 @@ impl LockedAccounts {
         self.get(to)?;
         self.get(from)?.require_currency(amount.currency)?;
         self.get(to)?.require_currency(amount.currency)?;
+
         let before = self.get(from)?.balance_minor;
         let debit = self.get(from)?.debit(amount.minor)?;
         let credit = self.get(to)?.credit(amount.minor);
         if credit.is_err() {
             self.get(from)?.balance_minor = before;
         }
+
         Ok([debit, credit?])
     }
 }
@@ -198,6 +200,7 @@ impl LockedAccounts {
         if names.is_empty() {
             return Ok(());
         }
+
         let [blocks, customers] = tx
             .batch(&[
                 BoundStatement::new(BLOCKS, &[&names, &day]),
@@ -205,12 +208,14 @@ impl LockedAccounts {
             ])
             .await?;
         let mut by_account: HashMap<String, Vec<Block>> = HashMap::new();
+
         for row in &blocks {
             by_account
                 .entry(row.try_get("account")?)
                 .or_default()
                 .push(block_from_row(row)?);
         }
+
         let mut states = HashMap::new();
         for row in &customers {
             let state: Option<&str> = row.try_get("state")?;
@@ -219,14 +224,14 @@ impl LockedAccounts {
                 state.map(enum_from_text).transpose()?,
             );
         }
+
         for account in self.restricted() {
             let name = account.number.to_string();
-            let (blocks, customer) = (
-                by_account.remove(&name).unwrap_or_default(),
-                states.remove(&name).flatten(),
-            );
+            let blocks = by_account.remove(&name).unwrap_or_default();
+            let customer = states.remove(&name).flatten();
             account.restrictions = Some(Box::new(Restrictions::new(blocks, customer, day)));
         }
+
         Ok(())
     }
 }
@@ -241,11 +246,10 @@ mod tests {
 
     #[test]
     fn failed_credit_restores_payer() {
-        let (a, b) = (
-            test_account(1, 10, 0),
-            test_account(2, BALANCE_MINOR_MAX, 0),
-        );
-        let (from, to) = (a.number, b.number);
+        let a = test_account(1, 10, 0);
+        let b = test_account(2, BALANCE_MINOR_MAX, 0);
+        let from = a.number;
+        let to = b.number;
         let mut accounts: LockedAccounts = [a, b].into_iter().collect();
         let rejected = accounts
             .transfer(from, to, Money::new(1, Currency::CNY))

@@ -116,6 +116,7 @@ mod tests {
             assert_eq!(PostingKind::parse(kind.as_str()).unwrap(), kind);
             assert_eq!(serde_json::to_value(kind).unwrap(), kind.as_str());
         }
+
         let schema = include_str!("../../migrations/002_ledger.sql");
         for state in [
             PostingState::Completed,
@@ -124,6 +125,7 @@ mod tests {
         ] {
             assert!(schema.contains(&format!("'{state}'")));
         }
+
         assert!(PostingState::parse("lost").is_err());
     }
 }

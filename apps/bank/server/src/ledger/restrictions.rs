@@ -43,6 +43,7 @@ impl Restrictions {
         if customer.is_some_and(|state| !state.permits(PartyAction::Account(operation))) {
             return Err(Forbidden);
         }
+
         let state = AccountState::from_parts(status, self.blocks.clone());
         Ok(state
             .permits(operation, self.day)

@@ -102,6 +102,7 @@ pub(crate) async fn sum_entries(
             None => all_have_keys = false,
         }
     }
+
     if !all_have_keys {
         let calls = [ACCOUNTS, INTERNAL].map(|sql| BoundStatement::new(sql, &[&day, &from, &to]));
         let [accounts, house] = tx.batch(&calls).await?;
@@ -110,22 +111,25 @@ pub(crate) async fn sum_entries(
             let code = principal_code(&place, &product_class(row.try_get("product")?))?;
             add(&mut entries, (place, code), row)?;
         }
+
         for row in &house {
             add(&mut entries, internal_gl(row)?, row)?;
         }
     }
+
     TrialBalance::of(accounting_rules()?.chart, &entries).map_err(|error| internal_error(&error))
 }
 
 /// The branch and code of an internal account's entries.
 fn internal_gl(row: &Row) -> Result<(BookingEntity, Code), Failure> {
     let name: &str = row.try_get("word")?;
-    let (member, branch): (Option<&str>, Option<&str>) =
-        (row.try_get("member")?, row.try_get("branch")?);
+    let member: Option<&str> = row.try_get("member")?;
+    let branch: Option<&str> = row.try_get("branch")?;
     let customer = member
         .zip(branch)
         .map(|(member, branch)| format!("{member}/{branch}"));
     let unknown = || Failure::internal(format!("entries of {name} have no general ledger key"));
+
     parse_gl_key(&internal_gl_key(name, customer.as_deref()).ok_or_else(unknown)?)
 }
 
@@ -147,6 +151,7 @@ fn add(
             });
         }
     }
+
     Ok(())
 }
 
@@ -161,13 +166,18 @@ pub(crate) async fn write_turnovers(
     let to_i64 = |minor: i128| {
         i64::try_from(minor).map_err(|_| Failure::internal("a day's turnover is out of range"))
     };
-    let (mut keys, mut currencies, mut debits, mut credits) = (vec![], vec![], vec![], vec![]);
+    let mut keys = vec![];
+    let mut currencies = vec![];
+    let mut debits = vec![];
+    let mut credits = vec![];
+
     for (place, currency, code, turnover) in trial.lines() {
         keys.push(gl_key(place, code));
         currencies.push(currency.code());
         debits.push(to_i64(turnover.debits)?);
         credits.push(to_i64(turnover.credits)?);
     }
+
     tx.query(statement, &[&day, &keys, &currencies, &debits, &credits])
         .await
         .map(drop)
@@ -188,7 +198,8 @@ pub(crate) async fn closed_turnover(
 pub(crate) fn turnover_from_rows(rows: &[Row]) -> Result<TrialBalance, Failure> {
     let mut entries = Vec::new();
     for row in rows {
-        let ((place, code), currency) = (parse_gl_key(row.try_get("gl")?)?, currency_of(row)?);
+        let (place, code) = parse_gl_key(row.try_get("gl")?)?;
+        let currency = currency_of(row)?;
         for (side, column) in [(Side::Debit, "debits"), (Side::Credit, "credits")] {
             let minor: i64 = row.try_get(column)?;
             if minor != 0 {
@@ -201,6 +212,7 @@ pub(crate) fn turnover_from_rows(rows: &[Row]) -> Result<TrialBalance, Failure> 
             }
         }
     }
+
     TrialBalance::of(accounting_rules()?.chart, &entries).map_err(|error| internal_error(&error))
 }
 
@@ -243,6 +255,7 @@ mod tests {
     fn chunks_cover_range_once() {
         assert_eq!(chunks(RangeInclusive::new(1, 0)).count(), 0);
         assert_eq!(chunks(7..=7).collect::<Vec<_>>(), [7..=7]);
+
         let wanted = [
             5..=CHUNK_SIZE + 4,
             CHUNK_SIZE + 5..=2 * CHUNK_SIZE + 4,

@@ -67,11 +67,13 @@ pub(crate) async fn read_conditions_on(
         .iter()
         .map(|row| row.try_get("product"))
         .collect::<Result<Vec<&str>, _>>()?;
+
     let lines = product_lines(tx, &codes).await?;
     for row in &rows {
         let (account, conditions) = conditions_from_row(row, day, today, &lines)?;
         accounts.get(account).map_err(Failure::Rejected)?.conditions = Some(Box::new(conditions));
     }
+
     Ok(())
 }
 
@@ -86,7 +88,8 @@ fn conditions_from_row(
         .try_get::<_, &str>("account")?
         .parse()
         .map_err(|_| malformed())?;
-    let (product, member): (&str, &str) = (row.try_get("product")?, row.try_get("member")?);
+    let product: &str = row.try_get("product")?;
+    let member: &str = row.try_get("member")?;
     let agreement = Agreement {
         member: member.to_owned(),
         cohort: row.try_get("cohort")?,
@@ -96,11 +99,13 @@ fn conditions_from_row(
             .try_into()
             .map_err(|_| malformed())?,
     };
+
     let line = lines.get(product).ok_or_else(malformed)?;
     let terms = line
         .terms(&agreement, day)
         .map_err(|error| internal_error(&error))?;
     let at = booking_entity(member, row.try_get("branch")?)?;
+
     // The codes are the same for any amount.
     let one = Money::new(1, dujiang_bank_domain::Currency::CNY);
     let booked = accounting_rules()?.mapping.entries(
@@ -110,6 +115,7 @@ fn conditions_from_row(
         None,
         one,
     );
+
     let booked = booked.map_err(|error| internal_error(&error))?;
     let used = match row.try_get::<_, Option<Date>>("day")? {
         Some(counted_on) => UsageCounters::on(today, counted_on, row)?,
@@ -119,6 +125,7 @@ fn conditions_from_row(
         },
     };
     let gl = Some(booked.each_ref().map(entry_gl_key));
+
     Ok((
         account,
         Conditions {
@@ -145,6 +152,7 @@ impl LockedAccount {
         let Some(conditions) = &mut self.conditions else {
             return Ok(None);
         };
+
         let Some(fee) = conditions
             .fees
             .iter()
@@ -153,6 +161,7 @@ impl LockedAccount {
         else {
             return Ok(None);
         };
+
         let before = conditions.used.count(event);
         let minor = fee.due(instruction.amount.minor, before);
         let minor =
@@ -160,6 +169,7 @@ impl LockedAccount {
         if minor == 0 {
             return Ok(None);
         }
+
         let [paid, earned] = conditions
             .gl
             .clone()
@@ -171,6 +181,7 @@ impl LockedAccount {
             FeeEvent::TransferOut => "payment",
             _ => "transfer",
         };
+
         let allowance = match fee.free_per_month {
             0 => String::new(),
             max_rows => format!(
@@ -189,7 +200,9 @@ impl LockedAccount {
                 ..Leg::internal(BANK, amount)
             },
         ];
-        let (id, own) = (fee_posting_id(instruction.posting), self.number.to_string());
+
+        let id = fee_posting_id(instruction.posting);
+        let own = self.number.to_string();
         let draft = NewPosting::new(id, PostingKind::Fee, &own, amount, &text);
         Ok(Some(NewPosting { legs, ..draft }))
     }
@@ -199,16 +212,19 @@ impl LockedAccount {
         let Some(conditions) = &mut self.conditions else {
             return;
         };
+
         let had_fee = conditions.fees.iter().any(|fee| fee.event == event);
         let before = conditions.used;
         let used = &mut conditions.used;
         if day == used.day {
             used.out_minor = used.out_minor.saturating_sub(minor).max(0);
         }
+
         if had_fee && same_month(day, used.day) {
             let count = used.counter(event);
             *count = count.saturating_sub(1);
         }
+
         used.changed |= *used != before;
     }
 }
@@ -255,6 +271,7 @@ impl UsageRows {
                     .push(used.payments.try_into().unwrap_or(i32::MAX));
             }
         }
+
         usage
     }
 
@@ -305,6 +322,7 @@ mod tests {
             payments: 1,
             ..UsageCounters::default()
         };
+
         let fee = Fee {
             event: FeeEvent::Transfer,
             amount: FeeAmount::Flat { minor: 1 },
@@ -321,8 +339,10 @@ mod tests {
                 ..test_account(1, 0, 0)
             };
             payer.revert_usage(event, 20, day);
+
             payer.conditions.unwrap().used
         };
+
         let of_today = after(FeeEvent::Transfer, today);
         assert_eq!(
             of_today,
@@ -333,6 +353,7 @@ mod tests {
                 ..used
             }
         );
+
         let yesterday = after(FeeEvent::Transfer, date(2026, 4, 1));
         assert_eq!(
             yesterday,
@@ -347,6 +368,7 @@ mod tests {
             used,
             "another month"
         );
+
         let without_fee = after(FeeEvent::TransferOut, today);
         assert_eq!(
             without_fee,

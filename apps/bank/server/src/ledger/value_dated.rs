@@ -66,6 +66,7 @@ mod tests {
         for (day, minor) in [(10, 100), (12, -80), (15, 30)] {
             balances.add(date(2026, 3, day), minor);
         }
+
         assert_eq!(
             [9, 10, 12, 14, 15].map(|day| balances.lowest_from(date(2026, 3, day))),
             [5, 25, 25, 25, 55]

@@ -178,11 +178,13 @@ impl PostingWriter {
         if entries == 0 {
             return Ok(());
         }
+
         let entries = i64::try_from(entries).unwrap_or(i64::MAX);
         let mut numbers: Vec<i64> = self.numbers.by_ref().collect();
         for row in tx.query(NUMBERS, &[&entries]).await? {
             numbers.push(row.try_get(0)?);
         }
+
         self.numbers = numbers.into_iter();
         Ok(())
     }
@@ -259,6 +261,7 @@ impl PostingRows {
         let first = entries.entry.len();
         let own = draft.legs.iter().find(|leg| leg.account == draft.account);
         let customer_gl = own.and_then(|leg| leg.default_gl.clone());
+
         for leg in draft.legs {
             let number = writer.numbers.next();
             entries.entry.push(
@@ -278,9 +281,11 @@ impl PostingRows {
             entries.value_day.push(value_day);
             entries.gl.push(leg.gl);
         }
+
         let [first_entry, .., last_entry] = entries.entry[first..] else {
             return Err(Failure::internal("a posting needs at least two entries"));
         };
+
         let postings = &mut self.postings;
         postings.posting.push(draft.posting);
         postings.kind.push(draft.kind.as_str());
@@ -298,12 +303,14 @@ impl PostingRows {
         postings.first_entry.push(first_entry);
         postings.last_entry.push(last_entry);
         postings.details.push(draft.details.map(Json));
+
         Ok(())
     }
 
     /// The insert statement, or `None` if there are no rows.
     pub(crate) fn post(&self) -> Option<BoundStatement<'_>> {
-        let (p, e) = (&self.postings, &self.entries);
+        let p = &self.postings;
+        let e = &self.entries;
         let params: [&(dyn ToSql + Sync); 26] = [
             &p.posting,
             &p.kind,
@@ -332,6 +339,7 @@ impl PostingRows {
             &e.default_gl,
             &p.details,
         ];
+
         (!p.posting.is_empty()).then(|| BoundStatement::new(POST, &params))
     }
 }

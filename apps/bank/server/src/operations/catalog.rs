@@ -37,6 +37,7 @@ impl TransactionBody for AddVersion<'_> {
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let version = lock_counts(tx, self.code).await?.versions + 1;
         add_version(tx, self.code, version, self.product).await?;
+
         let product = Box::new(self.product.clone());
         let item = CatalogItem::Version {
             code: self.code.to_owned(),
@@ -44,6 +45,7 @@ impl TransactionBody for AddVersion<'_> {
             product,
         };
         self.peers.broadcast(tx, CATALOG_MESSAGE, &item).await?;
+
         StoredResponse::json(StatusCode::CREATED, &CatalogAddition { number: version })
     }
 }
@@ -77,6 +79,7 @@ impl TransactionBody for AddLaunch<'_> {
         if counts.versions == 0 {
             return Err(product_not_found(self.code));
         }
+
         let LaunchRequest {
             version,
             from,
@@ -87,8 +90,10 @@ impl TransactionBody for AddLaunch<'_> {
             from: *from,
             audience: audience.clone(),
         };
+
         let launch = counts.launches + 1;
         add_launch(tx, self.code, launch, &terms, open_day(tx).await?).await?;
+
         let item = CatalogItem::Launch {
             code: self.code.to_owned(),
             launch,

@@ -50,7 +50,8 @@ impl TransactionBody for CutOff {
     type Output = Taken;
     async fn run(&self, tx: &Transaction) -> Result<Taken, Failure> {
         let row = tx.query_one(CLOCK, &[]).await?;
-        let (now, database_time) = (self.now, in_china(row.try_get("clock")?));
+        let now = self.now;
+        let database_time = in_china(row.try_get("clock")?);
         if !clocks_agree(now, database_time) {
             let detail = format!(
                 "clock skew: the server has {now} and the database {database_time}; correct the clocks"
@@ -61,6 +62,7 @@ impl TransactionBody for CutOff {
                 ..problem
             }));
         }
+
         let mut record = business_day::lock(tx).await?;
         let day = record.cut_off(now.date()).map_err(|error| match error {
             DayError::StillClosing(_) | DayError::Ahead { .. } => {
@@ -69,6 +71,7 @@ impl TransactionBody for CutOff {
             error => internal_error(&error),
         })?;
         write_open(tx, &record).await?;
+
         // Only now does the transaction hold the lock that excludes a new import.
         if let Some(row) = tx.query_opt(OPEN_IMPORT, &[]).await? {
             let import: &str = row.try_get(0)?;
@@ -80,6 +83,7 @@ impl TransactionBody for CutOff {
                 ..Problem::new(BankCode::DayRejected, detail)
             }));
         }
+
         Ok(Taken {
             day,
             open: record.open(),
@@ -111,6 +115,7 @@ impl TransactionBody for TakeCutOff {
             let detail = format!("the open day is {open}");
             return Err(Failure::rejected(BankCode::DayRejected, detail));
         }
+
         let taken = CutOff {
             now: now_in_china(),
         }
@@ -134,13 +139,15 @@ mod tests {
 
     #[test]
     fn cut_off_is_due_at_or_after_its_time() {
-        let (open, at) = (date(2026, 3, 20), time(22, 0, 0, 0));
+        let open = date(2026, 3, 20);
+        let at = time(22, 0, 0, 0);
         let cases = [
             (date(2026, 3, 20).at(21, 59, 59, 0), false),
             (date(2026, 3, 20).at(22, 0, 0, 0), true),
             (date(2026, 3, 27).at(3, 0, 0, 0), true),
             (date(2026, 3, 19).at(23, 0, 0, 0), false),
         ];
+
         for (now, due) in cases {
             assert_eq!(is_due(open, at, now), due, "{now}");
         }
@@ -158,6 +165,7 @@ mod tests {
             (date(2026, 3, 14).at(0, 4, 0, 0), false),
             (date(2027, 3, 21).at(0, 4, 0, 0), false),
         ];
+
         for (theirs, same) in cases {
             assert_eq!(clocks_agree(ours, theirs), same, "{theirs}");
         }

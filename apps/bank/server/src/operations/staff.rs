@@ -86,11 +86,13 @@ impl OfficerChange {
         let before: i32 = before.map(|row| row.try_get(0)).transpose()?.unwrap_or(0);
         let was_provisioned = is_self_managed(tx, CENTRE).await?;
         self.put(tx, before + 1).await?;
+
         // Otherwise provisioning by a channel would reopen.
         if was_provisioned && !is_self_managed(tx, CENTRE).await? {
             let detail = "the centre needs two head_office officers; register a successor first";
             return Err(Failure::rejected(Code::Rejected, detail));
         }
+
         if head_office_count(tx, CENTRE).await? == 0
             || head_office_count(tx, &self.member).await? == 0
         {
@@ -99,6 +101,7 @@ impl OfficerChange {
             );
             return Err(Failure::rejected(Code::Rejected, detail));
         }
+
         peers
             .broadcast(
                 tx,
@@ -109,6 +112,7 @@ impl OfficerChange {
                 },
             )
             .await?;
+
         let view = OfficerView {
             officer: self.officer.clone(),
             name: self.name.clone(),
@@ -116,6 +120,7 @@ impl OfficerChange {
             branch: self.branch.clone(),
             active: self.active,
         };
+
         StoredResponse::json(
             if before == 0 {
                 StatusCode::CREATED
@@ -128,8 +133,10 @@ impl OfficerChange {
 
     async fn put(&self, tx: &Transaction, revision: i32) -> Result<(), Failure> {
         let role = enum_to_text(&self.role)?;
-        let (member, officer, name, branch) =
-            (&self.member, &self.officer, &self.name, &self.branch);
+        let member = &self.member;
+        let officer = &self.officer;
+        let name = &self.name;
+        let branch = &self.branch;
         tx.query(
             PUT,
             &[
@@ -171,6 +178,7 @@ pub(crate) async fn set_limits(
         .transpose()?
         .unwrap_or(0);
     put_limits(tx, member, rules, before + 1).await?;
+
     let update = StaffMessage::Limits {
         revision: before + 1,
         member: member.to_owned(),
@@ -240,14 +248,17 @@ pub(crate) async fn replication_messages(
             change,
         });
     }
+
     if let Some(row) = tx.query_opt(LIMITS, &[&member]).await? {
-        let (revision, rules) = (row.try_get("revision")?, limits(tx, member).await?);
+        let revision = row.try_get("revision")?;
+        let rules = limits(tx, member).await?;
         all.push(StaffMessage::Limits {
             revision,
             member: member.to_owned(),
             rules,
         });
     }
+
     Ok(all)
 }
 
@@ -309,6 +320,7 @@ pub(crate) async fn register_member(
     tx.query(LOCK_STAFF, &[]).await?;
     let before = find(tx, member).await?.map_or(0, |(_, revision)| revision);
     put(tx, member, request, before + 1).await?;
+
     let message = StaffMessage::Member {
         revision: before + 1,
         member: member.to_owned(),

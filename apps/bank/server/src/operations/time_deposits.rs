@@ -84,7 +84,8 @@ impl TimeDepositView {
         let (opened, term, notice) = match contract {
             Holding::FixedTerm { deposit, renews } => {
                 let matures = deposit.maturity().map_err(|error| internal_error(&error))?;
-                let (months, rate) = (deposit.months, deposit.rate.to_string());
+                let months = deposit.months;
+                let rate = deposit.rate.to_string();
                 (
                     deposit.opened,
                     Some(TermView {
@@ -98,6 +99,7 @@ impl TimeDepositView {
             }
             Holding::Notice { deposit, notice } => (deposit.opened, None, *notice),
         };
+
         let principal = contract.principal();
         let notice = notice.map(|notice| NoticeView {
             amount: Amount {
@@ -106,7 +108,9 @@ impl TimeDepositView {
             },
             on: notice.withdraws,
         });
-        let (account, paid_to) = (account.to_string(), paid_to.to_string());
+        let account = account.to_string();
+        let paid_to = paid_to.to_string();
+
         Ok(Self {
             account,
             paid_to,
@@ -138,6 +142,7 @@ impl TransactionBody for OpenTimeDeposit<'_> {
         let account = origin.open(tx, self.product, version, 0).await?;
         self.fund(tx, account, &origin).await?;
         insert_contracts(tx, day, &[(account, self.from, contract.clone())]).await?;
+
         StoredResponse::json(
             StatusCode::CREATED,
             &TimeDepositView::of(account, self.from, &contract)?,
@@ -162,6 +167,7 @@ impl OpenTimeDeposit<'_> {
             && limits
                 .balance_max_minor
                 .is_none_or(|max| principal.minor <= max);
+
         match (&product.kind, self.months) {
             (
                 ProductKind::FixedTerm {
@@ -184,6 +190,7 @@ impl OpenTimeDeposit<'_> {
                     count: *count,
                     ends: None,
                 };
+
                 let deposit = deposit
                     .adjust_maturity(*business_days, catalog.tables.holidays(day)?)
                     .map_err(|error| internal_error(&error))?;
@@ -220,10 +227,8 @@ impl OpenTimeDeposit<'_> {
         account: AccountNumber,
         origin: &ParentAccount,
     ) -> Result<(), Failure> {
-        let (at, own) = (
-            booking_entity(&origin.member, &origin.branch)?,
-            product_class(&origin.product),
-        );
+        let at = booking_entity(&origin.member, &origin.branch)?;
+        let own = product_class(&origin.product);
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.from, account], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         writer
@@ -251,10 +256,12 @@ impl OpenTimeDeposit<'_> {
         );
         let [debit, credit] = sides.map_err(|error| internal_error(&error))?;
         let minor = self.amount.minor;
+
         let out = accounts
             .get(self.from)
             .and_then(|from| from.debit_to_time_deposit(minor))
             .map_err(Failure::Rejected)?;
+
         // The deposit account is blocked for customer credits.
         let into = accounts
             .get(account)
@@ -270,8 +277,10 @@ impl OpenTimeDeposit<'_> {
                 ..into
             },
         ];
+
         let text = format!("time deposit {account}");
-        let (from, to_account) = (self.from.to_string(), Some(account.to_string()));
+        let from = self.from.to_string();
+        let to_account = Some(account.to_string());
         let head = NewPosting::new(
             Uuid::now_v7(),
             PostingKind::TimeDeposit,
@@ -279,6 +288,7 @@ impl OpenTimeDeposit<'_> {
             self.amount,
             &text,
         );
+
         Ok(NewPosting {
             to_account,
             legs,
@@ -362,6 +372,7 @@ impl TransactionBody for WithdrawTimeDeposit {
                 format!("{} is denominated in {}", self.account, principal.currency),
             );
         }
+
         if let ProductKind::FixedTerm {
             partial_withdrawal: false,
             ..
@@ -373,6 +384,7 @@ impl TransactionBody for WithdrawTimeDeposit {
                 "the product does not allow partial withdrawal before maturity",
             );
         }
+
         let withdrawal = opened
             .deposit
             .withdraw(
@@ -382,6 +394,7 @@ impl TransactionBody for WithdrawTimeDeposit {
                 accounting_rules()?,
             )
             .map_err(rule_failure)?;
+
         let text = format!("withdrawal from {}", self.account);
         opened
             .change(
@@ -391,6 +404,7 @@ impl TransactionBody for WithdrawTimeDeposit {
                 &text,
             )
             .await?;
+
         let money = |minor| Money::new(minor, principal.currency);
         let withdrawn = WithdrawalReceipt {
             principal: amount,
@@ -404,6 +418,7 @@ impl TransactionBody for WithdrawTimeDeposit {
                 .map(InterestPeriod::of)
                 .collect(),
         };
+
         StoredResponse::json(StatusCode::CREATED, &withdrawn)
     }
 }
@@ -425,6 +440,7 @@ impl TransactionBody for SetNotice {
         else {
             return reject(Code::Rejected, "notice applies only to notice deposits");
         };
+
         let mut deposit = deposit.clone();
         let notice = match (self.notice, notice) {
             (Some(_), Some(pending)) => {
@@ -454,6 +470,7 @@ impl TransactionBody for SetNotice {
                     );
                     return reject(Code::Rejected, detail);
                 }
+
                 let left = terms.check_remainder(deposit.principal.minor - amount.minor);
                 left.map_err(|error| Failure::rejected(Code::Rejected, error.to_string()))?;
                 Some(Notice {
@@ -463,8 +480,10 @@ impl TransactionBody for SetNotice {
                 })
             }
         };
+
         let contract = Holding::Notice { deposit, notice };
         opened.amend(tx, &contract).await?;
+
         let view = TimeDepositView::of(self.account, opened.deposit.paid_to.account, &contract)?;
         StoredResponse::json(StatusCode::CREATED, &view)
     }

@@ -138,6 +138,7 @@ impl VoucherRequest {
                 "text must not be empty",
             ));
         }
+
         let malformed = |_| {
             Failure::rejected(
                 Code::RequestInvalid,
@@ -150,12 +151,15 @@ impl VoucherRequest {
             .iter()
             .map(|entry| entry.read(&place))
             .collect::<Result<Vec<_>, _>>()?;
+
         let total = voucher::total(accounting_rules()?.chart, &entries)
             .map_err(|error| invalid_voucher(&error))?;
+
         // The same maximum as for any other posting.
         if total.minor > AMOUNT_MINOR_MAX {
             return Err(invalid_voucher(&VoucherError::TooLarge));
         }
+
         Ok((entries, total))
     }
 
@@ -175,6 +179,7 @@ impl VoucherEntry {
             VoucherSide::Credit => Side::Credit,
         };
         let amount = self.amount.check().map_err(Failure::Rejected)?;
+
         Ok(Entry {
             entity: place.clone(),
             code,
@@ -215,6 +220,7 @@ impl TransactionBody for PostVoucher<'_> {
         if let Some(day) = value_day {
             require_in_window(day, writer.day())?;
         }
+
         let draft = NewPosting::new(
             Uuid::now_v7(),
             PostingKind::Voucher,
@@ -222,7 +228,8 @@ impl TransactionBody for PostVoucher<'_> {
             total,
             &self.voucher.text,
         );
-        let (key, receipt) = (Some(self.key.to_owned()), Receipt::of(&draft));
+        let key = Some(self.key.to_owned());
+        let receipt = Receipt::of(&draft);
         let legs = entries.iter().map(gl_leg).collect();
         writer
             .post(
@@ -235,6 +242,7 @@ impl TransactionBody for PostVoucher<'_> {
                 }],
             )
             .await?;
+
         StoredResponse::json(receipt.status(), &receipt)
     }
 }
@@ -257,6 +265,7 @@ impl TransactionBody for ReverseVoucher<'_> {
                 format!("the voucher is {}", voucher.receipt.state),
             ));
         }
+
         let (_, mut writer) = LockedAccounts::lock(tx, &[], entries.len()).await?;
         let draft = NewPosting::new(
             Uuid::now_v7(),
@@ -265,11 +274,10 @@ impl TransactionBody for ReverseVoucher<'_> {
             voucher.amount,
             self.text,
         );
-        let (key, reverses, receipt) = (
-            Some(self.key.to_owned()),
-            Some(self.posting),
-            Receipt::of(&draft),
-        );
+        let key = Some(self.key.to_owned());
+        let reverses = Some(self.posting);
+        let receipt = Receipt::of(&draft);
+
         let reversed = |entry: &Entry| {
             let side = if entry.side == Side::Debit {
                 Side::Credit
@@ -281,10 +289,9 @@ impl TransactionBody for ReverseVoucher<'_> {
                 ..entry.clone()
             })
         };
-        let (value_day, legs) = (
-            Some(voucher.value_day),
-            entries.iter().map(reversed).collect(),
-        );
+
+        let value_day = Some(voucher.value_day);
+        let legs = entries.iter().map(reversed).collect();
         writer
             .post(
                 tx,
@@ -298,6 +305,7 @@ impl TransactionBody for ReverseVoucher<'_> {
             )
             .await?;
         tx.query(MARK_REVERSED, &[&self.posting]).await?;
+
         StoredResponse::json(receipt.status(), &receipt)
     }
 }
@@ -322,6 +330,7 @@ pub(crate) async fn find(
     let place = place
         .filter(|place| place.member.as_str() == member)
         .ok_or_else(missing)?;
+
     Ok((VoucherView::from_row(&row, &place, &entries)?, entries))
 }
 
@@ -353,6 +362,7 @@ impl VoucherView {
             },
             amount: entry.amount,
         };
+
         Ok(Self {
             receipt: Receipt {
                 posting: row.try_get("posting")?,

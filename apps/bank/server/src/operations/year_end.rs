@@ -56,6 +56,7 @@ pub(crate) async fn close(
     if drafts.is_empty() {
         return Ok(());
     }
+
     let (_, mut writer) =
         LockedAccounts::lock(tx, &[], postings.iter().map(Vec::len).sum()).await?;
     writer.post(tx, drafts).await
@@ -71,6 +72,7 @@ fn draft(day: Date, entries: &[Entry]) -> Result<NewPosting, Failure> {
             .checked_add(entry.amount)
             .map_err(|error| internal_error(&error))?;
     }
+
     let text = format!(
         "end of {} at {}/{}",
         day.year(),
@@ -78,6 +80,7 @@ fn draft(day: Date, entries: &[Entry]) -> Result<NewPosting, Failure> {
         first.entity.branch
     );
     let draft = NewPosting::new(Uuid::now_v7(), PostingKind::YearEnd, BANK, debits, &text);
+
     Ok(NewPosting {
         value_day: Some(day),
         legs: entries.iter().map(gl_leg).collect(),

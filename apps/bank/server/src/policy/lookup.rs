@@ -38,11 +38,13 @@ pub(crate) async fn denials(
     });
     let foreign: Vec<String> = foreign.map(|used| used.account.to_string()).collect();
     let mut mandates = HashSet::<(String, String)>::new();
+
     if !foreign.is_empty() {
         for row in tx.query(MANDATES, &[&foreign]).await? {
             mandates.insert((row.try_get(0)?, row.try_get(1)?));
         }
     }
+
     let denials = uses.iter().enumerate().filter_map(
         |(
             index,
@@ -57,6 +59,7 @@ pub(crate) async fn denials(
             Some((index, principal.reach(mode, *owner, has_mandate).err()?))
         },
     );
+
     Ok(denials.collect())
 }
 
@@ -70,12 +73,14 @@ pub(crate) async fn authorize(
     if principal.is_group_wide(mode) {
         return Ok(());
     }
+
     let owner = owner(tx, resource).await?;
     let Resource::Account(account) = resource else {
         return principal
             .reach(mode, owner.as_ref(), false)
             .map_err(Failure::Rejected);
     };
+
     let uses = [AccountUse {
         principal,
         account,

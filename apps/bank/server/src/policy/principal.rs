@@ -75,6 +75,7 @@ impl Principal {
             _ => return invalid("the claim principal_type must be customer, officer or channel"),
         };
         let subject = claims.sub.as_bytes();
+
         if !(1..=SUBJECT_LEN_MAX).contains(&subject.len())
             || !subject.iter().all(u8::is_ascii_graphic)
         {
@@ -82,6 +83,7 @@ impl Principal {
                 "the claim sub must have 1 to {SUBJECT_LEN_MAX} visible ASCII characters"
             ));
         }
+
         if kind != PrincipalType::Customer
             && MemberId::new(claims.text("member").unwrap_or_default()).is_err()
         {
@@ -89,6 +91,7 @@ impl Principal {
                 "officers and channels need the claim member, such as 0001, or 0000 for the centre",
             );
         }
+
         Ok(Self { kind, claims })
     }
 
@@ -115,10 +118,8 @@ impl Principal {
     /// Requires that the token grants the scope and that this type of principal can hold it, so that a misconfigured issuer
     /// cannot give a customer the bank's own powers.
     pub(crate) fn require(&self, scope: Scope) -> Result<(), Problem> {
-        let (centre, channel) = (
-            self.member() == Some(CENTRE),
-            self.kind == PrincipalType::Channel,
-        );
+        let centre = self.member() == Some(CENTRE);
+        let channel = self.kind == PrincipalType::Channel;
         let (eligible, holders) = match scope {
             Scope::AccountsRead | Scope::AccountsOpen | Scope::Payments => (true, "all principals"),
             Scope::AccountsManage
@@ -141,17 +142,20 @@ impl Principal {
             | Scope::LegacyCredits
             | Scope::Clearing => (centre && channel, "channels of member 0000"),
         };
+
         let name = scope.name();
         if !eligible {
             return Err(denied(format!(
                 "this operation requires {name}, which is reserved for {holders}"
             )));
         }
+
         if !self.claims.scope.split(' ').any(|granted| granted == name) {
             return Err(denied(format!(
                 "the token lacks the scope {name}; request a token that has it"
             )));
         }
+
         Ok(())
     }
 
@@ -173,11 +177,13 @@ impl Principal {
                 "customers access only their own data and accounts for which they hold a mandate",
             ));
         };
+
         if self.is_group_wide(mode)
             || owner.is_none_or(|owner| owner.member.as_deref() == Some(member))
         {
             return Ok(());
         }
+
         Err(denied(format!(
             "the token is for member {member}, and another member is responsible for this resource"
         )))

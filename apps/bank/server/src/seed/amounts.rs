@@ -60,6 +60,7 @@ impl Payment {
         };
         let Range { start, end } = reason.yuan;
         let fen = start * FEN_PER_YUAN + draw(number, "amount", (end - start) * FEN_PER_YUAN);
+
         Self {
             is_reversed: is_back,
             text: reason.text,
@@ -89,6 +90,7 @@ impl Customer {
             .saving()
             .filter(|_| account == 0)
             .map_or(0, |saving| saving.minor);
+
         minor(own) + aside
     }
 

@@ -136,7 +136,8 @@ impl Customer {
     pub(super) fn row(self) -> Result<CustomerRow, Problem> {
         let person = self.person();
         let (party, resident) = person.check(person.valid_from)?;
-        let (customer, valid_from) = (self.id(), person.valid_from);
+        let customer = self.id();
+        let valid_from = person.valid_from;
         let Some(trade) = self.trade() else {
             return Ok(CustomerRow {
                 customer,
@@ -151,6 +152,7 @@ impl Customer {
                 person: None,
             });
         };
+
         let licence = DocumentBody::CreditCode {
             number: self.credit_code(trade),
         };
@@ -176,7 +178,8 @@ impl Customer {
     /// The person, or the company's representative.
     fn person(self) -> PersonBody {
         // Each round uses every birth date once and a new sequence number, so IDs are unique.
-        let (round, place) = (self.number / BIRTHDAYS, self.number % BIRTHDAYS);
+        let round = self.number / BIRTHDAYS;
+        let place = self.number % BIRTHDAYS;
         let day = place * 7_919 % BIRTHDAYS;
         let sequence = (round + draw(day, "sequence", SEQUENCES)) % SEQUENCES;
         let birth_date = after(FIRST_BORN, day);
@@ -186,6 +189,7 @@ impl Customer {
         let number = with_check_character(&body, "0123456789X", |number| {
             ResidentId::parse(number, valid_from).is_ok()
         });
+
         // Even sequence numbers denote women.
         let given = if sequence.is_multiple_of(2) {
             WOMEN
@@ -197,6 +201,7 @@ impl Customer {
         } else {
             2
         };
+
         PersonBody {
             name: self.word("surname", SURNAMES, 1) + &self.word("given", given, length),
             birth_date,
@@ -277,10 +282,13 @@ mod tests {
         let rows: Vec<CustomerRow> = numbers.map(of).collect();
         let documents: HashSet<&str> = rows.iter().map(|one| one.identity.as_str()).collect();
         assert_eq!(documents.len(), rows.len());
+
         let names: HashSet<&str> = rows.iter().map(|one| one.name.as_str()).collect();
         assert!(names.len() > 5_000, "{}", names.len());
+
         let companies = rows.iter().filter(|one| one.kind == "company").count();
         assert!((800..1_300).contains(&companies), "{companies}");
+
         // The largest supported customer number.
         of(99_999_999);
         assert_eq!(of(7).identity, of(7).identity);
@@ -293,6 +301,7 @@ mod tests {
             let DocumentBody::Resident { number } = &person.document else {
                 panic!("expected an identity card")
             };
+
             let id = ResidentId::parse(number, person.valid_from).unwrap();
             let given = if id.sex() == Sex::Female { WOMEN } else { MEN };
             assert!(
@@ -311,6 +320,7 @@ mod tests {
                     .is_none_or(|until| until >= date(2030, 1, 1))
             );
         }
+
         let [young, grown, old] = [date(1994, 1, 2), date(1994, 1, 1), date(1974, 1, 1)]
             .map(|birth_date| valid_until(birth_date, date(2020, 1, 1)));
         assert_eq!(
@@ -333,12 +343,14 @@ mod tests {
                 .entry((customer.member().id, customer.branch()))
                 .or_default() += 1;
         }
+
         let branches: u64 = MEMBERS.iter().map(|member| member.branches).sum();
         assert_eq!(customers.len() as u64, branches);
         assert!(
             customers.values().all(|count| (50..200).contains(count)),
             "{customers:?}"
         );
+
         let accounts: u64 = (0..1_000)
             .map(|number| Customer { number }.accounts())
             .sum();

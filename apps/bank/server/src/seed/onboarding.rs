@@ -125,6 +125,7 @@ impl<'t> Onboarding<'t> {
             .iter()
             .map(|row| row.try_get(0))
             .collect::<Result<_, _>>()?;
+
         Ok(customers
             .iter()
             .filter(|customer| inserted.contains(&*customer.id()))
@@ -147,6 +148,7 @@ impl<'t> Onboarding<'t> {
                 PERSONAL
             }
         };
+
         let accounts = each
             .iter()
             .map(|(holder, _)| (*holder, product(*holder), 0));
@@ -169,9 +171,11 @@ impl<'t> Onboarding<'t> {
         let accounts =
             first_of(page, Customer::saving).map(|(from, _)| (from.holder, TERM, BANK_MANAGED));
         let numbers = self.open_accounts(accounts.collect()).await?;
-        let (mut savings, mut held) = (Vec::new(), Vec::new());
+        let mut savings = Vec::new();
+        let mut held = Vec::new();
         for ((from, term), account) in first_of(page, Customer::saving).zip(numbers) {
-            let (amount, months) = (yuan(term.minor), Some(term.months));
+            let amount = yuan(term.minor);
+            let months = Some(term.months);
             let order = OpenTimeDeposit {
                 from: from.number,
                 product: TERM,
@@ -179,6 +183,7 @@ impl<'t> Onboarding<'t> {
                 months,
                 renews: None,
             };
+
             let (_, product) = self.offered(from.holder, TERM)?;
             held.push((
                 account,
@@ -191,6 +196,7 @@ impl<'t> Onboarding<'t> {
                 order,
             });
         }
+
         time_deposits::insert_contracts(self.tx, self.day, &held).await?;
         Ok(savings)
     }
@@ -198,7 +204,8 @@ impl<'t> Onboarding<'t> {
     /// Disburses the few loans one by one, through the regular operation.
     pub(super) async fn lend(&self, page: &[CurrentAccount]) -> Result<(), Failure> {
         for (into, term) in first_of(page, Customer::loan) {
-            let (product, amount) = (LOAN.to_owned(), yuan(term.minor));
+            let product = LOAN.to_owned();
+            let amount = yuan(term.minor);
             let method = Method::EqualInstalments;
             let loan = DisburseLoan {
                 deposit: into.number,
@@ -230,10 +237,8 @@ impl<'t> Onboarding<'t> {
     ) -> Result<Vec<AccountNumber>, Failure> {
         let count = i64::try_from(accounts.len()).unwrap_or(i64::MAX);
         let serials = self.tx.query(SERIALS, &[&count]).await?;
-        let (mut numbers, mut rows) = (
-            Vec::with_capacity(accounts.len()),
-            Vec::with_capacity(accounts.len()),
-        );
+        let mut numbers = Vec::with_capacity(accounts.len());
+        let mut rows = Vec::with_capacity(accounts.len());
         for ((holder, product, blocks), row) in accounts.into_iter().zip(&serials) {
             let serial = u64::try_from(row.try_get::<_, i64>(0)?).ok();
             let number = serial.and_then(|serial| AccountNumber::new(holder.slot(), serial));
@@ -250,6 +255,7 @@ impl<'t> Onboarding<'t> {
                 blocks,
             });
         }
+
         self.tx.query(OPEN, &[&document(&rows)?]).await?;
         Ok(numbers)
     }

@@ -11,6 +11,7 @@ pub(super) fn draw(number: u64, purpose: &str, limit: u64) -> u64 {
     for factor in [0xFF51_AFD7_ED55_8CCD, 0xC4CE_B9FE_1A85_EC53] {
         mixed = (mixed ^ (mixed >> 33)).wrapping_mul(factor);
     }
+
     (mixed ^ (mixed >> 33)) % limit
 }
 
@@ -43,6 +44,7 @@ pub(super) fn weighted<'t, T>(
         left -= weight(first);
         others = rest;
     }
+
     &others[0]
 }
 
@@ -69,12 +71,14 @@ mod tests {
         for (count, expected) in counts.into_iter().zip([1_000, 6_000, 3_000]) {
             assert!(count.abs_diff(expected) < 300, "{counts:?}");
         }
+
         let drawn: Vec<u64> = (0..1_000)
             .map(|number| sample(number, "test", &[(90, 0..10), (10, 10..1_000)]))
             .collect();
         assert!(
             drawn.contains(&0) && drawn.contains(&9) && drawn.iter().all(|drawn| *drawn < 1_000)
         );
+
         let many = drawn.iter().filter(|drawn| **drawn >= 10).count();
         assert!((60..140).contains(&many), "{many}");
     }

@@ -52,6 +52,7 @@ pub async fn seed(
 ) -> Result<(), Failure> {
     unit.write(&SeedReferenceData).await?;
     unit.write(&SetFillFactor(HALF_FILL)).await?;
+
     // Include all accounts of the last customer, so that a larger bank extends a smaller one.
     let mut before = 0;
     let customers = (0..)
@@ -61,10 +62,12 @@ pub async fn seed(
             before += customer.accounts();
             wanted
         });
+
     let mut all = stream::iter(customers.clone()).chunks(CLAIMS);
     while let Some(batch) = all.next().await {
         unit.write(&SeedClaims(unit, batch)).await?;
     }
+
     let ours = customers.filter(|customer| unit.unit().owns(customer.slot()));
     let mut batches = stream::iter(ours)
         .chunks(CUSTOMERS)
@@ -73,6 +76,7 @@ pub async fn seed(
     while let Some(numbers) = batches.try_next().await? {
         opened(&numbers);
     }
+
     unit.write(&SetFillFactor(FULL_FILL)).await
 }
 
@@ -82,7 +86,8 @@ struct SeedClaims<'a>(&'a UnitContext, Vec<Customer>);
 impl TransactionBody for SeedClaims<'_> {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        let (mut digests, mut customers) = (Vec::new(), Vec::new());
+        let mut digests = Vec::new();
+        let mut customers = Vec::new();
         for customer in &self.1 {
             let claim = IdentityClaim::new(
                 &customer.row().map_err(Failure::Rejected)?.identity,
@@ -93,6 +98,7 @@ impl TransactionBody for SeedClaims<'_> {
                 customers.push(claim.customer);
             }
         }
+
         tx.query(INSERT_CLAIMS, &[&digests, &customers])
             .await
             .map(drop)
@@ -119,11 +125,13 @@ impl TransactionBody for SeedReferenceData {
             .map(|member| (member.id, member.name()))
             .unzip();
         tx.query(NAME, &[&members, &names]).await?;
+
         let items: Vec<CatalogItem> =
             serde_json::from_str(PRODUCTS).map_err(|error| internal_error(&error))?;
         for item in &items {
             apply_replicated(tx, item).await?;
         }
+
         Ok(())
     }
 }
@@ -139,6 +147,7 @@ impl TransactionBody for SeedBatch {
         if holders.is_empty() {
             return Ok(Vec::new());
         }
+
         let batch = onboarding.open_current(&holders).await?;
         let savings = onboarding.open_savings(&batch).await?;
         post(tx, &batch, &savings).await?;
@@ -166,6 +175,7 @@ async fn post(
     for saving in savings {
         drafts.push(saving.funding_posting(&mut accounts)?);
     }
+
     let companies: Vec<&CurrentAccount> = batch
         .iter()
         .filter(|account| account.holder.trade().is_some())
@@ -177,6 +187,7 @@ async fn post(
                 .filter_map(|one| pay(one, at, (batch, &companies), &mut accounts)),
         );
     }
+
     writer.post(tx, drafts).await
 }
 
@@ -184,10 +195,8 @@ fn opening_deposit(
     account: &CurrentAccount,
     accounts: &mut LockedAccounts,
 ) -> Result<NewPosting, Failure> {
-    let (number, amount) = (
-        account.number,
-        yuan(account.holder.opening_balance(account.nth)),
-    );
+    let number = account.number;
+    let amount = yuan(account.holder.opening_balance(account.nth));
     let leg = accounts
         .get(number)
         .and_then(|account| account.credit(amount.minor));
@@ -200,6 +209,7 @@ fn opening_deposit(
         amount,
         "原系统余额转入",
     );
+
     Ok(NewPosting {
         key: Some(format!("seed-{number}-0")),
         legs,
@@ -227,10 +237,12 @@ fn pay(
     } else {
         (one, other)
     };
+
     let balance = accounts.get(from.number).ok()?.balance_minor;
     if from.holder.number == to.holder.number || balance < payment.minor + RESERVE_MINOR {
         return None;
     }
+
     let amount = yuan(payment.minor);
     let legs = accounts.transfer(from.number, to.number, amount).ok()?;
     let payer = from.number.to_string();
@@ -241,6 +253,7 @@ fn pay(
         amount,
         payment.text,
     );
+
     let key = Some(format!("seed-{}-{}", one.number, at + 1));
     Some(NewPosting {
         key,

@@ -32,9 +32,11 @@ pub(crate) async fn lock(
     if sources.is_empty() {
         return Ok(BTreeMap::new());
     }
+
     let mut locked = [sources, others].concat();
     locked.sort_unstable();
     locked.dedup();
+
     let (mut accounts, writer) = LockedAccounts::lock(tx, &locked, 0).await?;
     let names: Vec<String> = sources.iter().map(ToString::to_string).collect();
     let mut later: BTreeMap<AccountNumber, i64> = BTreeMap::new();
@@ -44,15 +46,18 @@ pub(crate) async fn lock(
             row.try_get("minor")?,
         );
     }
+
     let suspended = kyc_suspended(tx, &mut accounts, sources).await?;
     let mut available = BTreeMap::new();
     for source in sources {
         let Ok(account) = accounts.get(*source) else {
             continue;
         };
+
         let closing_balance = account
             .balance_minor
             .saturating_sub(later.get(source).copied().unwrap_or(0));
+
         // States and blocks that stop the holder also stop collection.
         let blocked = if suspended.contains(source) {
             // The account's own state and blocks still apply.
@@ -67,9 +72,11 @@ pub(crate) async fn lock(
                 .ok()
                 .map(Option::unwrap_or_default)
         };
+
         let Some(blocked_minor) = blocked else {
             continue;
         };
+
         let held = account.held_minor.saturating_add(blocked_minor);
         let free = closing_balance
             .min(account.balance_minor)
@@ -78,6 +85,7 @@ pub(crate) async fn lock(
             available.insert(*source, free);
         }
     }
+
     Ok(available)
 }
 
@@ -96,9 +104,11 @@ async fn kyc_suspended(
             restricted.push(source.to_string());
         }
     }
+
     if restricted.is_empty() {
         return Ok(BTreeSet::new());
     }
+
     let rows = tx.query(KYC_SUSPENDED, &[&restricted]).await?;
     rows.iter()
         .map(|row| parse_account_number(row.try_get("account")?))

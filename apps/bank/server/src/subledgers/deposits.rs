@@ -111,6 +111,7 @@ pub(crate) async fn accrue_slice(
     let accounts = read(tx, &(after.clone(), through.clone()), slice.day, size).await?;
     let done = SliceProgress::of(&accounts, size, |account| account.end.account);
     accrue_day(tx, slice.day, accounts, catalog).await?;
+
     // Time deposits in the same range, including those closed since.
     let through = done
         .through()
@@ -132,18 +133,21 @@ pub(crate) async fn read(
         .iter()
         .map(DepositAccount::from_row)
         .collect::<Result<Vec<_>, _>>()?;
+
     let Some(last) = accounts
         .last()
         .map(|account| account.end.account.to_string())
     else {
         return Ok(accounts);
     };
+
     let mut overdrafts = overdrafts::read(tx, after, &last).await?;
     for account in &mut accounts {
         if let Some(state) = &mut account.state {
             state.overdraft = overdrafts.remove(&account.end.account);
         }
     }
+
     Ok(accounts)
 }
 
@@ -174,7 +178,9 @@ pub(crate) async fn rows<'c>(
         cache: HashMap::new(),
     };
     let mut rows = Vec::with_capacity(accounts.len());
-    let (mut corrected, mut paid_elsewhere) = (Vec::new(), Vec::new());
+    let mut corrected = Vec::new();
+    let mut paid_elsewhere = Vec::new();
+
     for mut account in accounts {
         let Some(on_day) = terms.of(&account)? else {
             continue;
@@ -182,9 +188,11 @@ pub(crate) async fn rows<'c>(
         if account.backdated {
             corrected.push((rows.len(), account.agreement()));
         }
+
         paid_elsewhere.extend(account.paid_to.take().map(|payee| (rows.len(), payee)));
         rows.push(account.row(on_day));
     }
+
     for ((index, agreement), movements) in corrected
         .iter()
         .zip(movements(tx, day, &rows, &corrected).await?)
@@ -197,6 +205,7 @@ pub(crate) async fn rows<'c>(
             terms.ok_or_else(|| Failure::internal("a deposit without interest has no history"))?;
         rows[*index].history = Some(History { movements, terms });
     }
+
     let payees = paid_elsewhere
         .iter()
         .map(|(_, payee)| payee.as_str())
@@ -205,6 +214,7 @@ pub(crate) async fn rows<'c>(
     for (index, payee) in paid_elsewhere {
         rows[index].paid_to = payees.get(&payee).cloned();
     }
+
     Ok(rows)
 }
 
@@ -219,6 +229,7 @@ pub(crate) async fn save(
         .iter()
         .flat_map(|row| std::iter::once(&row.account_ref).chain(&row.paid_to));
     let ends: BTreeMap<AccountNumber, &AccountRef> = ends.map(|end| (end.account, end)).collect();
+
     // Lock order: accounts before their states, as in account closure.
     post_end_of_day(tx, &computed.postings, &ends).await?;
     write_states(tx, day, rows, &computed.states).await?;
@@ -314,6 +325,7 @@ impl<'c> TermsCache<'c> {
         if let Some(existing) = self.cache.get(&key) {
             return Ok(*existing);
         }
+
         let (product, agreement) = account.agreement();
         let terms = self
             .catalog
@@ -325,6 +337,7 @@ impl<'c> TermsCache<'c> {
                     account.end.account
                 ))
             })?;
+
         let found = match terms.kind {
             dujiang_bank_domain::rules::product::ProductKind::Current { interest } => {
                 Some(interest)
@@ -332,6 +345,7 @@ impl<'c> TermsCache<'c> {
             _ => None,
         };
         self.cache.insert(key, found);
+
         Ok(found)
     }
 }
@@ -346,6 +360,7 @@ async fn movements(
     if corrected.is_empty() {
         return Ok(Vec::new());
     }
+
     let accounts: Vec<String> = corrected
         .iter()
         .map(|(index, _)| rows[*index].account_ref.account.to_string())
@@ -356,6 +371,7 @@ async fn movements(
             value_date: row.try_get("value_day")?,
             minor: row.try_get("amount_minor")?,
         };
+
         // Later value dates are not part of the day's balance.
         if movement.value_date <= day {
             all.entry(row.try_get("account")?)
@@ -363,6 +379,7 @@ async fn movements(
                 .push(movement);
         }
     }
+
     Ok(accounts
         .iter()
         .map(|account| all.remove(account).unwrap_or_default())
@@ -377,6 +394,7 @@ fn state(
     let Some(until) = row.try_get::<_, Option<Date>>("until")? else {
         return Ok(None);
     };
+
     let balance_days: Option<Vec<String>> = row.try_get("balance_days")?;
     let malformed = |_| Failure::internal("malformed balance_days in deposit_state");
     let minor_days = balance_days
@@ -392,6 +410,7 @@ fn state(
         overdraft: interest(row, "overdraft_minor", "overdraft_atoms")?,
         minor_days,
     };
+
     Ok(Some(DepositState {
         accrual: Accrual::from_parts(parts, currency),
         settled: Totals {
@@ -424,12 +443,11 @@ struct Columns {
 impl Columns {
     fn add(&mut self, account: AccountNumber, state: &DepositState) -> Result<(), Failure> {
         let parts = state.accrual.parts();
-        let ((minor, atoms), (owed, owed_atoms)) = (
-            interest_parts(parts.exact)?,
-            interest_parts(parts.overdraft)?,
-        );
+        let (minor, atoms) = interest_parts(parts.exact)?;
+        let (owed, owed_atoms) = interest_parts(parts.overdraft)?;
         self.exact_minor.push(minor);
         self.exact_atoms.push(atoms);
+
         let overdraft = [
             owed,
             owed_atoms,
@@ -447,6 +465,7 @@ impl Columns {
         self.interest.push(state.settled.interest_minor);
         self.tax.push(state.settled.tax_minor);
         self.booked.push(state.booked_minor);
+
         Ok(())
     }
 
@@ -460,6 +479,7 @@ impl Columns {
         let Some(until) = self.until else {
             return Ok(());
         };
+
         let mut params: Vec<&(dyn ToSql + Sync)> = vec![
             &until,
             &self.account,
@@ -477,6 +497,7 @@ impl Columns {
                 .map(|column| column as &(dyn ToSql + Sync)),
         );
         params.extend(processed_day.map(|day| day as &(dyn ToSql + Sync)));
+
         let written = tx.query(sql, &params).await?;
         if written.len() == self.account.len() {
             Ok(())
@@ -498,7 +519,9 @@ async fn write_states(
     rows: &[DepositRow<'_>],
     states: &[(AccountNumber, DepositState)],
 ) -> Result<(), Failure> {
-    let (mut new, mut existing) = (Columns::default(), Columns::default());
+    let mut new = Columns::default();
+    let mut existing = Columns::default();
+
     // States are in row order and omit accounts that were already processed.
     let mut of_states = states.iter().peekable();
     for row in rows {
@@ -507,6 +530,7 @@ async fn write_states(
         else {
             continue;
         };
+
         let columns = if row.state.is_none() {
             &mut new
         } else {
@@ -514,6 +538,7 @@ async fn write_states(
         };
         columns.add(*account, state)?;
     }
+
     existing.write(tx, UPDATE, Some(&day)).await?;
     new.write(tx, INSERT, None).await
 }

@@ -39,11 +39,14 @@ pub(crate) async fn settle_interest(
 ) -> Result<Totals, Failure> {
     let (mut accounts, _) = LockedAccounts::lock(tx, &[account], 0).await?;
     accounts.get(account).map_err(Failure::Rejected)?;
+
     let day = business_day::read(tx).await?;
     let open = day.open();
     let name = account.to_string();
     let row = tx.query_one(OBSTACLES, &[&name, &open]).await?;
-    let (is_paid, is_ahead) = (row.try_get("is_paid")?, row.try_get("is_ahead")?);
+    let is_paid = row.try_get("is_paid")?;
+    let is_ahead = row.try_get("is_ahead")?;
+
     for (applies, why) in [
         (
             has_outstanding_loan(tx, &name, open).await?,
@@ -65,12 +68,14 @@ pub(crate) async fn settle_interest(
             ));
         }
     }
+
     let catalog = Catalog::read(tx).await?;
     let kind = &catalog
         .line(row.try_get("product")?)?
         .version(1)
         .map_err(|error| internal_error(&error))?
         .kind;
+
     if matches!(
         kind,
         ProductKind::FixedTerm { .. } | ProductKind::NoticeDeposit { .. }
@@ -80,16 +85,19 @@ pub(crate) async fn settle_interest(
             format!("{account}: withdraw the deposit instead"),
         ));
     }
+
     let only = bounds_of(account);
     if let Some(closing) = day.closing() {
         let accounts = deposits::read(tx, &only, closing, 1).await?;
         deposits::accrue_day(tx, closing, accounts, &catalog).await?;
     }
+
     let accounts = deposits::read(tx, &only, open, 1).await?;
     let rows = deposits::rows(tx, open, accounts, &catalog).await?;
     let Some(deposit) = rows.first() else {
         return Ok(Totals::default());
     };
+
     let before = deposit
         .state
         .as_ref()
@@ -97,6 +105,7 @@ pub(crate) async fn settle_interest(
     let closed = close(open, deposit, &catalog.rates, accounting_rules()?)
         .map_err(|error| internal_error(&error))?;
     deposits::save(tx, open, &rows, &closed).await?;
+
     let now = closed
         .states
         .first()

@@ -69,6 +69,7 @@ async fn repayments(
         };
         Ok((row.try_get("posting")?, repayment))
     };
+
     tx.query(REPAYMENTS, &[&names[0], &names[1]])
         .await?
         .into_iter()
@@ -83,18 +84,19 @@ async fn post_reversal(
     original: Uuid,
     (text, key): (&str, Option<&str>),
 ) -> Result<Uuid, Failure> {
-    let (own, source) = (loan.row.account_ref.account, loan.repaid_from()?);
+    let own = loan.row.account_ref.account;
+    let source = loan.repaid_from()?;
     let rows = tx.query(REVERSE, &[&original]).await?;
     let first = rows
         .first()
         .ok_or_else(|| not_reversible("the posting is reversed"))?;
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[own, source], rows.len()).await?;
-    let (currency, mut legs) = (currency_of(first)?, Vec::with_capacity(rows.len()));
+    let currency = currency_of(first)?;
+    let mut legs = Vec::with_capacity(rows.len());
+
     for row in &rows {
-        let (name, minor): (&str, i64) = (
-            row.try_get("account")?,
-            -row.try_get::<_, i64>("amount_minor")?,
-        );
+        let name: &str = row.try_get("account")?;
+        let minor: i64 = -row.try_get::<_, i64>("amount_minor")?;
         let leg = match name
             .parse()
             .ok()
@@ -105,15 +107,15 @@ async fn post_reversal(
             Some(account) if minor > 0 => account.reverse_in(minor)?,
             Some(account) => account.reverse_out(-minor).map_err(Failure::Rejected)?,
         };
+
         legs.push(Leg {
             gl: row.try_get("gl")?,
             ..leg
         });
     }
-    let (posting, amount) = (
-        Uuid::now_v7(),
-        Money::new(first.try_get("total")?, currency),
-    );
+
+    let posting = Uuid::now_v7();
+    let amount = Money::new(first.try_get("total")?, currency);
     let draft = NewPosting::new(
         posting,
         PostingKind::Reversal,
@@ -121,11 +123,10 @@ async fn post_reversal(
         amount,
         text,
     );
-    let (key, reverses, value_day) = (
-        key.map(str::to_owned),
-        Some(original),
-        Some(first.try_get("value_day")?),
-    );
+
+    let key = key.map(str::to_owned);
+    let reverses = Some(original);
+    let value_day = Some(first.try_get("value_day")?);
     writer
         .post(
             tx,
@@ -138,6 +139,7 @@ async fn post_reversal(
             }],
         )
         .await?;
+
     Ok(posting)
 }
 
@@ -150,13 +152,16 @@ pub(crate) async fn reverse(
     (original, kind): (Uuid, PostingKind),
     (text, key): (&str, &str),
 ) -> Result<Uuid, Failure> {
-    let (catalog, loan) = (Catalog::read(tx).await?, LockedLoan::lock(tx, loan).await?);
-    let (row, name) = (&loan.row, loan.row.account_ref.account.to_string());
+    let catalog = Catalog::read(tx).await?;
+    let loan = LockedLoan::lock(tx, loan).await?;
+    let row = &loan.row;
+    let name = loan.row.account_ref.account.to_string();
     if row.state.credit.is_some() {
         return Err(not_reversible(
             "a posting of a credit line cannot be reversed; draw or repay the amount",
         ));
     }
+
     let (reversed, kept): (Vec<_>, Vec<_>) = repayments(tx, &loan)
         .await?
         .into_iter()
@@ -167,6 +172,7 @@ pub(crate) async fn reverse(
                 "the loan has repayments; reverse them first",
             ));
         }
+
         let accruals = row
             .final_accruals(loan.day, 0, accounting_rules()?)
             .map_err(|error| internal_error(&error))?;
@@ -177,9 +183,11 @@ pub(crate) async fn reverse(
             &format!("cancellation of loan {name}"),
         )
         .await?;
+
         let reversal = post_reversal(tx, &loan, original, (text, Some(key))).await?;
         return tx.query(CLOSE, &[&name]).await.map(|_| reversal);
     }
+
     for (_, repayment) in &reversed {
         if !tx
             .query(IS_PREPAID_ON, &[&name, &repayment.value_on])
@@ -191,6 +199,7 @@ pub(crate) async fn reverse(
             ));
         }
     }
+
     let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
     let replayed = row
         .state
@@ -208,14 +217,14 @@ pub(crate) async fn recollect(
     since: Date,
 ) -> Result<(), Failure> {
     for found in tx.query(PENALIZED, &[&source.to_string()]).await? {
-        let (catalog, loan) = (
-            Catalog::read(tx).await?,
-            LockedLoan::lock(tx, parse_account_number(found.try_get(0)?)?).await?,
-        );
-        let (row, account) = (&loan.row, loan.source());
+        let catalog = Catalog::read(tx).await?;
+        let loan = LockedLoan::lock(tx, parse_account_number(found.try_get(0)?)?).await?;
+        let row = &loan.row;
+        let account = loan.source();
         let Ok(blocked) = account.blocked_minor(AccountAction::Debit) else {
             return Ok(());
         };
+
         let reserved = account
             .held_minor
             .saturating_add(blocked.unwrap_or_default());
@@ -225,12 +234,14 @@ pub(crate) async fn recollect(
             .partition(|(_, it)| it.value_on < since);
         let mut balances =
             ValueDatedBalances::read(tx, source, account.balance_minor, since).await?;
+
         for (_, it) in &later {
             balances.add(
                 it.value_on,
                 it.penalty_minor + it.interest_minor + it.principal_minor,
             );
         }
+
         let available = |day| {
             if day < since {
                 0
@@ -243,9 +254,11 @@ pub(crate) async fn recollect(
             .state
             .replay(&row.agreement, &kept, available, &catalog.rates)
             .map_err(|error| internal_error(&error))?;
+
         if !replayed.improves_on(&row.state) {
             continue;
         }
+
         let text = format!(
             "loan {}, collected again after a back-valued credit",
             row.account_ref.account
@@ -253,6 +266,7 @@ pub(crate) async fn recollect(
         for (posting, _) in later {
             post_reversal(tx, &loan, posting, (&text, None)).await?;
         }
+
         let from = row
             .repaid_from
             .as_ref()
@@ -276,6 +290,7 @@ pub(crate) async fn recollect(
                 lines,
             });
         }
+
         post_instruction(tx, &postings, &[&row.account_ref, from], &text).await?;
         loan.save(tx, replayed.state).await?;
     }

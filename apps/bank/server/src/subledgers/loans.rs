@@ -86,6 +86,7 @@ pub(crate) async fn close_slice(
     if rows.is_empty() {
         return Ok(done);
     }
+
     let mut available = lock_funds(tx, slice.day, &rows).await?;
     let next = slice
         .day
@@ -96,6 +97,7 @@ pub(crate) async fn close_slice(
         holidays: catalog.tables.holidays(next)?,
         rates: &catalog.rates,
     };
+
     let computed = close_day(
         slice.day,
         &rows,
@@ -108,8 +110,10 @@ pub(crate) async fn close_slice(
         .iter()
         .map(|row| (row.account_ref.account, &row.state))
         .collect();
+
     write_states(tx, slice.day, &computed.states).await?;
     write_schedules(tx, &before, &computed.states).await?;
+
     let mut ends = BTreeMap::new();
     for row in &rows {
         ends.insert(row.account_ref.account, &row.account_ref);
@@ -119,6 +123,7 @@ pub(crate) async fn close_slice(
                 .map(|source| (source.account, source)),
         );
     }
+
     post_end_of_day(tx, &computed.postings, &ends).await?;
     Ok(done)
 }
@@ -142,6 +147,7 @@ pub(crate) async fn read(
     let mut rows = found.iter().map(loan).collect::<Result<Vec<_>, _>>()?;
     read_schedules(tx, &mut rows).await?;
     read_sources(tx, &mut rows, &found).await?;
+
     let malformed = |_| Failure::internal("negative product version");
     let complete = |(row, found): (LoanRow, &Row)| {
         let agreement = Agreement {
@@ -159,12 +165,14 @@ pub(crate) async fn read(
             agreement,
         })
     };
+
     rows.into_iter().zip(&found).map(complete).collect()
 }
 
 /// Decodes exact interest from its two columns.
 pub(super) fn interest(row: &Row, minor: &str, atoms: &str) -> Result<Interest, Failure> {
-    let (minor, atoms): (i64, i64) = (row.try_get(minor)?, row.try_get(atoms)?);
+    let minor: i64 = row.try_get(minor)?;
+    let atoms: i64 = row.try_get(atoms)?;
     Ok(Interest::from_atoms(
         i128::from(minor) * ATOMS_PER_MINOR + i128::from(atoms),
     ))
@@ -189,7 +197,8 @@ fn loan(row: &Row) -> Result<LoanRow, Failure> {
         .map_err(malformed("agreement"))?;
     let class: RiskClass =
         serde_json::from_value(Value::String(row.try_get("class")?)).map_err(malformed("class"))?;
-    let (currency, until) = (currency_of(row)?, row.try_get("until")?);
+    let currency = currency_of(row)?;
+    let until = row.try_get("until")?;
     let drawn = |minor| -> Result<RevolvingBalance, Failure> {
         let exact = interest(row, "exact_minor", "exact_atoms")?;
         let parts = AccrualParts {
@@ -199,11 +208,13 @@ fn loan(row: &Row) -> Result<LoanRow, Failure> {
             overdraft: Interest::ZERO,
             minor_days: Vec::new(),
         };
+
         Ok(RevolvingBalance {
             minor,
             accrual: Accrual::from_parts(parts, currency),
         })
     };
+
     let credit = row
         .try_get::<_, Option<i64>>("drawn_minor")?
         .map(drawn)
@@ -233,6 +244,7 @@ async fn read_schedules(tx: &Transaction, rows: &mut [LoanRow]) -> Result<(), Fa
     if rows.is_empty() {
         return Ok(());
     }
+
     let accounts: Vec<String> = rows
         .iter()
         .map(|row| row.account_ref.account.to_string())
@@ -256,13 +268,16 @@ async fn read_schedules(tx: &Transaction, rows: &mut [LoanRow]) -> Result<(), Fa
             interest_paid_minor: row.try_get("interest_paid_minor")?,
             in_grace: interest(&row, "grace_minor", "grace_atoms")?,
         };
+
         dues.entry(parse_account_number(row.try_get("account")?)?)
             .or_default()
             .push(due);
     }
+
     for row in rows {
         row.state.dues = dues.remove(&row.account_ref.account).unwrap_or_default();
     }
+
     Ok(())
 }
 
@@ -271,10 +286,12 @@ async fn read_sources(tx: &Transaction, rows: &mut [LoanRow], read: &[Row]) -> R
     for row in read {
         names.push(row.try_get::<_, &str>("repaid_from")?);
     }
+
     let sources = account_refs(tx, &names).await?;
     for (row, name) in rows.iter_mut().zip(&names) {
         row.repaid_from = sources.get(*name).cloned();
     }
+
     Ok(())
 }
 
@@ -294,6 +311,7 @@ async fn lock_funds(
         .filter_map(|row| row.repaid_from.as_ref().map(|end| end.account))
         .collect();
     let loans: Vec<AccountNumber> = due().map(|row| row.account_ref.account).collect();
+
     available_funds::lock(tx, day, &sources, &loans).await
 }
 
@@ -306,6 +324,7 @@ pub(crate) async fn write_states(
     let Some(until) = states.first().map(|(_, state)| state.until) else {
         return Ok(());
     };
+
     let account: Vec<String> = states
         .iter()
         .map(|(account, _)| account.to_string())
@@ -315,6 +334,7 @@ pub(crate) async fn write_states(
         .map(|(_, state)| interest_parts(state.penalty))
         .collect::<Result<Vec<_>, _>>()?;
     let (penalty, atoms): (Vec<i64>, Vec<i64>) = penalties.into_iter().unzip();
+
     let column = |of: fn(&LoanState) -> i64| {
         states
             .iter()
@@ -325,6 +345,7 @@ pub(crate) async fn write_states(
         .iter()
         .map(|(_, state)| enum_to_text(&state.class))
         .collect::<Result<Vec<_>, _>>()?;
+
     let written = tx
         .query(
             UPDATE,
@@ -342,9 +363,11 @@ pub(crate) async fn write_states(
             ],
         )
         .await?;
+
     if written.len() != states.len() {
         return Err(concurrent_update());
     }
+
     write_credit(tx, states).await
 }
 
@@ -360,6 +383,7 @@ pub(crate) async fn write_credit(
     if credits.is_empty() {
         return Ok(());
     }
+
     let account: Vec<String> = credits
         .iter()
         .map(|(account, _)| account.to_string())
@@ -369,6 +393,7 @@ pub(crate) async fn write_credit(
         .iter()
         .map(|(_, drawn)| drawn.accrual.parts())
         .collect();
+
     let period: Vec<Date> = accruals.iter().map(|accrual| accrual.from).collect();
     let exact = accruals
         .iter()
@@ -396,14 +421,17 @@ pub(crate) async fn write_schedules(
             .count();
         removed.extend(old.get(same).map(|due| (*account, due)));
         new.extend(state.dues.iter().skip(same).map(|due| (*account, due)));
+
         let others = pairs.take(same).filter(|(old, new)| old != new);
         changed.extend(others.map(|(_, new)| (*account, new)));
     }
+
     if !removed.is_empty() {
         let old = InstalmentColumns::of(&removed)?;
         tx.query(DELETE_INSTALMENTS, &[&old.account, &old.instalment])
             .await?;
     }
+
     if !changed.is_empty() {
         let InstalmentColumns {
             account,
@@ -428,6 +456,7 @@ pub(crate) async fn write_schedules(
         )
         .await?;
     }
+
     insert_instalments(tx, &new).await
 }
 
@@ -453,6 +482,7 @@ impl InstalmentColumns {
             .map(|(_, due)| interest_parts(due.in_grace))
             .collect::<Result<Vec<_>, _>>()?;
         let (grace, atoms) = graces.into_iter().unzip();
+
         Ok(Self {
             account: dues
                 .iter()
@@ -485,6 +515,7 @@ pub(crate) async fn insert_instalments(
     if dues.is_empty() {
         return Ok(());
     }
+
     let InstalmentColumns {
         account,
         instalment,
@@ -494,6 +525,7 @@ pub(crate) async fn insert_instalments(
         grace,
         atoms,
     } = InstalmentColumns::of(dues)?;
+
     let rows: Vec<&Instalment> = dues.iter().map(|(_, due)| &due.instalment).collect();
     let dates = |of: fn(&Instalment) -> Date| rows.iter().copied().map(of).collect::<Vec<Date>>();
     let minors = |of: fn(&Instalment) -> i64| rows.iter().copied().map(of).collect::<Vec<i64>>();

@@ -52,10 +52,12 @@ impl LockedLoan {
             product,
             agreement,
         } = found.ok_or_else(|| account_not_found(loan))?;
+
         if row.state.until != writer.day() {
             let detail = "end-of-day processing of the loan is pending; retry later";
             return Err(Failure::not_executed(Code::Overloaded, detail));
         }
+
         let source = accounts.get(source).map_err(Failure::Rejected)?.clone();
         Ok(Self {
             row,
@@ -115,6 +117,7 @@ impl LockedLoan {
         let minors = paid.iter().map(|paid| paid.minor).chain([fee_minor]);
         let sum = minors.fold(0_i64, i64::saturating_add);
         self.source.clone().debit(sum).map_err(Failure::Rejected)?;
+
         let rules = accounting_rules()?;
         let account = self.row.account_ref.account;
         let posting = |kind, lines| Posting {
@@ -129,6 +132,7 @@ impl LockedLoan {
             text: None,
             lines,
         };
+
         let fee = Money::new(fee_minor, self.row.currency);
         let repaid = self
             .row
@@ -138,6 +142,7 @@ impl LockedLoan {
             .row
             .fee(source, fee, rules)
             .map_err(|error| internal_error(&error))?;
+
         let postings = [
             posting(PostingKind::Repayment, repaid),
             posting(PostingKind::Fee, fee),
@@ -153,6 +158,7 @@ impl LockedLoan {
             &format!("loan {account}"),
         )
         .await?;
+
         self.save(tx, state).await
     }
 
@@ -179,6 +185,7 @@ impl LockedLoan {
         )
         .await?;
         tx.query(CLOSE, &[&account]).await?;
+
         let minor = self
             .row
             .state

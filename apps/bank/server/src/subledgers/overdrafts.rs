@@ -34,6 +34,7 @@ pub(crate) async fn read(
         };
         overdrafts.insert(parse_account_number(row.try_get("account")?)?, overdraft);
     }
+
     Ok(overdrafts)
 }
 
@@ -51,7 +52,8 @@ pub(crate) async fn write(
     states: &[(AccountNumber, DepositState)],
 ) -> Result<(), Failure> {
     let before: BTreeMap<AccountNumber, &Overdraft> = rows.iter().filter_map(stored).collect();
-    let (mut ended, mut changed) = (Vec::new(), Vec::new());
+    let mut ended = Vec::new();
+    let mut changed = Vec::new();
     for (account, state) in states {
         let known = before.get(account).copied();
         match &state.overdraft {
@@ -62,12 +64,14 @@ pub(crate) async fn write(
             _ => {}
         }
     }
+
     if !ended.is_empty() {
         tx.query(DELETE, &[&ended]).await?;
     }
     if changed.is_empty() {
         return Ok(());
     }
+
     let since: Vec<Date> = changed
         .iter()
         .map(|(_, overdraft)| overdraft.since)
@@ -81,6 +85,7 @@ pub(crate) async fn write(
         .map(|(_, overdraft)| enum_to_text(&overdraft.class));
     let classes = classes.collect::<Result<Vec<String>, _>>()?;
     let accounts: Vec<String> = changed.into_iter().map(|(account, _)| account).collect();
+
     tx.query(UPSERT, &[&accounts, &since, &classes, &minors])
         .await
         .map(drop)

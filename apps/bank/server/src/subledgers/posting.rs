@@ -45,6 +45,7 @@ pub(crate) async fn account_refs(
     if accounts.is_empty() {
         return Ok(BTreeMap::new());
     }
+
     let found = tx.query(ACCOUNT_REFS, &[&accounts]).await?;
     found
         .iter()
@@ -90,13 +91,16 @@ async fn post_all(
     if postings.is_empty() {
         return Ok(());
     }
+
     let mut moved = BTreeSet::new();
     for line in postings.iter().flat_map(|posting| &posting.lines) {
         moved.extend(owner(line, ends)?);
     }
+
     let moved: Vec<AccountNumber> = moved.into_iter().collect();
     let entries = postings.iter().map(|posting| posting.lines.len()).sum();
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &moved, entries).await?;
+
     // Post interest debits last, after credits such as the related tax refund.
     let (debits, others): (Vec<&Posting>, Vec<&Posting>) = postings
         .iter()
@@ -110,6 +114,7 @@ async fn post_all(
         }
         drafts.push(draft);
     }
+
     let booked: usize = drafts.iter().map(|draft| draft.legs.len()).sum();
     let short = drafts
         .iter()
@@ -117,6 +122,7 @@ async fn post_all(
     let short: Vec<Uuid> = short.map(|draft| draft.posting).collect();
     writer.allocate(tx, booked - entries).await?;
     writer.post(tx, drafts).await?;
+
     record_receivables(tx, &short).await
 }
 
@@ -133,6 +139,7 @@ pub(crate) fn posting_id(key: &PostingKey, booked_on: Date) -> Uuid {
     let hash = Sha256::digest(key.to_string());
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&hash[..16]);
+
     // Time-ordered, like version 7.
     let days = (booked_on - jiff::civil::date(1970, 1, 1)).get_days();
     let milliseconds = u64::try_from(days).unwrap_or_default() * 86_400_000;
@@ -165,6 +172,7 @@ fn header(posting: &Posting, source: PostingSource<'_>) -> Result<NewPosting, Fa
         .lines
         .iter()
         .filter(|line| line.entry.code != between);
+
     let credits = own
         .filter(|line| line.entry.side == Side::Credit)
         .map(|line| line.entry.amount.minor);
@@ -178,6 +186,7 @@ fn header(posting: &Posting, source: PostingSource<'_>) -> Result<NewPosting, Fa
     } else {
         posting.key.account.to_string()
     };
+
     let (id, text) = match source {
         PostingSource::EndOfDay => {
             let text = posting
@@ -188,6 +197,7 @@ fn header(posting: &Posting, source: PostingSource<'_>) -> Result<NewPosting, Fa
         }
         PostingSource::Instruction(text) => (Uuid::now_v7(), text.to_owned()),
     };
+
     Ok(NewPosting {
         booking_day: Some(posting.booked_on),
         value_day: Some(posting.value_on),
@@ -216,6 +226,7 @@ fn leg(
         }
         None => (BANK.to_owned(), None),
     };
+
     Ok(Leg {
         account,
         amount,
@@ -241,9 +252,11 @@ fn shortfall(
     if !of_interest || entry.side == Side::Credit {
         return Ok(None);
     }
+
     let Some(number) = owner(line, ends)? else {
         return Ok(None);
     };
+
     let account = locked(accounts, number)?;
     let available = account
         .balance_minor
@@ -253,6 +266,7 @@ fn shortfall(
     if minor <= 0 {
         return Ok(None);
     }
+
     let currency = entry.amount.currency;
     let receivable = gl_key(
         &entry.entity,
@@ -270,6 +284,7 @@ fn shortfall(
             ..account.force_credit(minor)?
         },
     ];
+
     Ok(Some(NewPosting {
         posting: Uuid::now_v7(),
         kind: PostingKind::Shortfall,
@@ -305,6 +320,7 @@ fn adjust_balance(
             ))
         })?;
     account.balance_minor = after;
+
     Ok(after)
 }
 
@@ -351,7 +367,8 @@ mod tests {
             account: AccountNumber::new(Slot::new(1).unwrap(), 7).unwrap(),
             part,
         };
-        let (day, next) = (date(2026, 3, 20), date(2026, 3, 21));
+        let day = date(2026, 3, 20);
+        let next = date(2026, 3, 21);
         let id = posting_id(&key(day, 0), next);
         assert_eq!(id, posting_id(&key(day, 0), next));
         assert_ne!(id, posting_id(&key(day, 1), next));
@@ -366,6 +383,7 @@ mod tests {
     fn shortfall_becomes_receivable() {
         let amount = Money::new(100, dujiang_bank_domain::Currency::CNY);
         let place = booking_entity("0001", "0001").unwrap();
+
         // Balance, limit, held amount, expected receivable, final balance.
         for (balance, limit, held, owed, left) in [
             (100, 0, 0, None, 0),
@@ -384,6 +402,7 @@ mod tests {
                 entity: place.clone(),
                 product: product_class("personal-current"),
             };
+
             let code = principal_code_of(&end).unwrap();
             let entry = Entry {
                 entity: place.clone(),
@@ -391,13 +410,12 @@ mod tests {
                 side: Side::Debit,
                 amount,
             };
-            let (line, ends) = (
-                Line {
-                    account: Some(number),
-                    entry,
-                },
-                BTreeMap::from([(number, &end)]),
-            );
+            let line = Line {
+                account: Some(number),
+                entry,
+            };
+
+            let ends = BTreeMap::from([(number, &end)]);
             let mut accounts: LockedAccounts = [account].into_iter().collect();
             let mut short = |kind| {
                 let debit = NewPosting::new(Uuid::nil(), kind, "", amount, "");

@@ -67,7 +67,9 @@ impl DebtorAccount {
                 .try_into()
                 .map_err(|_| Failure::internal("negative product version"))?,
         };
-        let (currency, product) = (currency_of(row)?, row.try_get("product")?);
+
+        let currency = currency_of(row)?;
+        let product = row.try_get("product")?;
         Ok(Self {
             end,
             currency,
@@ -106,11 +108,13 @@ pub(crate) async fn collect_slice(
         .iter()
         .map(|row| parse_account_number(row.try_get("account")?))
         .collect::<Result<Vec<_>, _>>()?;
+
     let done = SliceProgress::of(&candidates, size, |account| *account);
     // Lock before reading: an account closed in the meantime has already paid.
     let available = available_funds::lock(tx, slice.day, &candidates, &[]).await?;
     let accounts = read(tx, &candidates).await?;
     charge(tx, slice.day, &accounts, catalog).await?;
+
     let booked_on = slice
         .day
         .tomorrow()
@@ -121,6 +125,7 @@ pub(crate) async fn collect_slice(
         first_part: 0,
     };
     collect(tx, when, &accounts, &available).await?;
+
     Ok(done)
 }
 
@@ -154,6 +159,7 @@ async fn charge(
         let fee = account.month_fee(day, catalog)?;
         postings.extend(fee.map(|posting| (posting_id(&posting.key, day), posting)));
     }
+
     let ids: Vec<Uuid> = postings.keys().copied().collect();
     if ids.is_empty() {
         return Ok(());
@@ -161,6 +167,7 @@ async fn charge(
     for row in tx.query(POSTED, &[&ids]).await? {
         postings.remove(&row.try_get::<_, Uuid>("posting")?);
     }
+
     let postings: Vec<Posting> = postings.into_values().collect();
     let ends = accounts
         .iter()
@@ -195,11 +202,9 @@ async fn collect(
         .collect();
     let mut open: BTreeMap<AccountNumber, Vec<(Uuid, OpenItem)>> = BTreeMap::new();
     for row in tx.query(OPEN, &[&names]).await? {
-        let (since, text, open_minor) = (
-            row.try_get("since")?,
-            row.try_get("text")?,
-            row.try_get("open_minor")?,
-        );
+        let since = row.try_get("since")?;
+        let text = row.try_get("text")?;
+        let open_minor = row.try_get("open_minor")?;
         let owed = (
             row.try_get("posting")?,
             OpenItem {
@@ -212,18 +217,23 @@ async fn collect(
             .or_default()
             .push(owed);
     }
-    let (mut paid, mut minors, mut postings, mut left) =
-        (Vec::new(), Vec::new(), Vec::new(), 0_i64);
+
+    let mut paid = Vec::new();
+    let mut minors = Vec::new();
+    let mut postings = Vec::new();
+    let mut left = 0_i64;
     for account in accounts {
         let number = account.end.account;
         let Some(open) = open.remove(&number) else {
             continue;
         };
+
         let (ids, owed): (Vec<Uuid>, Vec<OpenItem>) = open.into_iter().unzip();
         left = owed
             .iter()
             .map(|owed| owed.open_minor)
             .fold(left, i64::saturating_add);
+
         let available_minor = available.get(&number).copied().unwrap_or(0);
         let debtor = Debtor {
             account_ref: account.end.clone(),
@@ -234,13 +244,16 @@ async fn collect(
         let (taken, booked) = debtor
             .collect(when, accounting_rules()?)
             .map_err(|error| internal_error(&error))?;
+
         for (id, minor) in ids.into_iter().zip(taken).filter(|(_, minor)| *minor > 0) {
             left -= minor;
             paid.push(id);
             minors.push(minor);
         }
+
         postings.extend(booked);
     }
+
     if !postings.is_empty() {
         let ends = accounts
             .iter()
@@ -249,6 +262,7 @@ async fn collect(
         post_end_of_day(tx, &postings, &ends).await?;
         tx.query(PAY, &[&paid, &minors]).await?;
     }
+
     Ok(left)
 }
 
@@ -282,10 +296,12 @@ pub(crate) async fn collect_on_closure(
     let accounts = read(tx, &[account]).await?;
     let is_pending =
         matches!(day.phase(), Phase::Due(step) | Phase::Running(step) if step <= Step::Receivables);
+
     // An account closed during month-end processing still owes that month's fee.
     if let Some(closing) = day.closing().filter(|_| is_pending) {
         charge(tx, closing, &accounts, &Catalog::read(tx).await?).await?;
     }
+
     let (mut locked, _) = LockedAccounts::lock(tx, &[account], 0).await?;
     let balance = locked
         .get(account)
@@ -296,6 +312,7 @@ pub(crate) async fn collect_on_closure(
         booked_on: day.open(),
         first_part: INTRADAY_PART,
     };
+
     let left = collect(tx, when, &accounts, &BTreeMap::from([(account, balance)])).await?;
     if left > 0 {
         let detail = format!(
@@ -303,5 +320,6 @@ pub(crate) async fn collect_on_closure(
         );
         return Err(Failure::rejected(Code::Rejected, detail));
     }
+
     Ok(())
 }

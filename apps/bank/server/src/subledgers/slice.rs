@@ -45,7 +45,7 @@ const AFTER_ALL: &str = "~";
 /// The exclusive lower and inclusive upper bound of a slice.
 pub(crate) fn bounds(slice: SliceId) -> (String, String) {
     let text = |number: Option<AccountNumber>, none: &str| {
-        number.map_or(none.to_owned(), |n| n.to_string())
+        number.map_or(none.to_owned(), |number| number.to_string())
     };
     (
         text(slice.after, BEFORE_ALL),

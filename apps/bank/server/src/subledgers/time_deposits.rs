@@ -57,6 +57,7 @@ pub(crate) async fn accrue_day(
         .flat_map(|deposit| [&deposit.account_ref, &deposit.paid_to]);
     let ends: BTreeMap<AccountNumber, &AccountRef> = ends.map(|end| (end.account, end)).collect();
     post_end_of_day(tx, &slice.postings, &ends).await?;
+
     let matured = slice
         .matured
         .iter()
@@ -79,12 +80,14 @@ async fn read<'c>(
         .collect::<Result<Vec<&str>, _>>()?;
     let payees = account_refs(tx, &names).await?;
     let mut deposits = Vec::with_capacity(rows.len());
+
     for (row, payee) in rows.iter().zip(&names) {
         let payee = payees
             .get(*payee)
             .ok_or_else(|| Failure::internal("a time deposit's payout account is missing"))?;
         deposits.push(deposit(row, day, payee, catalog)?);
     }
+
     Ok(deposits)
 }
 
@@ -105,6 +108,7 @@ fn deposit<'c>(
             .try_into()
             .map_err(|_| Failure::internal("negative product version"))?,
     };
+
     let line = catalog.line(row.try_get("product")?)?;
     let kind = |day: Date| -> Result<&'c ProductKind, Failure> {
         // There are no terms before the opening day.
@@ -114,6 +118,7 @@ fn deposit<'c>(
         Ok(terms.kind)
     };
     let before = day.yesterday().map_err(|error| internal_error(&error))?;
+
     Ok(TimeDeposit {
         account_ref: account_ref(row)?,
         holding: contract,
@@ -132,6 +137,7 @@ async fn save(
     if contract.is_empty() {
         return Ok(());
     }
+
     let names = |filter: fn(Option<&Holding>) -> bool| -> Vec<String> {
         let of = contract.iter().filter(|(_, contract)| filter(*contract));
         of.map(|(account, _)| account.to_string()).collect()
@@ -144,6 +150,7 @@ async fn save(
         .collect::<Result<_, _>>()?;
     tx.query(UPSERT, &[&names(|_| true), &since, &documents])
         .await?;
+
     let ended = names(|contract| contract.is_none());
     tx.query(CLOSE, &[&ended]).await?;
     record_system_change(tx, &ended, "close").await
@@ -160,6 +167,7 @@ pub(crate) async fn insert_contracts(
         .map(|(account, from, _)| (account.to_string(), from.to_string()))
         .unzip();
     tx.query(INSERT_PAYEES, &[&accounts, &payees]).await?;
+
     let contract: Vec<_> = deposits
         .iter()
         .map(|(account, _, contract)| (*account, Some(contract)))
@@ -192,6 +200,7 @@ impl<'c> CurrentContract<'c> {
             0,
         )
         .await?;
+
         // Read this before the contract: once the previous day is closed, all its changes are visible.
         let closing = business_day::read(tx).await?.closing().is_some();
         let current = Self::read(tx, account, writer.day(), catalog).await?;
@@ -206,6 +215,7 @@ impl<'c> CurrentContract<'c> {
                 "the deposit matures today and maturity processing is pending; retry later";
             return Err(Failure::not_executed(Code::Overloaded, detail));
         }
+
         Ok(current)
     }
 
@@ -231,6 +241,7 @@ impl<'c> CurrentContract<'c> {
             .next()
             .ok_or_else(|| account_not_found(account))?;
         deposit.holding = deposit.holding.on(day);
+
         Ok(Self {
             deposit,
             day,
@@ -263,7 +274,8 @@ impl<'c> CurrentContract<'c> {
 
     /// Stores a contract with a new or cancelled withdrawal notice.
     pub(crate) async fn amend(&self, tx: &Transaction, contract: &Holding) -> Result<(), Failure> {
-        let (rates, rules) = (&self.catalog.rates, accounting_rules()?);
+        let rates = &self.catalog.rates;
+        let rules = accounting_rules()?;
         let postings = self
             .deposit
             .adjust_accrual(Some(contract), 0, self.day, rates, rules)

@@ -118,6 +118,7 @@ impl Task {
             // The catalog, the list of members and the business day apply to the whole group.
             _ => Resource::Member(CENTRE),
         }];
+
         match self {
             Self::Customer {
                 member: Some(member),
@@ -140,9 +141,11 @@ impl Task {
             }
             _ => {}
         }
+
         for resource in resources {
             lookup::authorize(tx, principal, Mode::Write, resource).await?;
         }
+
         Ok(())
     }
 
@@ -153,6 +156,7 @@ impl Task {
         if is_head && !staff::is_self_managed(tx, CENTRE).await? {
             return Ok(());
         }
+
         Err(forbidden(
             "a channel registers only the first two head_office officers of member 0000; use an officer's token",
         ))

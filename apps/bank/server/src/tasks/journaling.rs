@@ -43,6 +43,7 @@ pub(crate) async fn journaled(
     if !matches!(initiator, Initiator::Officer { .. }) && !task.is_always_journaled() {
         return operation.await;
     }
+
     let (kind, object) = task.object();
     let before = snapshot(tx, kind, &object).await?;
     let outcome = operation.await?;
@@ -62,6 +63,7 @@ pub(crate) async fn journaled(
         ),
         Initiator::Officer { maker, checker } => (actor(maker)?, checker),
     };
+
     let approval = checker.map(|checker| {
         Ok::<_, Failure>(Approval {
             by: actor(checker)?,
@@ -78,6 +80,7 @@ pub(crate) async fn journaled(
         after: Some(state_text(&after)),
         approval: approval.transpose()?,
     };
+
     append(tx, vec![event]).await?;
     Ok(outcome)
 }

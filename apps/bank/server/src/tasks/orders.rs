@@ -105,6 +105,7 @@ impl OfficerOrder {
         if let Some(Value::String(number)) = task.pointer_mut("/relation/holder/document/number") {
             *number = mask::number(number);
         }
+
         Ok(Self {
             order,
             state: OrderState::parse(row.try_get("state")?)?,

@@ -37,12 +37,14 @@ impl TransactionBody for ReviewOrder<'_> {
         if checker.member.as_str() != pending.member {
             return Err(forbidden(CheckerDenial::OtherMember));
         }
+
         if pending.state != OrderState::Pending {
             return Err(Failure::rejected(
                 Code::Rejected,
                 format!("the order is {} already", pending.state),
             ));
         }
+
         let maker = tx
             .query_opt(ACTIVE, &[&pending.member, &pending.maker])
             .await?;
@@ -52,12 +54,15 @@ impl TransactionBody for ReviewOrder<'_> {
         let required_role = pending
             .required_role
             .ok_or_else(|| Failure::internal("a pending order has no required role"))?;
+
         let response = if self.approved {
             let inactive =
                 || forbidden("the maker is no longer an active officer; reject the order");
             let maker = maker.ok_or_else(inactive)?;
+
             // The responsible member may have changed since the order was entered.
             task.authorize(tx, self.principal).await?;
+
             let required_role = current_required_role(tx, &task, &maker, required_role).await?;
             check(required_role, &maker, &checker).map_err(forbidden)?;
             Some(self.execute(tx, &task, &maker, &checker).await?)
@@ -70,9 +75,11 @@ impl TransactionBody for ReviewOrder<'_> {
                 None if checker.role >= required_role => {}
                 None => return Err(forbidden(CheckerDenial::RoleTooLow)),
             }
+
             record_rejection(tx, &task, &checker, self.order).await?;
             None
         };
+
         let state = if self.approved {
             OrderState::Done
         } else {
@@ -80,6 +87,7 @@ impl TransactionBody for ReviewOrder<'_> {
         };
         tx.query(END, &[&self.order, &state.as_str(), &checker.id, &response])
             .await?;
+
         StoredResponse::json(
             StatusCode::CREATED,
             &OfficerOrder::read(tx, self.context.unit(), self.order).await?,
@@ -118,6 +126,7 @@ impl ReviewOrder<'_> {
         };
         let operation =
             Box::pin(task.execute(tx, self.context, self.principal, &key, Some(&maker.id)));
+
         response_body(&journaling::journaled(tx, task, initiator, operation).await?)
     }
 }

@@ -47,6 +47,7 @@ impl TransactionBody for SubmitTask<'_> {
         if let Some(scope) = self.task.additional_scope() {
             self.principal.require(scope).map_err(Failure::Rejected)?;
         }
+
         if self.principal.kind() != PrincipalType::Officer {
             self.task.authorize(tx, self.principal).await?;
             let done =
@@ -57,8 +58,10 @@ impl TransactionBody for SubmitTask<'_> {
             return journaling::journaled(tx, self.task, Initiator::Client(self.principal), done)
                 .await;
         }
+
         let officer = active_officer(tx, self.principal, Mode::Write).await?;
         self.task.authorize(tx, self.principal).await?;
+
         let new_order = NewOrder::assess(tx, &officer, self.task).await?;
         match new_order.decide(tx).await? {
             Decision::Denied(error) => Err(forbidden(error)),
@@ -79,6 +82,7 @@ impl TransactionBody for SubmitTask<'_> {
                     self.key,
                     Some(&officer.id),
                 ));
+
                 let outcome = journaling::journaled(tx, self.task, initiator, done).await?;
                 new_order.insert(tx, None, Some(&outcome)).await?;
                 Ok(outcome)
@@ -136,7 +140,9 @@ impl<'a> NewOrder<'a> {
         };
         let limits = Limits::new(staff::limits(tx, member).await?)
             .map_err(|error| Failure::internal(format!("limits of {member}: {error}")))?;
-        let (name, currency) = (enum_to_text(&business)?, amount.currency.code());
+        let name = enum_to_text(&business)?;
+        let currency = amount.currency.code();
+
         let row = tx
             .query_one(
                 UNCHECKED_TODAY,
@@ -145,6 +151,7 @@ impl<'a> NewOrder<'a> {
             .await?;
         let today: i64 = row.try_get("minor")?;
         let member = self.officer.member.clone();
+
         Ok(limits.decide(
             self.officer,
             &LimitRequest {
@@ -169,24 +176,25 @@ impl<'a> NewOrder<'a> {
             Authority::Amount(business, amount) => (Some(business), Some(amount)),
         };
         let business = business.as_ref().map(enum_to_text).transpose()?;
-        let (minor, currency) = (
-            amount.map(|amount| amount.minor),
-            amount.map(|amount| amount.currency.code()),
-        );
+        let minor = amount.map(|amount| amount.minor);
+        let currency = amount.map(|amount| amount.currency.code());
         let state = if required_role.is_some() {
             "pending"
         } else {
             "done"
         };
+
         let ttl_hours = required_role.map(|_| APPROVAL_TTL_HOURS);
         let required_role = required_role.as_ref().map(enum_to_text).transpose()?;
+
         // A pending task is stored in full for later execution; an executed one is redacted.
         let task = match done {
             None => serde_json::to_value(self.task).map_err(|error| internal_error(&error))?,
             Some(_) => self.task.redacted()?,
         };
         let response = done.map(response_body).transpose()?;
-        let (member, maker) = (self.officer.member.as_str(), &self.officer.id);
+        let member = self.officer.member.as_str();
+        let maker = &self.officer.id;
         let id = Uuid::now_v7();
         tx.query(
             INSERT_ORDER,
@@ -206,6 +214,7 @@ impl<'a> NewOrder<'a> {
             ],
         )
         .await?;
+
         Ok(id)
     }
 }

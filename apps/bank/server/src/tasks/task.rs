@@ -247,11 +247,9 @@ impl Task {
         instruction: &PostingInstruction,
         value_day: Option<Date>,
     ) -> Self {
-        let (amount, text, details) = (
-            instruction.amount,
-            instruction.text.clone(),
-            instruction.details.clone(),
-        );
+        let amount = instruction.amount;
+        let text = instruction.text.clone();
+        let details = instruction.details.clone();
         match instruction.kind.clone() {
             InstructionKind::Deposit { to } => Self::Deposit {
                 to,
@@ -428,7 +426,8 @@ impl Task {
         key: &str,
         officer: Option<&str>,
     ) -> Result<StoredResponse, Failure> {
-        let (unit, peers) = (context.unit(), || PeerUnits::of(context));
+        let unit = context.unit();
+        let peers = || PeerUnits::of(context);
         let post = |kind, amount, text, value_day, details: &Option<_>| {
             let details = details.clone();
             post(
@@ -440,6 +439,7 @@ impl Task {
                 value_day,
             )
         };
+
         match self {
             &Self::Deposit {
                 to,
@@ -589,7 +589,9 @@ impl Task {
                 amount,
                 until,
             } => {
-                let (account, scope, reason) = (*account, *scope, *reason);
+                let account = *account;
+                let scope = *scope;
+                let reason = *reason;
                 PlaceBlock {
                     account,
                     scope,
@@ -861,6 +863,7 @@ mod tests {
                 day: Date::constant(2026, 3, 20),
             },
         ];
+
         for task in tasks {
             let written = serde_json::to_value(&task).unwrap();
             assert_eq!(written["task"], task.name(), "{written}");

@@ -183,6 +183,7 @@ async fn locks(admin: &Client) -> i64 {
             .await
             .unwrap();
     }
+
     admin
         .query_one(
             "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()",

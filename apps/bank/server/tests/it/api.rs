@@ -47,7 +47,8 @@ async fn opens_accounts_and_posts() {
     let second = world
         .post(&format!("{path}/accounts"), &fresh_key(), second)
         .await;
-    let (a, b) = (first.text("account"), second.text("account"));
+    let a = first.text("account");
+    let b = second.text("account");
     assert_eq!(
         (first.text("member"), first.text("branch")),
         ("0001".into(), "0001".into())
@@ -102,7 +103,7 @@ async fn opens_accounts_and_posts() {
             .as_array()
             .unwrap()
             .iter()
-            .map(|e| e["amount"]["minor"].as_i64().unwrap())
+            .map(|entry| entry["amount"]["minor"].as_i64().unwrap())
             .collect()
     };
     assert_eq!(minors(&entries.body), [800, -300]);
@@ -119,10 +120,8 @@ async fn opens_accounts_and_posts() {
 #[tokio::test]
 async fn reverses_once_within_limit() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let moved = world
         .transfer(&fresh_key(), &a, &b, 400)
         .await
@@ -198,7 +197,8 @@ async fn reverses_once_within_limit() {
 #[tokio::test]
 async fn idempotency_key_replays_outcome() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
 
     let key = fresh_key();
     let first = world.transfer(&key, &a, &b, 60).await;
@@ -258,10 +258,8 @@ async fn idempotency_key_replays_outcome() {
 #[tokio::test]
 async fn concurrent_duplicates_execute_once() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let key = fresh_key();
     let responses =
         futures_util::future::join_all((0..20).map(|_| world.transfer(&key, &a, &b, 7))).await;
@@ -282,7 +280,8 @@ async fn concurrent_duplicates_execute_once() {
 #[tokio::test]
 async fn returns_stable_error_codes() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let missing = world.gateway.missing_account_of("unit-1");
     let mistyped = {
         let mut digits = b.clone().into_bytes();
@@ -505,6 +504,7 @@ async fn balances_have_an_upper_bound() {
     let world = World::new(1).await;
     let a = world.account(0, 0, 0).await;
     let admin = world.units[0].postgres.admin().await;
+
     // Insert a balance one unit below the maximum.
     let sql = format!(
         "WITH day AS (SELECT booking_day() AS day), e AS (SELECT nextval('entry_number') AS a, nextval('entry_number') AS b),
@@ -517,6 +517,7 @@ async fn balances_have_an_upper_bound() {
         UNION ALL SELECT last_entry, posting, booking_day, '{a}', {cap}, 'CNY', {cap}, booking_day FROM p",
         cap = 999_999_999_999_999_999_i64
     );
+
     admin.batch_execute(&sql).await.unwrap();
     let path = format!("/v1/accounts/{a}/deposits");
     assert_eq!(
@@ -526,10 +527,12 @@ async fn balances_have_an_upper_bound() {
             .status,
         201
     );
+
     let over = world
         .post(&path, &fresh_key(), json!({"amount": amount(1)}))
         .await;
     assert_eq!(over.brief(), (422, "money.amount_invalid"));
+
     invariants::audit(&world).await;
 }
 
@@ -539,6 +542,7 @@ async fn serves_health_metrics_and_openapi() {
     for path in ["/healthz", "/readyz"] {
         assert_eq!(world.get(path).await.status, 200, "{path}");
     }
+
     let document = world.get("/openapi.json").await;
     assert!(
         document.body["openapi"]
@@ -546,6 +550,7 @@ async fn serves_health_metrics_and_openapi() {
             .unwrap()
             .starts_with("3.1")
     );
+
     // Every documented operation is routed, and writes require an idempotency key.
     let account = world.account(0, 0, 0).await;
     for (path, operations) in document.body["paths"].as_object().unwrap() {
@@ -553,6 +558,7 @@ async fn serves_health_metrics_and_openapi() {
         let path = path
             .replace("{account}", &account)
             .replace("{member}", "0001");
+
         // The remaining path parameters need not exist.
         let path: String = path
             .split('{')
@@ -561,6 +567,7 @@ async fn serves_health_metrics_and_openapi() {
                     .map_or(part.into(), |(_, rest)| format!("x{rest}"))
             })
             .collect();
+
         for method in operations.as_object().unwrap().keys() {
             // Only officers review orders.
             let kind = if path.contains("/orders/") {
@@ -573,6 +580,7 @@ async fn serves_health_metrics_and_openapi() {
                 .with_token(&tokens::token(kind, "0000", "tests"));
             let response = caller.call(&method.to_uppercase(), &path, None, None).await;
             assert_ne!(response.code(), "route.unknown", "{method} {path}");
+
             if method != "get" {
                 assert_eq!(
                     response.brief(),
@@ -582,6 +590,7 @@ async fn serves_health_metrics_and_openapi() {
             }
         }
     }
+
     let address = world.units[0].bank.address();
     let metrics = dujiang_sdk::testing::gateway_client()
         .get(format!("https://{address}/metrics"))
@@ -592,6 +601,7 @@ async fn serves_health_metrics_and_openapi() {
         .await
         .unwrap();
     assert!(metrics.contains("dujiang_app_requests_total{") && metrics.ends_with("# EOF\n"));
+
     // Direct requests lack the gateway's epoch header.
     let direct = dujiang_sdk::testing::gateway_client()
         .get(format!("https://{address}/v1/accounts/{account}"))

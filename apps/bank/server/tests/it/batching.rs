@@ -25,6 +25,7 @@ fn briefs(response: &ApiResponse) -> Vec<(u64, String)> {
                 .to_owned(),
         )
     };
+
     outcomes.iter().map(brief).collect()
 }
 
@@ -38,11 +39,9 @@ async fn bulk(world: &World, account: &str, transfers: &[Value]) -> ApiResponse 
 #[tokio::test]
 async fn bulk_transfers_have_individual_outcomes() {
     let world = World::new(2).await;
-    let (a, b, c) = (
-        world.account(0, 100, 0).await,
-        world.account(0, 10, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 10, 0).await;
+    let c = world.account(0, 0, 0).await;
     let elsewhere = world.account(1, 50, 0).await;
     let missing = world.gateway.missing_account_of("unit-1");
     let transfers = vec![
@@ -149,8 +148,9 @@ async fn accepts_5000_transfers() {
     for _ in 0..5 {
         payees.push(world.account(0, 0, 0).await);
     }
+
     let salaries: Vec<Value> = (0..5_000)
-        .map(|n| json!({"key": format!("salary-{n}"), "to": payees[n % 5], "amount": amount(1), "text": "salary"}))
+        .map(|index| json!({"key": format!("salary-{index}"), "to": payees[index % 5], "amount": amount(1), "text": "salary"}))
         .collect();
     let paid = bulk(&world, &payer, &salaries).await;
     let succeeded = briefs(&paid)
@@ -159,6 +159,7 @@ async fn accepts_5000_transfers() {
         .count();
     assert_eq!(succeeded, 4_990, "all but the last ten");
     assert_eq!(world.balance(&payer).await, 0);
+
     invariants::audit(&world).await;
 }
 
@@ -175,6 +176,7 @@ async fn balance_updates_are_hot() {
         let row = admin.query_one(sql, &[]).await.unwrap();
         (row.get(0), row.get(1))
     };
+
     let (seeded, in_place) = updates().await;
     for round in 0..ROUNDS {
         // Each account pays the next, so one transaction updates every row of every page.
@@ -187,6 +189,7 @@ async fn balance_updates_are_hot() {
         let paid = briefs(&bulk(&world, &numbers[0], &payments).await);
         assert!(paid.iter().all(|(status, _)| *status == 201), "{paid:?}");
     }
+
     // Backends report statistics with a delay.
     let all = i64::try_from(ROUNDS * numbers.len()).unwrap();
     let (changed, stayed) = wait_for("the updates are counted", || async {
@@ -203,19 +206,19 @@ async fn balance_updates_are_hot() {
 #[tokio::test]
 async fn isolates_failures_within_batch() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let held = world.account(0, 1_000, 0).await;
     let admin = world.units[0].postgres.admin().await;
+
     // Simulate a bug that only a database constraint catches.
     admin
         .batch_execute("ALTER TABLE postings ADD CONSTRAINT poison CHECK (amount_minor <> 13)")
         .await
         .unwrap();
+
     let transfers: Vec<Value> = (0..40)
-        .map(|n| item(&format!("p{n}"), &a, &b, 1 + n))
+        .map(|index| item(&format!("p{index}"), &a, &b, 1 + index))
         .collect();
     let response = bulk(&world, &a, &transfers).await;
     for (n, (status, code)) in briefs(&response).into_iter().enumerate() {
@@ -226,6 +229,7 @@ async fn isolates_failures_within_batch() {
         };
         assert_eq!((status, code.as_str()), expected, "{n}");
     }
+
     // An account locked by a long transaction.
     admin.batch_execute("BEGIN").await.unwrap();
     admin
@@ -235,6 +239,7 @@ async fn isolates_failures_within_batch() {
         )
         .await
         .unwrap();
+
     let transfers = [
         item("h1", &a, &b, 1),
         item("h2", &held, &b, 1),
@@ -249,12 +254,14 @@ async fn isolates_failures_within_batch() {
             (201, String::new())
         ]
     );
+
     admin.batch_execute("COMMIT").await.unwrap();
     let response = bulk(&world, &a, &transfers).await;
     assert_eq!(
         briefs(&response),
         [201, 201, 201].map(|status| (status, String::new()))
     );
+
     invariants::audit(&world).await;
 }
 
@@ -279,6 +286,7 @@ async fn send(
         .send()
         .await
         .unwrap();
+
     let replayed = response.headers().contains_key("idempotency-replayed");
     (
         response.status().as_u16(),
@@ -290,7 +298,8 @@ async fn send(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idempotent_across_instances() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 30, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 30, 0).await;
+    let b = world.account(0, 0, 0).await;
     let unit = &world.units[0];
     let mut second = Bank::new(
         world.dir.path(),
@@ -300,20 +309,28 @@ async fn idempotent_across_instances() {
         unit.postgres.port(),
     );
     second.start().await;
+
     let http = dujiang_sdk::testing::gateway_client();
     // Send 50 transfers four times each, across both instances; funds cover 30.
-    let sent = (0..200).map(|n| {
-        let (key, bank) = (
-            format!("k{}", n % 50),
-            if n / 50 % 2 == 0 { &unit.bank } else { &second },
-        );
-        let (http, a, b) = (&http, &a, &b);
+    let sent = (0..200).map(|index| {
+        let key = format!("k{}", index % 50);
+        let bank = if index / 50 % 2 == 0 {
+            &unit.bank
+        } else {
+            &second
+        };
+        let http = &http;
+        let a = &a;
+        let b = &b;
+
         async move { (key.clone(), send(http, bank, &key, a, b).await) }
     });
+
     let mut by_key: BTreeMap<String, Vec<(u16, bool, Value)>> = BTreeMap::new();
     for (key, response) in join_all(sent).await {
         by_key.entry(key).or_default().push(response);
     }
+
     let mut succeeded = 0;
     for (key, responses) in &by_key {
         let firsts = responses
@@ -327,10 +344,13 @@ async fn idempotent_across_instances() {
                 .all(|response| response.2 == responses[0].2),
             "{key}: {responses:?}"
         );
+
         succeeded += usize::from(responses[0].0 == 201);
     }
+
     assert_eq!((by_key.len(), succeeded), (50, 30));
     assert_eq!((world.balance(&a).await, world.balance(&b).await), (0, 30));
+
     invariants::audit(&world).await;
 }
 
@@ -341,6 +361,7 @@ async fn exactly_once_despite_terminated_sessions() {
     for _ in 0..6 {
         accounts.push(world.account(0, 1_000, 0).await);
     }
+
     let admin = world.units[0].postgres.admin().await;
     let killed = async {
         for _ in 0..30 {
@@ -351,17 +372,19 @@ async fn exactly_once_despite_terminated_sessions() {
             tokio::task::yield_now().await;
         }
     };
-    let orders: Vec<(String, usize)> = (0..300).map(|n| (format!("o{n}"), n)).collect();
-    let order = |n: usize| {
+
+    let orders: Vec<(String, usize)> = (0..300).map(|index| (format!("o{index}"), index)).collect();
+    let order = |index: usize| {
         (
-            accounts[n % 6].as_str(),
-            accounts[(n + 1 + n / 6 % 4) % 6].as_str(),
+            accounts[index % 6].as_str(),
+            accounts[(index + 1 + index / 6 % 4) % 6].as_str(),
         )
     };
     let all = join_all(orders.iter().map(|(key, n)| {
         let (from, to) = order(*n);
         world.transfer_once(key, from, to, 1)
     }));
+
     let (responses, ()) = tokio::join!(all, killed);
     // Acknowledged outcomes are stable; retries resolve the others.
     for ((key, n), response) in orders.iter().zip(&responses) {
@@ -370,8 +393,10 @@ async fn exactly_once_despite_terminated_sessions() {
             [201, 429, 503, 504].contains(&response.status),
             "{response:?}"
         );
+
         let last = world.transfer(key, from, to, 1).await;
         assert_eq!(last.status, 201);
+
         if response.status == 201 {
             assert!(
                 last.replayed && last.body == response.body,
@@ -379,6 +404,7 @@ async fn exactly_once_despite_terminated_sessions() {
             );
         }
     }
+
     let audit = invariants::audit(&world).await;
     assert_eq!(audit.count("transfer", "completed"), 300);
 }
@@ -386,13 +412,16 @@ async fn exactly_once_despite_terminated_sessions() {
 #[tokio::test]
 async fn batch_responses_wait_for_durability() {
     let mut world = World::durable().await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let succeeded = world.transfer("done", &a, &b, 10).await;
     let rejected = world.transfer("rejected", &b, &a, 1_000).await;
     assert_eq!((succeeded.status, rejected.status), (201, 422));
+
     world.units[0].postgres.stop_standby();
     let admin = world.units[0].postgres.admin().await;
     let caller = world.gateway.caller();
+
     // A replayed success, a replayed rejection, a new success and a new rejection.
     let requests = [
         ("done", &a, &b, 10),
@@ -403,9 +432,11 @@ async fn batch_responses_wait_for_durability() {
     let path = |from: &str| format!("/v1/accounts/{from}/transfers");
     let sent = requests.map(|(key, from, to, minor)| {
         let body = json!({"to": to, "amount": amount(minor)}).to_string();
-        let (caller, path) = (caller.clone(), path(from));
+        let caller = caller.clone();
+        let path = path(from);
         async move { caller.call("POST", &path, Some(key), Some(body)).await }
     });
+
     let waiting =
         "SELECT FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep' LIMIT 1";
     let mut sent = std::pin::pin!(futures_util::future::select_all(
@@ -418,9 +449,11 @@ async fn batch_responses_wait_for_durability() {
         }) => {}
     }
     world.units[0].postgres.start_standby().await;
+
     let (first, _, rest) = sent.await;
     let mut responses = vec![first];
     responses.extend(join_all(rest).await);
+
     // Retry to resolve any requests that timed out.
     for (key, from, to, minor) in requests {
         let expected = if matches!(key, "rejected" | "no") {
@@ -434,14 +467,17 @@ async fn batch_responses_wait_for_durability() {
             "{key}"
         );
     }
+
     assert!(
         responses
             .iter()
             .all(|response| [201, 422, 503, 504].contains(&response.status)),
         "{responses:?}"
     );
+
     let standby = world.units[0].postgres.standby_admin().await;
     let sql = "SELECT FROM postings WHERE split_part(idempotency_key, ' ', 2) IN ('done', 'new')";
     assert_eq!(standby.query(sql, &[]).await.unwrap().len(), 2);
+
     invariants::audit(&world).await;
 }

@@ -11,7 +11,7 @@ use crate::support::{World, amount, fresh_key, wait_for};
 
 /// Returns a product code owned by the given one of two units.
 fn code_of(unit: usize) -> String {
-    let mut codes = (0..).map(|n| format!("personal-current.harvest-{n}"));
+    let mut codes = (0..).map(|index| format!("personal-current.harvest-{index}"));
     codes
         .find(|code| usize::from(slot_of(code.as_bytes()).get() >= 8_192) == unit)
         .unwrap()
@@ -158,9 +158,11 @@ async fn publishes_product_to_all_units() {
 async fn launch_requires_published_rate() {
     let world = World::new(1).await;
     world.account(0, 0, 0).await;
+
     let today = open_day(&world, 0).await;
     let mut document = product("0.5%");
     document["kind"]["interest"]["rate"] = json!({"single": {"posted": {"name": "harvest"}}});
+
     let path = "/v1/products/company-current.harvest";
     assert_eq!(
         world
@@ -169,6 +171,7 @@ async fn launch_requires_published_rate() {
             .status,
         201
     );
+
     let launch = async || {
         world
             .post(
@@ -179,6 +182,7 @@ async fn launch_requires_published_rate() {
             .await
     };
     assert_eq!(launch().await.brief(), (422, "rate.unknown"));
+
     let publish = async |from: Date, rate: &str| {
         world
             .post(
@@ -204,6 +208,7 @@ async fn launch_requires_published_rate() {
         world.get("/v1/rates/harvest").await.body[1]["rate"],
         json!("0.5%")
     );
+
     // An existing rate may already have been applied today, so it can only change from tomorrow.
     for (from, status) in [(today, 422), (today + 1.day(), 201)] {
         let rate = json!({"from": from, "rate": "0.4%"});
@@ -216,6 +221,7 @@ async fn launch_requires_published_rate() {
             "{from}"
         );
     }
+
     assert_eq!(launch().await.status, 201);
     let unknown = world
         .post(
@@ -233,7 +239,7 @@ async fn launch_requires_published_rate() {
 
 /// Returns a rate name owned by the first of two units.
 fn rate_of_first() -> String {
-    let mut names = (0..).map(|n| format!("harvest_{n}"));
+    let mut names = (0..).map(|index| format!("harvest_{index}"));
     names
         .find(|name| slot_of(name.as_bytes()).get() < 8_192)
         .unwrap()
@@ -283,7 +289,8 @@ async fn rates_converge_despite_reordering() {
     let world = World::new(2).await;
     world.account(0, 0, 0).await;
     world.account(1, 0, 0).await;
-    let (rate, today) = (rate_of_first(), open_day(&world, 0).await);
+    let rate = rate_of_first();
+    let today = open_day(&world, 0).await;
     let [local, remote] = [
         world.units[0].postgres.admin().await,
         world.units[1].postgres.admin().await,
@@ -355,7 +362,8 @@ async fn publishes_future_dated_tables() {
         (sent.body == json!({"items": 1, "units": 1})).then_some(())
     })
     .await;
-    let (today, first) = (open_day(&world, 0).await, world.get(path).await);
+    let today = open_day(&world, 0).await;
+    let first = world.get(path).await;
     assert_eq!(
         first.body.as_array().map(Vec::len),
         Some(1),
@@ -409,7 +417,8 @@ async fn new_unit_receives_current_and_future_rates() {
     let world = World::new(2).await;
     world.account(0, 0, 0).await;
     let saver = world.account(1, 1_000_000, 0).await;
-    let (rate, today) = (rate_of_first(), open_day(&world, 0).await);
+    let rate = rate_of_first();
+    let today = open_day(&world, 0).await;
     for (days, value) in [(0_i32, "1%"), (2, "2%"), (4, "3%"), (9, "4%")] {
         publish_rate(&world, &rate, today + days.days(), value).await;
     }
@@ -423,7 +432,7 @@ async fn new_unit_receives_current_and_future_rates() {
     republish(&world, &rate).await;
 
     // New deposits use the rate effective on that unit's business day.
-    let mut codes = (0..).map(|n| format!("personal-term.harvest-{n}"));
+    let mut codes = (0..).map(|index| format!("personal-term.harvest-{index}"));
     let code = codes
         .find(|code| slot_of(code.as_bytes()).get() < 8_192)
         .unwrap();
@@ -456,6 +465,7 @@ async fn new_unit_receives_current_and_future_rates() {
                     body,
                 )
                 .await;
+
             (opened.status == 201).then(|| opened.body["term"]["rate"].as_str().unwrap().to_owned())
         })
         .await
@@ -490,6 +500,7 @@ async fn open(world: &World, unit: usize, code: &str) -> crate::support::ApiResp
         (response.status == 201).then_some(())
     })
     .await;
+
     world
         .post(
             &format!("{path}/accounts"),

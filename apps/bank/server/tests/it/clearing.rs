@@ -25,10 +25,8 @@ async fn pay(
 #[tokio::test]
 async fn payments_complete_exactly_once() {
     let mut world = World::with_clearing().await;
-    let (a, b) = (
-        world.account(0, 10_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 10_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let missing = world.gateway.missing_account_of("unit-1");
     let key = fresh_key();
     let sent = pay(&world, &key, &a, "6222-0", 1_000).await;
@@ -119,6 +117,7 @@ async fn batched_payments_fail_independently() {
             .post(&format!("/v1/accounts/{a}/payments"), &fresh_key(), body)
             .await;
         assert_eq!(sent.status, 202, "{sent:?}");
+
         let posting: Uuid = sent.text("posting").parse().unwrap();
         wait_for("it was sent", || async {
             let sql = "SELECT FROM payments_out WHERE posting = $1 AND attempts > 0";
@@ -138,7 +137,8 @@ async fn batched_payments_fail_independently() {
             .await;
     }
 
-    let (nameless, other) = (unanswered().await, unanswered().await);
+    let nameless = unanswered().await;
+    let other = unanswered().await;
     let forget = "UPDATE payments_out SET creditor = '' WHERE posting = $1";
     admin.execute(forget, &[&nameless]).await.unwrap();
     admin.batch_execute(send_together).await.unwrap();

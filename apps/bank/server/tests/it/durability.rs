@@ -31,6 +31,7 @@ async fn interrupt_commit(
             .await
             .unwrap();
     };
+
     let (response, ()) = tokio::join!(world.transfer_once(key, from, to, 10), cut);
     response
 }
@@ -38,7 +39,8 @@ async fn interrupt_commit(
 /// An interrupted wait leaves a local commit. A retry must not report it until it is durable.
 async fn check_local_commit_unacknowledged(how: &str) {
     let mut world = World::durable().await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let key = fresh_key();
     world.units[0].postgres.stop_standby();
     let first = interrupt_commit(&world, &key, &a, &b, how).await;
@@ -92,9 +94,11 @@ async fn cancelled_commit_is_unacknowledged() {
 #[tokio::test]
 async fn overridden_sync_set_blocks_acks() {
     let mut world = World::durable().await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let admin = world.units[0].postgres.admin().await;
     world.units[0].postgres.stop_standby();
+
     let key = fresh_key();
     let (released, ()) = tokio::join!(world.transfer_once(&key, &a, &b, 10), async {
         wait_for("the commit waits", || async {
@@ -110,8 +114,10 @@ async fn overridden_sync_set_blocks_acks() {
             .await
             .unwrap();
     });
+
     // The commit that was waiting may have been the bank's background work; the transfer is then rejected.
     assert!([503, 504].contains(&released.status), "{released:?}");
+
     for key in [key, fresh_key()] {
         assert_eq!(
             world.transfer_once(&key, &a, &b, 10).await.brief(),
@@ -128,18 +134,23 @@ async fn terminated_commit_is_unacknowledged() {
 #[tokio::test]
 async fn missing_standby_blocks_acks() {
     let mut world = World::durable().await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     world.units[0].postgres.stop_standby();
+
     let key = fresh_key();
     let response = world.transfer_once(&key, &a, &b, 10).await;
     assert_eq!(response.brief(), (504, "outcome.unknown"), "{response:?}");
+
     // The first request is still in flight, so the outcome is unknown.
     let response = world.transfer_once(&key, &a, &b, 10).await;
     assert!(!response.is_outcome(), "{response:?}");
+
     // Rejections are final outcomes, so they must be durable too.
     let rejection = fresh_key();
     let response = world.transfer_once(&rejection, &b, &a, 99_999).await;
     assert!(!response.is_outcome(), "{response:?}");
+
     world.units[0].postgres.start_standby().await;
     assert_eq!(world.transfer(&key, &a, &b, 10).await.status, 201);
     assert_eq!(
@@ -147,16 +158,15 @@ async fn missing_standby_blocks_acks() {
         (422, "account.insufficient_funds")
     );
     assert_eq!(world.balance(&b).await, 10);
+
     invariants::audit(&world).await;
 }
 
 #[tokio::test]
 async fn acknowledged_commits_survive_failover() {
     let mut world = World::durable().await;
-    let (a, b) = (
-        world.account(0, 1000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let mut acknowledged = Vec::new();
     for _ in 0..20 {
         let key = fresh_key();
@@ -164,6 +174,7 @@ async fn acknowledged_commits_survive_failover() {
             acknowledged.push(key);
         }
     }
+
     world.units[0].postgres.fail_over(2).await;
     let admin = world.units[0].postgres.standby_admin().await;
     for key in acknowledged {

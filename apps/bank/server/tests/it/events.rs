@@ -15,6 +15,7 @@ async fn follow(gateway: &Caller, account: &str, last: impl Fn() -> Option<Strin
             .map_or("0", |event| event["id"].as_str().unwrap());
         let path = format!("/v1/accounts/{account}/events?limit=7&wait_ms=200&after={after}");
         let response = gateway.call("GET", &path, None, None).await;
+
         // The bank may be down at the moment.
         let page = if response.status == 200 {
             response.body.as_array().unwrap().clone()
@@ -22,6 +23,7 @@ async fn follow(gateway: &Caller, account: &str, last: impl Fn() -> Option<Strin
             Vec::new()
         };
         events.extend(page);
+
         let expected = last();
         if expected.is_some_and(|expected| {
             events
@@ -41,13 +43,16 @@ async fn feed_is_complete_under_concurrency() {
         accounts.push(world.account(0, 1_000, 0).await);
     }
     let (sender, receiver) = tokio::sync::watch::channel(None::<String>);
-    let (gateway, account) = (world.gateway.caller(), accounts[0].clone());
+    let gateway = world.gateway.caller();
+    let account = accounts[0].clone();
     let reader =
         tokio::spawn(async move { follow(&gateway, &account, || receiver.borrow().clone()).await });
     for round in 0..6_usize {
-        let transfers = (0..32).map(|n| {
-            let (from, to) = (&accounts[n % 8], &accounts[(n + round + 1) % 8]);
+        let transfers = (0..32).map(|index| {
+            let from = &accounts[index % 8];
+            let to = &accounts[(index + round + 1) % 8];
             let world = &world;
+
             // Rejected transfers leave gaps in the sequence.
             async move {
                 world
@@ -55,11 +60,12 @@ async fn feed_is_complete_under_concurrency() {
                         &fresh_key(),
                         from,
                         to,
-                        if n % 9 == 0 { 1_000_000 } else { 1 },
+                        if index % 9 == 0 { 1_000_000 } else { 1 },
                     )
                     .await
             }
         });
+
         join_all(transfers).await;
         if round == 3 {
             world.units[0].bank.kill();
@@ -106,6 +112,7 @@ async fn feed_is_complete_under_concurrency() {
             (&event["specversion"], &event["source"]),
             (&json!("1.0"), &json!("/units/unit-1"))
         );
+
         let entries = event["data"]["entries"].as_array().unwrap();
         assert_eq!(
             entries
@@ -120,7 +127,8 @@ async fn feed_is_complete_under_concurrency() {
 #[tokio::test]
 async fn events_are_immutable_and_expire() {
     let world = World::new(2).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(1, 0, 0).await;
     let sent = world
         .transfer(&fresh_key(), &a, &b, 30)
         .await
@@ -181,10 +189,8 @@ async fn events_are_immutable_and_expire() {
 #[tokio::test]
 async fn publishes_hold_and_state_events_once() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let post = async |path: &str, body: Value| {
         let sender = world
             .post(&format!("/v1/accounts/{a}/{path}"), &fresh_key(), body)
@@ -192,6 +198,7 @@ async fn publishes_hold_and_state_events_once() {
         assert_eq!(sender.status, 201, "{sender:?}");
         sender
     };
+
     let mut holds = Vec::new();
     for minor in [100, 200] {
         holds.push(
@@ -200,6 +207,7 @@ async fn publishes_hold_and_state_events_once() {
                 .text("hold"),
         );
     }
+
     let paid = post(
         &format!("holds/{}/capture", holds[0]),
         json!({"to": b, "amount": amount(60)}),
@@ -213,6 +221,7 @@ async fn publishes_hold_and_state_events_once() {
     .await;
     post("blocks/1/lift", json!({"reason": "bank"})).await;
     post("state", json!({"step": "close", "to": b})).await;
+
     let feed = wait_for("the closure is published", || async {
         let response = world
             .get(&format!("/v1/accounts/{a}/events?limit=1000"))
@@ -225,6 +234,7 @@ async fn publishes_hold_and_state_events_once() {
             .then_some(events)
     })
     .await;
+
     let name = |event: &Value| {
         event["type"]
             .as_str()
@@ -241,6 +251,7 @@ async fn publishes_hold_and_state_events_once() {
         .collect();
     let hold = |which: usize, minor: i64, state: &str| json!({"hold": holds[which], "amount": amount(minor), "state": state});
     let mut captured = hold(0, 100, "captured");
+
     captured["capture"] = paid.body["posting"].clone();
     let changed = |action: &str, state: &str, record: i64| json!({"action": action, "state": state, "record": record});
     let expected = [
@@ -257,6 +268,7 @@ async fn publishes_hold_and_state_events_once() {
         of_a[1..],
         expected.map(|(name, data)| (name.to_owned(), data))
     );
+
     let numbers: Vec<i64> = feed
         .iter()
         .map(|event| event["id"].as_str().unwrap().parse().unwrap())

@@ -22,6 +22,7 @@ pub(crate) async fn open_sibling(world: &World, account: &str, request: Value) -
         )
         .await;
     assert_eq!(opened.status, 201, "{opened:?}");
+
     opened.text("account")
 }
 
@@ -138,10 +139,8 @@ async fn exchanges_at_effective_rate_in_all_units() {
 
         let second = open_sibling(&world, yuan, json!({"currency": "CNY"})).await;
         let euros = open_sibling(&world, yuan, json!({"currency": "EUR"})).await;
-        let (stranger, remote) = (
-            world.account(unit, 0, 0).await,
-            world.account(1 - unit, 0, 0).await,
-        );
+        let stranger = world.account(unit, 0, 0).await;
+        let remote = world.account(1 - unit, 0, 0).await;
         for (to, given, rejected) in [
             (&second, amount(1), (409, "operation.rejected")),
             (&euros, amount(1), (422, "rate.unknown")),

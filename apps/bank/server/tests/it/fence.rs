@@ -9,7 +9,8 @@ use crate::support::{World, amount, fresh_key, invariants, tokens, wait_for};
 #[tokio::test]
 async fn rejects_wrong_epoch() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let key = fresh_key();
     for epoch in [0, 2, 9_000] {
         world.gateway.set_epoch("unit-1", epoch);
@@ -18,16 +19,20 @@ async fn rejects_wrong_epoch() {
             (503, "unit.moved"),
             "{epoch}"
         );
+
         let read = world
             .gateway
             .call("GET", &format!("/v1/accounts/{a}"), None, None)
             .await;
         assert_eq!(read.brief(), (503, "unit.moved"), "{epoch}");
     }
+
     // A fenced request does not consume its idempotency key.
     world.gateway.set_epoch("unit-1", 1);
+
     let result = world.transfer_once(&key, &a, &b, 10).await;
     assert!(result.status == 201 && !result.replayed);
+
     // After the epoch increases, even replays are rejected under the old one.
     let admin = world.units[0].postgres.admin().await;
     admin
@@ -38,8 +43,10 @@ async fn rejects_wrong_epoch() {
         world.transfer_once(&key, &a, &b, 10).await.brief(),
         (503, "unit.moved")
     );
+
     world.gateway.set_epoch("unit-1", 2);
     assert!(world.transfer_once(&key, &a, &b, 10).await.replayed);
+
     invariants::audit(&world).await;
 }
 
@@ -67,10 +74,12 @@ async fn rejects_wrong_unit_or_slot() {
                 .unwrap()
         }
     };
+
     assert_eq!(get("unit-1", a.clone()).await["account"], a);
     assert_eq!(get("unit-9", a.clone()).await["code"], "unit.moved");
     assert_eq!(get("Unit 1", a.clone()).await["code"], "request.invalid");
     assert_eq!(get("unit-1", stranger.clone()).await["code"], "unit.moved");
+
     // A slot mismatch reloads the units file.
     site.bank
         .write_units("0-16383", &world.gateway.mesh(), site.postgres.port());
@@ -89,12 +98,15 @@ async fn rejects_non_durable_session() {
         .batch_execute("ALTER ROLE app SET synchronous_commit = local")
         .await
         .unwrap();
+
     let ended = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'";
     admin.batch_execute(ended).await.unwrap();
+
     let body = json!({"amount": amount(1)});
     let path = format!("/v1/accounts/{a}/deposits");
     let rejected = world.post_once(&path, &fresh_key(), body.clone()).await;
     assert_eq!(rejected.brief(), (500, "internal"));
+
     admin
         .batch_execute("ALTER ROLE app RESET synchronous_commit")
         .await
@@ -106,10 +118,8 @@ async fn rejects_non_durable_session() {
 #[tokio::test]
 async fn pool_recovers_immediately() {
     let mut world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 10_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 10_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     // Fill the pool.
     let many = || {
         futures_util::future::join_all(
@@ -151,31 +161,34 @@ async fn pool_recovers_immediately() {
 #[tokio::test]
 async fn follows_failover() {
     let mut world = World::durable().await;
-    let (a, b) = (
-        world.account(0, 1000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let key = fresh_key();
     let first = world.transfer(&key, &a, &b, 10).await;
+
     // Point this instance at the standby, in place of the other data center's instance.
     let standby_port = world.units[0].postgres.standby_port();
     let gateway = world.gateway.mesh();
     world.units[0]
         .bank
         .write_units("0-16383", &gateway, standby_port);
+
     let rejected = wait_for("the standby is asked", || async {
         let response = world.transfer_once(&fresh_key(), &a, &b, 10).await;
         (response.status == 503).then_some(response)
     })
     .await;
+
     // The fence rejects requests on a standby.
     assert_eq!(rejected.code(), "unit.moved");
+
     world.units[0].postgres.fail_over(2).await;
     assert_eq!(
         world.transfer_once(&fresh_key(), &a, &b, 10).await.code(),
         "unit.moved",
         "the old epoch"
     );
+
     world.gateway.set_epoch("unit-1", 2);
     let retry = world.transfer(&key, &a, &b, 10).await;
     assert!(retry.replayed && retry.body == first.body, "{retry:?}");
@@ -185,11 +198,10 @@ async fn follows_failover() {
 #[tokio::test]
 async fn times_out_on_frozen_database() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1000, 0).await;
+    let b = world.account(0, 0, 0).await;
     world.units[0].postgres.freeze();
+
     let key = fresh_key();
     let response = tokio::time::timeout(
         Duration::from_secs(40),
@@ -197,8 +209,10 @@ async fn times_out_on_frozen_database() {
     )
     .await;
     world.units[0].postgres.thaw();
+
     let response = response.expect("the request times out");
     assert_eq!(response.status, 503, "COMMIT was not sent: {response:?}");
+
     let after = world.transfer(&key, &a, &b, 1).await;
     assert!(after.status == 201 && !after.replayed);
     assert_eq!(world.balance(&b).await, 1);
@@ -207,10 +221,8 @@ async fn times_out_on_frozen_database() {
 #[tokio::test]
 async fn retries_deadlocks_and_bounds_lock_waits() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let admin = world.units[0].postgres.admin().await;
     let lock = "SELECT FROM accounts WHERE account = $1 FOR UPDATE";
     let (first, second) = if a < b { (&a, &b) } else { (&b, &a) };
@@ -231,6 +243,7 @@ async fn retries_deadlocks_and_bounds_lock_waits() {
             (!watcher.query(sql, &[]).await.unwrap().is_empty()).then_some(())
         })
         .await;
+
         // The transfer detects the deadlock and is retried.
         admin.query(lock, &[first]).await.unwrap();
         admin.batch_execute("COMMIT").await.unwrap();

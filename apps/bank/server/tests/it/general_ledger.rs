@@ -48,10 +48,8 @@ async fn open_elsewhere(admin: &Client, account: &str) -> String {
 #[tokio::test]
 async fn balances_intraday_and_settles_members() {
     let world = World::new(2).await;
-    let (a, remote) = (
-        world.account(0, 1_000, 0).await,
-        world.account(1, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let remote = world.account(1, 0, 0).await;
     let admin = world.units[0].postgres.admin().await;
     let b = open_elsewhere(&admin, &a).await;
     assert_eq!(world.transfer(&fresh_key(), &a, &b, 300).await.status, 201);
@@ -61,10 +59,8 @@ async fn balances_intraday_and_settles_members() {
         .text("posting");
     world.await_state(&a, &sent, "completed").await;
 
-    let (local, there) = (
-        trial(&world, "unit-1", "").await,
-        trial(&world, "unit-2", "").await,
-    );
+    let local = trial(&world, "unit-1", "").await;
+    let there = trial(&world, "unit-2", "").await;
     for trial in [&local, &there] {
         let ledgers = trial["ledgers"].as_array().unwrap();
         assert!(
@@ -145,11 +141,9 @@ const BATCH_ENTRIES: i64 = 25;
 
 /// Sends concurrent transfers around a ring of accounts.
 async fn ring_transfers(world: &World, accounts: &[String]) {
-    let transfers = (0..60).map(|n| async move {
-        let (from, to) = (
-            &accounts[n % accounts.len()],
-            &accounts[(n + 1) % accounts.len()],
-        );
+    let transfers = (0..60).map(|index| async move {
+        let from = &accounts[index % accounts.len()];
+        let to = &accounts[(index + 1) % accounts.len()];
         assert_eq!(world.transfer(&fresh_key(), from, to, 1).await.status, 201);
     });
     join_all(transfers).await;
@@ -168,6 +162,7 @@ async fn verified_trial(world: &World, admin: &Client) -> Value {
         SET LOCAL session_replication_role = replica; UPDATE entries SET default_gl = NULL; COMMIT";
     admin.batch_execute(without).await.unwrap();
     assert_eq!(aggregated, trial(world, "unit-1", "").await);
+
     let with = format!(
         "BEGIN; UPDATE business_day SET aggregated_through = {watermark};
         INSERT INTO gl_aggregates TABLE saved; DROP TABLE saved; COMMIT"

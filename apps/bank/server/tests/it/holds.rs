@@ -40,11 +40,9 @@ async fn hold_summary(world: &World, account: &str) -> (i64, i64, i64, usize) {
 #[tokio::test]
 async fn hold_ends_exactly_once() {
     let world = World::new(2).await;
-    let (a, b, remote) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-        world.account(1, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let b = world.account(0, 0, 0).await;
+    let remote = world.account(1, 0, 0).await;
     let held = hold(&world, &a, 600, 3_600).await;
     assert_eq!(
         (held.status, held.text("state"), held.text("text")),
@@ -68,7 +66,8 @@ async fn hold_ends_exactly_once() {
         end(&world, &a, &id, "capture", more).await.brief(),
         (422, "money.amount_invalid")
     );
-    let (key, path) = (fresh_key(), format!("/v1/accounts/{a}/holds/{id}/capture"));
+    let key = fresh_key();
+    let path = format!("/v1/accounts/{a}/holds/{id}/capture");
     let body = json!({"to": b, "amount": amount(250)});
     let paid = world.post(&path, &key, body.clone()).await;
     assert_eq!(
@@ -174,20 +173,22 @@ async fn hold_ends_exactly_once() {
 #[tokio::test]
 async fn concurrent_holds_never_overdraw() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let one = async |number: usize| {
         if number.is_multiple_of(2) {
             return (world.transfer(&fresh_key(), &a, &b, 30).await.status, 0);
         }
+
         let held = hold(&world, &a, 50, 3_600).await;
         if held.status != 201 {
             return (held.status, 0);
         }
-        let (capture, release) = (json!({"to": b, "amount": amount(40)}), json!({}));
+
+        let capture = json!({"to": b, "amount": amount(40)});
+        let release = json!({});
         let id = held.text("hold");
+
         // Exactly one of a concurrent capture and release succeeds.
         let (paid, released) = tokio::join!(
             end(&world, &a, &id, "capture", capture),
@@ -198,8 +199,10 @@ async fn concurrent_holds_never_overdraw() {
             1,
             "{paid:?} {released:?}"
         );
+
         (201, if paid.status == 201 { 40 } else { 0 })
     };
+
     let result = join_all((0..40).map(one)).await;
     let transfers = result
         .iter()
@@ -217,6 +220,7 @@ async fn concurrent_holds_never_overdraw() {
         (1_000 - paid, 0, 1_000 - paid, 0)
     );
     assert_eq!(world.balance(&b).await, paid);
+
     invariants::audit(&world).await;
 }
 
@@ -224,10 +228,8 @@ async fn concurrent_holds_never_overdraw() {
 #[tokio::test]
 async fn batched_holds_share_funds_and_keys() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let path = format!("/v1/accounts/{a}/holds");
     let keys: Vec<String> = (0..20).map(|_| fresh_key()).collect();
     let place = |key| world.post(&path, key, json!({"amount": amount(100)}));
@@ -241,9 +243,12 @@ async fn batched_holds_share_funds_and_keys() {
 
     let placed: Vec<_> = responses
         .iter()
-        .filter(|it| it.status == 201 && !it.replayed)
+        .filter(|response| response.status == 201 && !response.replayed)
         .collect();
-    let ids: Vec<String> = placed.iter().map(|it| it.text("hold")).collect();
+    let ids: Vec<String> = placed
+        .iter()
+        .map(|response| response.text("hold"))
+        .collect();
     assert_eq!(
         world.get(&format!("{path}/{}", ids[0])).await.body,
         placed[0].body
@@ -266,7 +271,7 @@ async fn batched_holds_share_funds_and_keys() {
             endings
                 .iter()
                 .step_by(2)
-                .filter(|it| it.status == 201)
+                .filter(|response| response.status == 201)
                 .count(),
         )
         .unwrap();

@@ -22,7 +22,8 @@ pub(crate) fn posting_sql(account: &str, rows: &str) -> String {
 #[tokio::test]
 async fn point_in_time_balance_excludes_later_postings() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let admin = world.units[0].postgres.admin().await;
     let moment = async || -> Timestamp {
         admin
@@ -31,10 +32,13 @@ async fn point_in_time_balance_excludes_later_postings() {
             .unwrap()
             .get(0)
     };
+
     // One transaction begins first and posts last.
     admin.batch_execute("BEGIN; SELECT now()").await.unwrap();
+
     let mut moments = vec![moment().await];
     assert_eq!(world.transfer(&fresh_key(), &a, &b, 10).await.status, 201);
+
     moments.push(moment().await);
     let rows = format!("(0, 'cash', -5, 'CNY', NULL), (1, '{a}', 5, 'CNY', 95)");
     admin
@@ -42,6 +46,7 @@ async fn point_in_time_balance_excludes_later_postings() {
         .await
         .unwrap();
     moments.push(moment().await);
+
     let mut actual = Vec::new();
     for at in moments {
         let response = world
@@ -49,13 +54,15 @@ async fn point_in_time_balance_excludes_later_postings() {
             .await;
         actual.push(response.body["balance"]["minor"].as_i64());
     }
+
     assert_eq!(actual, [Some(100), Some(90), Some(95)]);
 }
 
 #[tokio::test]
 async fn schema_enforces_double_entry() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let posting = world
         .transfer(&fresh_key(), &a, &b, 10)
         .await
@@ -65,6 +72,7 @@ async fn schema_enforces_double_entry() {
     let valid = fresh(&format!(
         "(0, 'cash', -5, 'CNY', NULL), (1, '{a}', 5, 'CNY', 95)"
     ));
+
     admin.batch_execute(&valid).await.unwrap();
     let entries = "INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)";
     let day = "(SELECT day FROM business_day)";
@@ -111,18 +119,21 @@ async fn schema_enforces_double_entry() {
             SELECT '000000000000000000', customer, 'CNY', 0, 1 FROM customers LIMIT 1"
             .to_owned(),
     ];
+
     for sql in cases {
         let error = admin.batch_execute(&sql).await.expect_err(&sql);
         let state = error.code().map(SqlState::code).unwrap_or_default();
         assert_eq!(&state[..2], "23", "{sql}: {error:?}");
     }
+
     invariants::audit(&world).await;
 }
 
 #[tokio::test]
 async fn posts_on_open_day() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let admin = world.units[0].postgres.admin().await;
     let booked = async |key: &str| -> i32 {
         assert_eq!(world.transfer(key, &a, &b, 1).await.status, 201);
@@ -130,33 +141,39 @@ async fn posts_on_open_day() {
         admin.query_one(sql, &[&key]).await.unwrap().get(0)
     };
     assert_eq!(booked("today").await, 0);
+
     admin
         .batch_execute("UPDATE business_day SET day = day + 1")
         .await
         .unwrap();
     assert_eq!(booked("tomorrow").await, 0);
+
     admin
         .batch_execute("UPDATE business_day SET day = day + 400")
         .await
         .unwrap();
     assert_eq!(booked("far-ahead").await, 0);
+
     let days = "SELECT count(DISTINCT booking_day) FROM entries";
     assert_eq!(
         admin.query_one(days, &[]).await.unwrap().get::<_, i64>(0),
         3
     );
+
     invariants::audit(&world).await;
 }
 
 #[tokio::test]
 async fn cut_off_waits_for_in_flight_postings() {
     let world = World::durable().await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 0, 0).await;
     let admin = world.units[0].postgres.admin().await;
     admin
         .batch_execute("BEGIN; SELECT booking_day()")
         .await
         .unwrap();
+
     let other = world.units[0].postgres.admin().await;
     let closing = other.batch_execute("UPDATE business_day SET day = day + 1");
     let mut closing = std::pin::pin!(closing);

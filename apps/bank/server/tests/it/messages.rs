@@ -103,11 +103,10 @@ pub(crate) async fn open_day(world: &World) -> Date {
 #[tokio::test]
 async fn executes_payment_file_once() {
     let world = World::new(2).await;
-    let (payer, other) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 50, 0).await,
-    );
-    let (local, remote) = (world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let payer = world.account(0, 1_000, 0).await;
+    let other = world.account(0, 50, 0).await;
+    let local = world.account(0, 0, 0).await;
+    let remote = world.account(1, 0, 0).await;
     let missing = world.gateway.missing_account_of("unit-1");
     let day = open_day(&world).await;
     let later = future_day();
@@ -233,11 +232,10 @@ async fn executes_payment_file_once() {
 #[tokio::test]
 async fn statements_of_closed_days_add_up() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     assert_eq!(world.transfer(&fresh_key(), &a, &b, 300).await.status, 201);
+
     let rate = json!({"buying": "7.1", "selling": "7.2"});
     assert_eq!(
         world
@@ -246,6 +244,7 @@ async fn statements_of_closed_days_add_up() {
             .status,
         201
     );
+
     let dollars = open_sibling(&world, &a, json!({"currency": "USD"})).await;
     let body = json!({"to": dollars, "amount": amount(72)});
     assert_eq!(
@@ -255,6 +254,7 @@ async fn statements_of_closed_days_add_up() {
             .status,
         201
     );
+
     let day = open_day(&world).await;
     let path = |account: &str, day: Date| format!("/v1/accounts/{account}/camt.053/{day}");
     assert_eq!(
@@ -262,6 +262,7 @@ async fn statements_of_closed_days_add_up() {
         (409, "day.rejected"),
         "not closed yet"
     );
+
     let cut_off = format!("/v1/accounts/{a}/business-day/cut-off");
     let taken = world
         .post(&cut_off, &fresh_key(), json!({"day": day}))
@@ -272,6 +273,7 @@ async fn statements_of_closed_days_add_up() {
         201,
         "it counts for the next day"
     );
+
     wait_for("the day is closed", || async {
         let seen = world.get(&format!("/v1/accounts/{a}/business-day")).await;
         (seen.body["closed"] == json!(day)).then_some(())
@@ -284,6 +286,7 @@ async fn statements_of_closed_days_add_up() {
     ] {
         let (status, response) = world.gateway.document(&path(account, day), None).await;
         assert_eq!(status, 200, "{}", String::from_utf8_lossy(&response));
+
         let statement = camt053::read(&response).unwrap().statements.remove(0);
         let entries: Vec<i64> = statement
             .entries
@@ -294,6 +297,7 @@ async fn statements_of_closed_days_add_up() {
         assert_eq!(statement.opening.amount.minor, 0);
         assert_eq!(statement.closing.amount.minor, amounts.iter().sum::<i64>());
         assert_eq!(statement.account.id.number(), account);
+
         let exchanges = statement
             .entries
             .iter()
@@ -310,6 +314,7 @@ async fn statements_of_closed_days_add_up() {
             }
         );
     }
+
     let missing = world.gateway.missing_account_of("unit-1");
     assert_eq!(
         world.get(&path(&missing, day)).await.brief(),
@@ -319,6 +324,7 @@ async fn statements_of_closed_days_add_up() {
         world.get(&path(&a, day.yesterday().unwrap())).await.brief(),
         (409, "day.rejected")
     );
+
     let malformed = format!("/v1/accounts/{a}/camt.053/yesterday");
     assert_eq!(
         world.get(&malformed).await.brief(),

@@ -86,8 +86,10 @@ async fn put_approved(
     })
     .await;
     assert_eq!(pending.status, 202, "{pending:?}");
+
     let result = approve(world, checker, &pending).await;
     assert_eq!(result.status, 201, "{result:?}");
+
     result.body["response"].clone()
 }
 
@@ -129,6 +131,7 @@ pub(crate) async fn staff(world: &World) {
             "the first one is of the centre's head office"
         );
     }
+
     for name in ["gu", "shen"] {
         let path = format!("/v1/members/0000/officers/{name}");
         let entered = world
@@ -136,9 +139,11 @@ pub(crate) async fn staff(world: &World) {
             .await;
         assert_eq!(entered.status, 201, "{entered:?}");
     }
+
     for name in ["sun", "zhou"] {
         register(world, ["gu", "shen"], "0001", name, "head_office").await;
     }
+
     let rule = |business: &str| {
         json!({"business": business, "channel": "counter", "currency": "CNY", "exempt_daily_minor": 30_000, "tiers": [
             {"up_to_minor": 10_000, "maker": "teller", "exempt_role": "teller", "checker": "senior_teller"},
@@ -153,6 +158,7 @@ pub(crate) async fn staff(world: &World) {
         "credit",
         "voucher",
     ];
+
     let rules: Vec<_> = businesses.map(rule).into();
     let limits = json!({"rules": rules});
     assert_eq!(
@@ -165,6 +171,7 @@ pub(crate) async fn staff(world: &World) {
         .await,
         limits
     );
+
     for (name, role) in [
         ("li", "teller"),
         ("wu", "teller"),
@@ -177,10 +184,8 @@ pub(crate) async fn staff(world: &World) {
 #[tokio::test]
 async fn over_limit_order_requires_approval() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1_000_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     staff(&world).await;
     let path = format!("/v1/accounts/{a}/transfers");
     let pay = |minor: i64| json!({"to": b, "amount": amount(minor)});
@@ -305,6 +310,7 @@ async fn officers_and_limits_apply_in_every_unit() {
     ];
     let block = json!({"scope": "debits", "reason": "bank", "note": "looked into"});
     let customer = world.owner(&accounts[0]).await;
+
     // The units share no data center.
     world.units[0].bank.add_remote_unit("unit-2", 8192);
     world.units[1].bank.add_remote_unit("unit-1", 0);
@@ -312,6 +318,7 @@ async fn officers_and_limits_apply_in_every_unit() {
         unit.bank.stop().await;
         unit.bank.start().await;
     }
+
     staff(&world).await;
     for account in &accounts {
         let path = format!("/v1/accounts/{account}/blocks");
@@ -320,6 +327,7 @@ async fn officers_and_limits_apply_in_every_unit() {
             world.post_as(&customer, &path, block.clone()).await.brief(),
             (403, "identity.forbidden")
         );
+
         // Limits replicate asynchronously.
         let by_li = wait_for("the unit knows the limits", || async {
             let placed = post(&world, "li", &path, block.clone()).await;
@@ -327,6 +335,7 @@ async fn officers_and_limits_apply_in_every_unit() {
         })
         .await;
         assert_eq!(by_li.text("placed_by"), "li");
+
         for (path, body) in [
             (
                 format!("/v1/accounts/{account}/state"),
@@ -353,16 +362,19 @@ async fn officers_and_limits_apply_in_every_unit() {
             );
         }
     }
+
     // Catalog changes need a maker and a checker from the centre's head office.
     let rate = json!({"from": "2099-01-01", "rate": "1%"});
     let denied = world
         .post_as(&customer, "/v1/rates/current", rate.clone())
         .await;
     assert_eq!(denied.brief(), (403, "identity.forbidden"));
+
     for officer in ["wang", "sun"] {
         let rejected = post(&world, officer, "/v1/rates/current", rate.clone()).await;
         assert_eq!(rejected.brief(), (403, "identity.forbidden"), "{officer}");
     }
+
     let pending = wait_for("the unit knows the centre's officers", || async {
         let pending = post(&world, "gu", "/v1/rates/current", rate.clone()).await;
         (pending.status == 202).then_some(pending)
@@ -370,6 +382,7 @@ async fn officers_and_limits_apply_in_every_unit() {
     .await;
     let result = approve(&world, "shen", &pending).await;
     assert_eq!(result.body["response"]["rate"], "1%", "{result:?}");
+
     // The cut-off needs one officer from the centre's head office.
     let day = world
         .get(&format!("/v1/accounts/{}/business-day", accounts[0]))
@@ -391,15 +404,18 @@ async fn officers_and_limits_apply_in_every_unit() {
             .brief(),
         (403, "identity.forbidden")
     );
+
     let taken = wait_for("the unit knows the centre's officers", || async {
         let taken = post(&world, "gu", &path, json!({"day": day})).await;
         (taken.status != 403).then_some(taken)
     })
     .await;
     assert_eq!((taken.status, &taken.body["day"]), (201, &day), "{taken:?}");
+
     // Registering an officer needs a maker and a checker from that member.
     let pending = put_officer(&world, "sun", "qian", "teller").await;
     assert_eq!(pending.status, 202, "{pending:?}");
+
     let same = put_officer(&world, "sun", "li", "head_office").await;
     assert_eq!(same.status, 202, "a promotion requires approval: {same:?}");
 }
@@ -414,6 +430,7 @@ async fn republishes_officers_to_new_unit() {
         (1, 0)
     };
     world.account(home, 0, 0).await;
+
     let path = format!("/v1/accounts/{}", world.account(later, 0, 0).await);
     let gu = officer_from_row("gu", "head_office");
     assert_eq!(
@@ -428,6 +445,7 @@ async fn republishes_officers_to_new_unit() {
         403,
         "not replicated yet"
     );
+
     let (unit, slot) = [("unit-1", 0), ("unit-2", 8_192)][later];
     world.units[home].bank.add_remote_unit(unit, slot);
     wait_for("the other unit is known", || async {
@@ -611,7 +629,8 @@ async fn enforces_member_onboarding() {
             .brief(),
         (404, "resource.not_found")
     );
-    let (path, name) = ("/v1/members/x9", json!({"name": "Ninth credit union"}));
+    let path = "/v1/members/x9";
+    let name = json!({"name": "Ninth credit union"});
     assert_eq!(
         world
             .send(&customer, "PUT", path, &fresh_key(), name.clone())
@@ -644,10 +663,8 @@ async fn journal_verify_detects_tampering() {
             .unwrap()
             .contains("no records")
     );
-    let (a, b) = (
-        world.account(0, 100_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 100_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     staff(&world).await;
     let path = format!("/v1/accounts/{a}/transfers");
     for minor in [1, 2] {

@@ -56,8 +56,10 @@ async fn conforms_under_fuzzing() {
             .status,
         201
     );
+
     let file = world.dir.path().join("schemathesis.toml");
     std::fs::write(&file, settings(&accounts, &customer)).unwrap();
+
     let mut command = Command::new(tool("schemathesis"));
     command
         .current_dir(world.dir.path())
@@ -81,8 +83,10 @@ async fn conforms_under_fuzzing() {
         "--header",
         &format!("Authorization: Bearer {}", *tokens::DEFAULT),
     ]);
+
     // One worker: Python 3.11 crashes when Schemathesis parses source from two threads.
     command.args(["--no-shrink", "--workers", "1", "--checks", CHECKS]);
+
     let run = tokio::task::spawn_blocking(move || command.output());
     let run = run
         .await
@@ -102,9 +106,11 @@ fn document_is_valid() {
         document["components"]["securitySchemes"]["bearer"]["scheme"],
         "bearer"
     );
+
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("openapi.json");
     std::fs::write(&file, document.to_string()).unwrap();
+
     let run = Command::new(tool("openapi-spec-validator"))
         .arg(file)
         .output()

@@ -36,6 +36,7 @@ async fn create_customer(world: &World, name: &str) -> String {
         (response.status == 201).then_some(())
     })
     .await;
+
     customer
 }
 
@@ -58,10 +59,8 @@ async fn open(world: &World, customer: &str) -> ApiResponse {
 #[tokio::test]
 async fn validates_and_masks_unique_documents() {
     let mut world = World::new(1).await;
-    let (wang, other) = (
-        create_customer(&world, "王小丫").await,
-        create_customer(&world, "Other").await,
-    );
+    let wang = create_customer(&world, "王小丫").await;
+    let other = create_customer(&world, "Other").await;
     let account = open(&world, &wang).await.text("account");
     assert_eq!(
         world.get(&format!("/v1/customers/{wang}")).await.body["party"],
@@ -209,10 +208,8 @@ async fn expired_kyc_blocks_debits_until_renewed() {
     };
     let first = date(2026, 3, 2);
     set_day(first).await;
-    let (account, other) = (
-        open(&world, &wang).await.text("account"),
-        world.account(0, 0, 0).await,
-    );
+    let account = open(&world, &wang).await.text("account");
+    let other = world.account(0, 0, 0).await;
     let deposits = format!("/v1/accounts/{account}/deposits");
     let deposit = async || {
         world
@@ -301,14 +298,10 @@ async fn expired_kyc_blocks_debits_until_renewed() {
 #[tokio::test]
 async fn concurrent_freeze_survives_first_document() {
     let world = World::new(1).await;
-    let (court, admin) = (
-        world.units[0].postgres.admin().await,
-        world.units[0].postgres.admin().await,
-    );
-    let (wang, other) = (
-        create_customer(&world, "王小丫").await,
-        world.account(0, 0, 0).await,
-    );
+    let court = world.units[0].postgres.admin().await;
+    let admin = world.units[0].postgres.admin().await;
+    let wang = create_customer(&world, "王小丫").await;
+    let other = world.account(0, 0, 0).await;
     let account = open(&world, &wang).await.text("account");
     let pay = json!({"amount": amount(1_000)});
     let paid = world
@@ -348,10 +341,8 @@ async fn concurrent_freeze_survives_first_document() {
 #[tokio::test]
 async fn companies_and_wards_require_representatives() {
     let world = World::new(1).await;
-    let (company, child) = (
-        create_customer(&world, "青神县竹编专业合作社").await,
-        create_customer(&world, "Child").await,
-    );
+    let company = create_customer(&world, "青神县竹编专业合作社").await;
+    let child = create_customer(&world, "Child").await;
     let licence = json!({"party": {"type": "company"}, "valid_from": "2020-01-01",
         "document": {"type": "credit_code", "number": "91350100M000100Y43"}});
     let view = post(&world, &company, "documents", licence).await;
@@ -459,6 +450,7 @@ async fn companies_and_wards_require_representatives() {
 async fn identity_number_is_unique_across_units() {
     let world = World::new(2).await;
     let mut outcomes = Vec::new();
+
     // Each unit is first for one number.
     for (unit, number) in [(0, 0), (1, 0), (1, 1), (0, 1)] {
         let customer = world
@@ -471,5 +463,6 @@ async fn identity_number_is_unique_across_units() {
                 .status,
         );
     }
+
     assert_eq!(outcomes, [201, 409, 201, 409]);
 }

@@ -41,6 +41,7 @@ async fn closed_entries(world: &World, account: &str, day: Date) -> Vec<Entry> {
             json!({"day": day}),
         )
         .await;
+
     let path = format!("/v1/accounts/{account}/camt.053/{day}");
     let response = wait_for("the statement", || async {
         let (status, response) = world.gateway.document(&path, None).await;
@@ -49,6 +50,7 @@ async fn closed_entries(world: &World, account: &str, day: Date) -> Vec<Entry> {
     .await;
     let statement = camt053::read(&response).unwrap().statements.remove(0);
     assert!(statement.servicer.is_some());
+
     statement.entries
 }
 
@@ -62,16 +64,16 @@ async fn await_balance(world: &World, account: &str, minor: i64) {
 #[tokio::test]
 async fn checks_agents_and_payee_names() {
     let world = World::new(2).await;
-    let (payer, local, remote) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-        world.account(1, 0, 0).await,
-    );
-    let (day, other) = (open_day(&world).await, Agent::cnaps(OTHER_BANK));
+    let payer = world.account(0, 1_000, 0).await;
+    let local = world.account(0, 0, 0).await;
+    let remote = world.account(1, 0, 0).await;
+    let day = open_day(&world).await;
+    let other = Agent::cnaps(OTHER_BANK);
     let misnamed = |number, to| Transfer {
         creditor: Party::named("Er Lang"),
         ..transfer(number, to, 1)
     };
+
     let elsewhere = Transfer {
         creditor_agent: Some(other.clone()),
         ..transfer(0, &local, 1)
@@ -84,6 +86,7 @@ async fn checks_agents_and_payee_names() {
         }),
         ..Agent::default()
     };
+
     let instructions = vec![
         Instruction {
             debtor_agent: other,
@@ -100,12 +103,13 @@ async fn checks_agents_and_payee_names() {
             vec![misnamed(2, &local), misnamed(3, &remote)],
         ),
     ];
+
     let xml = file("agents", instructions);
     let report = submit(&world, &payer, &xml).await;
     let codes: Vec<_> = report
         .instructions
         .iter()
-        .flat_map(|it| status_codes(&it.transfers))
+        .flat_map(|instruction| status_codes(&instruction.transfers))
         .collect();
     assert_eq!(
         codes,
@@ -116,17 +120,20 @@ async fn checks_agents_and_payee_names() {
             (Status::InProcess, "")
         ]
     );
+
     // The payee's unit rejects the name, and the amount returns.
     await_balance(&world, &payer, 990).await;
     assert_eq!(
         (world.balance(&local).await, world.balance(&remote).await),
         (10, 0)
     );
+
     let resent = submit(&world, &payer, &xml).await;
     assert_eq!(
         status_codes(&resent.instructions[2].transfers),
         [(Status::Rejected, "BE01"); 2]
     );
+
     invariants::audit(&world).await;
 }
 
@@ -134,10 +141,8 @@ async fn checks_agents_and_payee_names() {
 async fn executes_stored_file_once_when_due() {
     // Ahead of the calendar, so only the business day makes a transfer due.
     let mut world = World::beginning_on(1, "2099-01-05").await;
-    let (payer, payee) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let payer = world.account(0, 1_000, 0).await;
+    let payee = world.account(0, 0, 0).await;
     let tomorrow = open_day(&world).await.tomorrow().unwrap();
     let due = |number, day, minor| {
         instruction(
@@ -147,6 +152,7 @@ async fn executes_stored_file_once_when_due() {
             vec![transfer(number, &payee, minor)],
         )
     };
+
     let xml = file(
         "later",
         vec![
@@ -159,6 +165,7 @@ async fn executes_stored_file_once_when_due() {
         Some(Status::Accepted)
     );
     assert_eq!(world.balance(&payee).await, 0);
+
     let admin = world.units[0].postgres.admin().await;
     for paid in [100, 110] {
         world.units[0].bank.kill();
@@ -169,6 +176,7 @@ async fn executes_stored_file_once_when_due() {
         world.units[0].bank.start().await;
         await_balance(&world, &payee, paid).await;
     }
+
     assert_eq!(
         submit(&world, &payer, &xml).await.status,
         Some(Status::Settled)
@@ -179,11 +187,9 @@ async fn executes_stored_file_once_when_due() {
 #[tokio::test]
 async fn statements_show_parties_references_and_returns() {
     let world = World::two_units_with_clearing().await;
-    let (payer, local, remote) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-        world.account(1, 0, 0).await,
-    );
+    let payer = world.account(0, 1_000, 0).await;
+    let local = world.account(0, 0, 0).await;
+    let remote = world.account(1, 0, 0).await;
     let day = open_day(&world).await;
     let interbank = |number, to| Transfer {
         creditor_agent: Some(Agent::cnaps(OTHER_BANK)),
@@ -233,13 +239,13 @@ async fn statements_show_parties_references_and_returns() {
             Some(format!("salary-{number}")),
             "{entry:?}"
         );
-        let (from, to) = (
-            details.debtor_account.unwrap(),
-            details.creditor_account.unwrap(),
-        );
+
+        let from = details.debtor_account.unwrap();
+        let to = details.creditor_account.unwrap();
         assert_eq!((from.id.number(), to.id.number()), (&*payer, payee));
         assert!(details.debtor.unwrap().name.is_some() && details.creditor.unwrap().name.is_some());
         assert_eq!(details.remittance.lines, ["三月", "salary"]);
+
         let reason = (entry.code.subfamily == "RRTN").then(|| CodeChoice::Code("AC04".into()));
         assert_eq!(details.return_reason, reason);
     }
@@ -249,11 +255,9 @@ async fn statements_show_parties_references_and_returns() {
 #[tokio::test]
 async fn credits_incoming_payment_once() {
     let world = World::new(2).await;
-    let (payee, remote, day) = (
-        world.account(0, 0, 0).await,
-        world.account(1, 0, 0).await,
-        open_day(&world).await,
-    );
+    let payee = world.account(0, 0, 0).await;
+    let remote = world.account(1, 0, 0).await;
+    let day = open_day(&world).await;
     for (id, account, name, expected) in [
         ("first", &payee, "Li Bing", (Status::Settled, "")),
         ("first", &payee, "Li Bing", (Status::Settled, "")),
@@ -274,10 +278,12 @@ async fn credits_incoming_payment_once() {
             "{id}"
         );
     }
+
     assert_eq!(
         (world.balance(&payee).await, world.balance(&remote).await),
         (1, 0)
     );
+
     let details = closed_entries(&world, &payee, day)
         .await
         .remove(0)
@@ -297,9 +303,11 @@ async fn credits_incoming_payment_once() {
 async fn recognizes_resent_payment_by_uetr_and_rejects_future_settlement() {
     const UETR: &str = "<UETR>8a562c67-ca16-48ba-b074-65581be6f011</UETR>";
     let world = World::new(1).await;
-    let (payee, day) = (world.account(0, 0, 0).await, open_day(&world).await);
+    let payee = world.account(0, 0, 0).await;
+    let day = open_day(&world).await;
     let original = incoming_payment("T1", day, &payee, "Li Bing")
         .replace("</TxId>", &format!("</TxId>{UETR}"));
+
     for (message, expected) in [
         (original.clone(), (Status::Settled, "")),
         (

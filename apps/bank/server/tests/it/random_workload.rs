@@ -74,6 +74,7 @@ async fn client(world: &World, accounts: &[String], steps: Vec<Step>) -> usize {
                 )
             }
         };
+
         let key = fresh_key();
         let response = world.post(&path, &key, body.clone()).await;
         if response.status == 202 && response.text("kind") == "reversal" {
@@ -86,8 +87,10 @@ async fn client(world: &World, accounts: &[String], steps: Vec<Step>) -> usize {
             let expected = ["account.insufficient_funds", "posting.not_reversible"];
             assert!(expected.contains(&response.code()), "{response:?}");
         }
+
         sent.push((path, key, body, response.body));
     }
+
     writes
 }
 
@@ -103,6 +106,7 @@ async fn conserves_money() {
                 .await,
         );
     }
+
     let mut runner = TestRunner::default();
     let scripts: Vec<Vec<Step>> = (0..6)
         .map(|_| {
@@ -113,10 +117,12 @@ async fn conserves_money() {
         })
         .collect();
     println!("{scripts:?}");
+
     let clients = scripts
         .into_iter()
         .map(|steps| client(&world, &accounts, steps));
     let writes: usize = join_all(clients).await.into_iter().sum();
+
     // Wait for in-flight transfers.
     let audit = wait_for("no transfer is in flight", || async {
         let audit = invariants::audit(&world).await;
@@ -124,6 +130,7 @@ async fn conserves_money() {
         (audit.in_transit == 0 && settled).then_some(audit)
     })
     .await;
+
     // A successful recall is reversed in both units.
     let recalled = audit.count("transfer_in", "reversed");
     let internal = audit.count("transfer_in", "completed")
@@ -135,11 +142,13 @@ async fn conserves_money() {
         writes + ACCOUNTS + internal,
         "every acknowledged write is there once: {audit:?}"
     );
+
     // API balances match the ledger.
     let mut sum = 0;
     for account in &accounts {
         sum += i128::from(world.balance(account).await);
     }
+
     assert_eq!(sum, audit.customers);
     let states: BTreeMap<_, _> = audit.postings;
     assert!(states.keys().all(|(_, state)| state != "in_transit"));

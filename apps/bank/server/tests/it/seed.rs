@@ -26,19 +26,23 @@ async fn seeds_resumably_across_units() {
             Vec::<String>::new(),
             "nothing is missing"
         );
+
         seeded.push(numbers);
     }
+
     let all: HashSet<&String> = seeded.iter().flatten().chain(&before).collect();
     let opened = all.len() - before.len();
     assert!(
         (ACCOUNTS..ACCOUNTS + 3).contains(&opened),
         "{opened}: the last customer may add two accounts"
     );
+
     let audit = invariants::audit(&world).await;
     assert_eq!(audit.count("deposit", "completed"), opened);
     assert!(audit.count("transfer", "completed") > ACCOUNTS);
     assert!(audit.count("time_deposit", "completed") > ACCOUNTS / 20);
     assert!(audit.count("loan_drawn", "completed") > 0);
+
     for numbers in &seeded {
         assert_eq!(
             world
@@ -47,6 +51,7 @@ async fn seeds_resumably_across_units() {
                 .status,
             201
         );
+
         let entries = world
             .get(&format!("/v1/accounts/{}/entries", numbers[0]))
             .await;
@@ -73,7 +78,8 @@ async fn seeded_data_passes_kyc_and_audit() {
         WHERE kind = $1 AND valid_until IS NULL ORDER BY customer LIMIT 1";
     for kind in ["person", "company"] {
         let row = admin.query_one(first, &[&kind]).await.unwrap();
-        let (customer, born): (String, Option<Date>) = (row.get("customer"), row.get("birth_date"));
+        let customer: String = row.get("customer");
+        let born: Option<Date> = row.get("birth_date");
         let seen = world.get(&format!("/v1/customers/{customer}")).await;
         let party = &seen.body["party"];
         assert_eq!(
@@ -82,10 +88,12 @@ async fn seeded_data_passes_kyc_and_audit() {
             "{seen:?}"
         );
         assert_eq!(party["missing_requirements"], json!([]), "{seen:?}");
+
         let current = seen.body["accounts"][0]["account"].as_str().unwrap();
         for (from, to) in [(current, &*account), (&*account, current)] {
             assert_eq!(world.transfer(&fresh_key(), from, to, 1).await.status, 201);
         }
+
         let party = match born {
             Some(born) => json!({"type": kind, "birth_date": born}),
             None => json!({"type": kind}),

@@ -42,11 +42,9 @@ async fn state(world: &World, account: &str) -> String {
 async fn block_rejects_only_affected_transfer() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
-    let (a, b, c) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let b = world.account(0, 1_000, 0).await;
+    let c = world.account(0, 0, 0).await;
     let placed = block(
         &world,
         &a,
@@ -124,10 +122,8 @@ async fn block_rejects_only_affected_transfer() {
 #[tokio::test]
 async fn freezes_apply_until_expiry() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 1_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let today = world
         .get(&format!("/v1/accounts/{a}/business-day"))
         .await
@@ -139,8 +135,10 @@ async fn freezes_apply_until_expiry() {
         (409, "operation.rejected"),
         "it has a last day"
     );
+
     let today: Date = today.parse().unwrap();
     let tomorrow = today.tomorrow().unwrap();
+
     // Two freezes are cumulative.
     assert_eq!(
         block(&world, &a, freeze(500, &today.to_string()))
@@ -159,8 +157,10 @@ async fn freezes_apply_until_expiry() {
         (409, "account.blocked")
     );
     assert_eq!(world.transfer(&fresh_key(), &a, &b, 200).await.status, 201);
+
     let closing = step(&world, &a, json!({"step": "close", "to": b})).await;
     assert_eq!(closing.brief(), (409, "account.blocked"), "{closing:?}");
+
     // The first freeze expires at the cut-off.
     cut_off(&world, today).await;
     assert_eq!(
@@ -177,11 +177,9 @@ async fn freezes_apply_until_expiry() {
 #[tokio::test]
 async fn closure_conserves_concurrent_credits() {
     let world = World::new(1).await;
-    let (a, beneficiary, payer) = (
-        world.account(0, 500, 0).await,
-        world.account(0, 0, 0).await,
-        world.account(0, 10_000, 0).await,
-    );
+    let a = world.account(0, 500, 0).await;
+    let beneficiary = world.account(0, 0, 0).await;
+    let payer = world.account(0, 10_000, 0).await;
     let held = world
         .post(
             &format!("/v1/accounts/{a}/holds"),
@@ -217,11 +215,13 @@ async fn closure_conserves_concurrent_credits() {
             );
             return 0;
         }
+
         let paid = world.transfer(&fresh_key(), &payer, &a, 10).await;
         assert!(
             paid.status == 201 || paid.brief() == (409, "account.blocked"),
             "{paid:?}"
         );
+
         if paid.status == 201 { 10 } else { 0 }
     };
     let credited: i64 = join_all((0..60).map(one)).await.iter().sum();
@@ -256,10 +256,8 @@ async fn closure_conserves_concurrent_credits() {
 async fn closure_pays_interest_and_returns_use_suspense() {
     // Not a day of interest settlement.
     let world = World::beginning_on(2, "2025-12-18").await;
-    let (a, b) = (
-        world.account(0, 100_000_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 100_000_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     let today: Date = world
         .get(&format!("/v1/accounts/{a}/business-day"))
         .await
@@ -312,16 +310,15 @@ async fn closure_pays_interest_and_returns_use_suspense() {
 #[tokio::test]
 async fn dormancy_blocks_debits_until_reactivation() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 100, 0).await,
-        world.account(0, 100, 0).await,
-    );
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 100, 0).await;
     let fall = json!({"step": "fall_dormant"});
     assert_eq!(
         step(&world, &a, fall.clone()).await.brief(),
         (409, "operation.rejected"),
         "it was moved today"
     );
+
     let admin = world.units[0].postgres.admin().await;
     admin
         .execute(

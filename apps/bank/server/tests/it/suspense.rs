@@ -7,7 +7,8 @@ use crate::support::{World, amount, fresh_key, invariants};
 #[tokio::test]
 async fn releases_suspense_item_once() {
     let world = World::new(1).await;
-    let (a, b) = (world.account(0, 0, 0).await, world.account(0, 0, 0).await);
+    let a = world.account(0, 0, 0).await;
+    let b = world.account(0, 0, 0).await;
     let admin = world.units[0].postgres.admin().await;
     admin
         .execute("UPDATE accounts SET blocks = 2 WHERE account = $1", &[&a])
@@ -23,6 +24,7 @@ async fn releases_suspense_item_once() {
             (201, "suspended".into()),
             "{items:?}"
         );
+
         items.text("posting")
     };
     let release = async |item: &str, body: serde_json::Value| {
@@ -30,7 +32,8 @@ async fn releases_suspense_item_once() {
             .post(&format!("{path}/{item}/release"), &fresh_key(), body)
             .await
     };
-    let (first, second) = (suspend(700).await, suspend(40).await);
+    let first = suspend(700).await;
+    let second = suspend(40).await;
     let items = world.get(&path).await.body;
     assert_eq!(
         (&items[0]["item"], &items[1]["amount"]),

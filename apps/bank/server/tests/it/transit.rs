@@ -11,7 +11,8 @@ use crate::support::{World, amount, fresh_key, invariants, wait_for};
 #[tokio::test]
 async fn money_arrives_once() {
     let world = World::new(2).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(1, 0, 0).await;
     let key = fresh_key();
     let sent = world.transfer(&key, &a, &b, 30).await;
     assert_eq!(
@@ -19,6 +20,7 @@ async fn money_arrives_once() {
         (202, "in_transit".into(), "transfer_out".into())
     );
     assert_eq!(world.balance(&a).await, 70);
+
     let posting = sent.text("posting");
     let result = world.await_state(&a, &posting, "completed").await;
     assert_eq!(
@@ -26,6 +28,7 @@ async fn money_arrives_once() {
         json!({"account": "in_transit", "amount": amount(30)})
     );
     assert_eq!(world.balance(&b).await, 30);
+
     let entries = world.get(&format!("/v1/accounts/{b}/entries")).await;
     let arrived = entries.body["entries"][0]["posting"]
         .as_str()
@@ -38,9 +41,11 @@ async fn money_arrives_once() {
         (arrived.text("kind"), arrived.text("peer_posting")),
         ("transfer_in".into(), posting.clone())
     );
+
     // A replay returns the original response.
     let retry = world.transfer(&key, &a, &b, 30).await;
     assert!(retry.replayed && retry.body == sent.body && retry.status == 202);
+
     let audit = invariants::audit(&world).await;
     assert_eq!(audit.in_transit, 0);
 }
@@ -48,7 +53,8 @@ async fn money_arrives_once() {
 #[tokio::test]
 async fn recall_requires_available_funds() {
     let world = World::new(2).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(1, 0, 0).await;
     let posting = world
         .transfer(&fresh_key(), &a, &b, 30)
         .await
@@ -210,6 +216,7 @@ async fn requires_valid_message_signature() {
                 .await
         }
     };
+
     let body = message.to_string();
     for invalid in [
         "",
@@ -220,6 +227,7 @@ async fn requires_valid_message_signature() {
         let response = call(path.clone(), id.clone(), invalid.to_owned(), body.clone()).await;
         assert_eq!(response.brief(), (400, "request.invalid"), "{invalid}");
     }
+
     // A valid message with the wrong recipient or key.
     let other = world.account(1, 0, 0).await;
     let response = call(
@@ -240,6 +248,7 @@ async fn requires_valid_message_signature() {
         (world.balance(&b).await, world.balance(&other).await),
         (0, 0)
     );
+
     // A valid message is applied once.
     for replayed in [false, true, true] {
         let response = call(path.clone(), id.clone(), signature.clone(), body.clone()).await;
@@ -248,19 +257,23 @@ async fn requires_valid_message_signature() {
             (200, replayed, "applied".into())
         );
     }
+
     assert_eq!(world.balance(&b).await, 1_000_000);
 }
 
 #[tokio::test]
 async fn retries_until_receiver_recovers() {
     let mut world = World::new(2).await;
-    let (a, b) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(1, 0, 0).await;
     world.units[1].postgres.crash();
+
     let sent = world.transfer(&fresh_key(), &a, &b, 30).await;
     assert_eq!(
         sent.status, 202,
         "the payer's unit does not need the receiver's"
     );
+
     let admin = world.units[0].postgres.admin().await;
     wait_for("it was tried more than once", || async {
         let row = admin
@@ -270,6 +283,7 @@ async fn retries_until_receiver_recovers() {
         row.map(drop)
     })
     .await;
+
     let seen = world
         .get(&format!(
             "/v1/accounts/{a}/postings/{}",
@@ -281,6 +295,7 @@ async fn retries_until_receiver_recovers() {
         "in_transit",
         "the outcome is still unknown"
     );
+
     // Simulate the clock moving back an hour during backoff (not during the 25 s delivery claim).
     wait_for("the next attempt is an hour away", || async {
         let pending = "UPDATE dujiang_outbox SET next_attempt = next_attempt + interval '1 hour'
@@ -305,11 +320,13 @@ async fn sends_only_after_durable_commit() {
     let slot = a[..5].parse::<u16>().unwrap();
     let slots = format!("{slot}-{slot}");
     world.units[0].bank.write_units(&slots, &gateway, port);
+
     let elsewhere = u16::from(slot == 0);
     let elsewhere = dujiang_api::Slot::new(elsewhere).unwrap();
     let to = dujiang_bank_domain::AccountNumber::new(elsewhere, 1)
         .unwrap()
         .to_string();
+
     // The file is polled every second.
     wait_for("the units file is read", || async {
         world.units[0]
@@ -321,6 +338,7 @@ async fn sends_only_after_durable_commit() {
     })
     .await;
     world.units[0].postgres.stop_standby();
+
     let admin = world.units[0].postgres.admin().await;
     let waiting =
         "SELECT pid FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep' LIMIT 1";
@@ -338,15 +356,18 @@ async fn sends_only_after_durable_commit() {
             .await
             .unwrap();
     };
+
     let key = fresh_key();
     let (sent, ()) = tokio::join!(world.transfer_once(&key, &a, &to, 10), cut);
     assert_eq!(sent.brief(), (504, "outcome.unknown"), "{sent:?}");
+
     // The row is visible, the relay claims it, and the claim waits.
     wait_for("the claim waits", || async {
         admin.query_opt(waiting, &[]).await.unwrap().map(drop)
     })
     .await;
     assert_eq!(world.gateway.messages(), 0, "nothing was sent");
+
     world.units[0].postgres.start_standby().await;
     wait_for("it is sent", || async {
         (world.gateway.messages() > 0).then_some(())
@@ -362,6 +383,7 @@ async fn exactly_once_under_crashes_and_network_faults() {
     for number in 0..8 {
         accounts.push(world.account(number % 2, 1_000, 0).await);
     }
+
     let missing = [
         world.gateway.missing_account_of("unit-1"),
         world.gateway.missing_account_of("unit-2"),
@@ -371,6 +393,7 @@ async fn exactly_once_under_crashes_and_network_faults() {
         lose_response: 20,
         duplicate: 20,
     });
+
     let mut sent = BTreeMap::new();
     for round in 0..6_usize {
         // Every account pays into the other unit; some payees do not exist.
@@ -385,20 +408,25 @@ async fn exactly_once_under_crashes_and_network_faults() {
                 };
                 let key = fresh_key();
                 let world = &world;
+
                 async move { (from.clone(), world.transfer_once(&key, from, to, 1).await) }
             })
             .collect();
+
         for (from, response) in join_all(payments).await {
             if response.status == 202 {
                 sent.insert(response.text("posting"), from);
             }
         }
+
         let unit = &mut world.units[round % 2];
         unit.bank.kill();
         unit.bank.start().await;
+
         // Invariants also hold mid-run.
         invariants::audit(&world).await;
     }
+
     assert!(sent.len() > 48, "most were accepted: {}", sent.len());
     for (posting, from) in &sent {
         wait_for(&format!("{posting} ends"), || async {
@@ -409,6 +437,7 @@ async fn exactly_once_under_crashes_and_network_faults() {
         })
         .await;
     }
+
     let audit = invariants::audit(&world).await;
     assert_eq!(
         (audit.in_transit, audit.count("transfer_out", "in_transit")),
@@ -440,10 +469,8 @@ async fn deliver(
     key: uuid::Uuid,
     body: String,
 ) -> (u16, serde_json::Value) {
-    let (key, signature) = (
-        key.to_string(),
-        dujiang_sdk::testing::secret(world.dir.path()).sign(body.as_bytes()),
-    );
+    let key = key.to_string();
+    let signature = dujiang_sdk::testing::secret(world.dir.path()).sign(body.as_bytes());
     let headers = [
         ("idempotency-key", key.as_str()),
         ("dujiang-signature", signature.as_str()),
@@ -452,13 +479,15 @@ async fn deliver(
         .gateway
         .call_with("POST", &format!("/v1/messages/{to}"), &headers, Some(body))
         .await;
+
     (response.status, response.body)
 }
 
 #[tokio::test]
 async fn batch_decides_each_message_once() {
     let world = World::new(2).await;
-    let (other_unit, payee) = (world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let other_unit = world.account(0, 0, 0).await;
+    let payee = world.account(1, 0, 0).await;
     let [alone, new, missing, misrouted] = [(); 4].map(|()| uuid::Uuid::now_v7());
     let expired = uuid::Uuid::new_v7(uuid::Timestamp::from_unix(
         uuid::NoContext,
@@ -471,6 +500,7 @@ async fn batch_decides_each_message_once() {
             .0,
         200
     );
+
     let messages = [
         credit_message(alone, &payee, 1),
         credit_message(new, &payee, 10),
@@ -480,6 +510,7 @@ async fn batch_decides_each_message_once() {
         // The same ID with other content.
         credit_message(new, &payee, 100_000),
     ];
+
     let batch = || deliver(&world, &payee, new, format!("[{}]", messages.join(",")));
     for (status, body) in join_all([batch(), batch(), batch()]).await {
         let outcomes: Vec<_> = body
@@ -503,6 +534,7 @@ async fn batch_decides_each_message_once() {
             )
         );
     }
+
     assert_eq!(
         deliver(&world, &payee, new, messages[1].clone()).await.1["outcome"],
         "applied"
@@ -525,18 +557,18 @@ async fn batch_decides_each_message_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_backlog_rejects_only_transfers_to_its_destination() {
     let world = World::new(2).await;
-    let (payer, local, remote) = (
-        world.account(0, 1_000_000, 0).await,
-        world.account(0, 0, 0).await,
-        world.account(1, 0, 0).await,
-    );
+    let payer = world.account(0, 1_000_000, 0).await;
+    let local = world.account(0, 0, 0).await;
+    let remote = world.account(1, 0, 0).await;
     let first = fresh_key();
     assert_eq!(world.transfer(&first, &payer, &remote, 1).await.status, 202);
+
     wait_for("the first credit", || async {
         (world.balance(&remote).await == 1).then_some(())
     })
     .await;
     world.gateway.stall_messages(true);
+
     let bulk = || json!({"transfers": (0..1_000).map(|_| json!({"key": fresh_key(), "to": remote, "amount": amount(1)})).collect::<Vec<_>>()});
     let path = format!("/v1/accounts/{payer}/bulk-transfers");
     wait_for("the backlog to fill", || async {
@@ -549,6 +581,7 @@ async fn full_backlog_rejects_only_transfers_to_its_destination() {
             .then_some(())
     })
     .await;
+
     let retry = world.transfer_once(&first, &payer, &remote, 1).await;
     assert_eq!(retry.status, 429, "shedding precedes the lookup of the key");
     assert_eq!(
@@ -558,6 +591,7 @@ async fn full_backlog_rejects_only_transfers_to_its_destination() {
             .status,
         201
     );
+
     world.gateway.stall_messages(false);
     let sent = 1_000_000 - 1 - world.balance(&payer).await;
     wait_for("the backlog to drain", || async {

@@ -82,6 +82,7 @@ async fn posts_and_reverses_vouchers_once() {
     ] {
         let mut invalid = voucher(100, "660101", "100101");
         invalid[field] = value;
+
         let rejected = post(&world, "li", path, invalid).await;
         let expected = if field == "value_day" {
             (409, "day.rejected")

@@ -60,9 +60,11 @@ pub trait HttpRequest:
                 .and_then(|response| self.receipt(status, &response));
             return receipt.map_or_else(unknown, Outcome::Acknowledged);
         }
+
         let Ok(problem) = serde_json::from_slice::<Problem>(body) else {
             return unknown();
         };
+
         match problem.platform_code() {
             Some(Code::OutcomeUnknown | Code::IdempotencyInProgress | Code::Internal) => unknown(),
             // A rejected token says nothing about earlier attempts with the same key.
@@ -122,6 +124,7 @@ impl Client {
                 environment.application
             )));
         }
+
         let http = environment
             .credentials
             .http_client()?
@@ -129,7 +132,8 @@ impl Client {
             .timeout(retry.timeout);
         let http = http.redirect(reqwest::redirect::Policy::none()).build();
         Ok(Self {
-            http: http.map_err(|e| Failure::because("cannot create the HTTP client", &e))?,
+            http: http
+                .map_err(|error| Failure::because("cannot create the HTTP client", &error))?,
             environment: Arc::new(environment.clone()),
             gateways: Arc::new(Mutex::new(environment.gateways.as_slice().into())),
             permits: Arc::default(),
@@ -172,22 +176,28 @@ impl Client {
         mut gateway_index: usize,
         request: &R,
     ) -> Result<Outcome<R::Receipt>, Failure> {
-        let (mut attempt, mut backoff, mut unknown) = (1, BACKOFF_MIN, None);
+        let mut attempt = 1;
+        let mut backoff = BACKOFF_MIN;
+        let mut unknown = None;
         loop {
             let outcome = self.attempt(key, attempt, gateway_index, request).await?;
             if !outcome.is_failure() {
                 return Ok(outcome);
             }
+
             if matches!(outcome, Outcome::Unknown { .. }) {
                 // The gateway may be frozen.
                 gateway_index += 1;
                 unknown = Some(outcome.clone());
             }
+
             if attempt >= self.attempts {
                 return Ok(unknown.unwrap_or(outcome));
             }
+
             tokio::time::sleep(backoff).await;
-            (attempt, backoff) = (attempt + 1, BACKOFF_MAX.min(backoff * 2));
+            attempt = attempt + 1;
+            backoff = BACKOFF_MAX.min(backoff * 2);
         }
     }
 
@@ -226,6 +236,7 @@ impl Client {
                 .iter()
                 .find(|(_, unit)| unit.owns(slot))
         });
+
         let (unit, _) =
             owner.ok_or_else(|| Failure::failed(format!("no unit owns {}", request.path())))?;
         let sent_us = now_us();
@@ -238,17 +249,19 @@ impl Client {
             at: Timestamp::now(),
             at_us: sent_us,
         }))?;
+
         let gateways = lock(&self.gateways).clone();
-        let (mut gateway, mut skipped_gateways) = (None, Vec::new());
+        let mut gateway = None;
+        let mut skipped_gateways = Vec::new();
         let mut outcome = Outcome::Unknown {
             reason: "no gateway accepts connections".to_owned(),
         };
+
         for candidate in
             (0..gateways.len()).map(|offset| &gateways[(gateway_index + offset) % gateways.len()])
         {
-            let (lane, new) = ((unit.clone(), candidate.dc.clone()), || {
-                Arc::new(Semaphore::new(self.concurrency))
-            });
+            let lane = (unit.clone(), candidate.dc.clone());
+            let new = || Arc::new(Semaphore::new(self.concurrency));
             let permits = Arc::clone(lock(&self.permits).entry(lane).or_insert_with(new));
             let _permit = permits.acquire().await;
             match self.send(candidate, key, request).await {
@@ -263,6 +276,7 @@ impl Client {
                 }
             }
         }
+
         record(Line::Ended(Ended {
             key: key.to_owned(),
             attempt,
@@ -274,6 +288,7 @@ impl Client {
             at_us: now_us(),
             outcome: outcome.clone().erase(),
         }))?;
+
         Ok(outcome)
     }
 
@@ -293,6 +308,7 @@ impl Client {
         if let Some(body) = request.body() {
             builder = builder.json(&body);
         }
+
         let mut response = builder
             .bearer_auth(self.environment.credentials.token())
             .send()
@@ -306,6 +322,7 @@ impl Client {
                 });
             }
         }
+
         Ok(request.outcome(response.status().as_u16(), &body))
     }
 }

@@ -79,6 +79,7 @@ impl Options {
         if self.rate == 0 {
             return Err(Failure::usage("the rate must be at least 1"));
         }
+
         let journal = JournalWriter::open(&self.journal, &self.run, self.seed)?;
         Ok(
             Client::new(&self.environment, Some(Arc::new(journal)), self.retry)?
@@ -125,7 +126,10 @@ impl<R: HttpRequest> Load<R> {
             progress: Arc::default(),
         };
         let stop = CancellationToken::new();
-        let (scheduler, stopped, rate) = (worker.clone(), stop.clone(), options.rate);
+        let scheduler = worker.clone();
+        let stopped = stop.clone();
+        let rate = options.rate;
+
         let task = tokio::spawn(async move {
             scheduler.schedule(rate, &stopped).await?;
             let requests = lock(&scheduler.generator).final_requests();
@@ -134,6 +138,7 @@ impl<R: HttpRequest> Load<R> {
             }
             Ok(())
         });
+
         Self {
             worker,
             journal: options.journal.clone(),
@@ -214,6 +219,7 @@ impl<R: HttpRequest> Worker<R> {
                 lock(&self.progress).not_started += 1;
             }
         }
+
         in_flight.join_all().await.into_iter().collect()
     }
 
@@ -237,10 +243,11 @@ impl<R: HttpRequest> Worker<R> {
             Outcome::Rejected { .. } => lock(&self.progress).rejected += 1,
             Outcome::Unknown { .. } => lock(&self.progress).unknown += 1,
         }
+
         Ok(())
     }
 }
 
 fn joined(result: Result<Result<(), Failure>, JoinError>) -> Result<(), Failure> {
-    result.map_err(|e| Failure::because("a task of the load failed", &e))?
+    result.map_err(|error| Failure::because("a task of the load failed", &error))?
 }

@@ -27,6 +27,7 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
             _ => continue,
         };
         let out = payment.and_then(|payment| ledger.postings.get(&payment));
+
         if !out.is_some_and(|out| {
             (out.kind.as_str(), out.amount_minor, &out.currency)
                 == ("payment_out", posting.amount_minor, &posting.currency)
@@ -37,6 +38,7 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
             );
             violations.add(Rule::ClearingMismatch, unit, message);
         }
+
         let resolutions = resolutions.entry(payment.unwrap_or_default()).or_default();
         if settles {
             resolutions.settled += 1
@@ -44,6 +46,7 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
             resolutions.returned += 1
         }
     }
+
     // The clearing balance minus unresolved payments.
     let mut unexplained = BTreeMap::<&str, i128>::new();
     for (_, entry) in ledger
@@ -52,6 +55,7 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
     {
         *unexplained.entry(&entry.currency).or_default() += i128::from(entry.amount_minor);
     }
+
     for (id, out) in ledger
         .postings
         .iter()
@@ -66,6 +70,7 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
                 (0, 0)
             }
         };
+
         if (settled, returned) != expected {
             let message = format!(
                 "payment {id} is {}, was settled {settled} times and returned {returned} times",
@@ -73,8 +78,10 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
             );
             violations.add(Rule::ClearingMismatch, unit, message);
         }
+
         check_outcome(ledger, *id, out, violations);
     }
+
     check_incoming(ledger, violations);
     for (currency, sum) in unexplained.into_iter().filter(|(_, sum)| *sum != 0) {
         let message =
@@ -92,6 +99,7 @@ fn check_outcome(ledger: &Ledger, id: Uuid, out: &Posting, violations: &mut Viol
     if out.state == expected.state() {
         return;
     }
+
     let message = format!(
         "payment {id} has the counterparty outcome {expected:?}, but it is {}",
         out.state
@@ -120,6 +128,7 @@ fn check_incoming(ledger: &Ledger, violations: &mut Violations) {
                 .extend(ledger.postings.get(id));
         }
     }
+
     for (id, out) in ledger
         .postings
         .iter()
@@ -130,10 +139,12 @@ fn check_incoming(ledger: &Ledger, violations: &mut Violations) {
         else {
             continue;
         };
+
         // The counterparty derives its transaction ID from the posting ID.
         let back = incoming
             .remove(format!("B{}", id.simple()).as_str())
             .unwrap_or_default();
+
         // An unknown account is not credited, and a repayment can arrive before the settlement status.
         let expected = usize::from(ledger.accounts.contains_key(to) && out.state == "completed");
         let is_match =
@@ -146,6 +157,7 @@ fn check_incoming(ledger: &Ledger, violations: &mut Violations) {
             ));
         }
     }
+
     for (number, _) in incoming {
         report(format!(
             "incoming payment {number} matches no outgoing payment"

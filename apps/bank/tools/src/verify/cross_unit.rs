@@ -59,6 +59,7 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
             }
         }
     }
+
     let mut outstanding = BTreeMap::<&str, i128>::new();
     for ledger in all {
         let outgoing = ledger
@@ -73,6 +74,7 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
             check_out(ledger, *id, out, &legs, violations);
         }
     }
+
     for (peer, legs) in legs {
         for (ledger, id, _) in legs.arrived {
             let message =
@@ -80,6 +82,7 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
             violations.add(Rule::UnmatchedCredit, Some(&ledger.unit), message);
         }
     }
+
     check_in_transit(all, outstanding, violations);
 }
 
@@ -100,6 +103,7 @@ fn check_out(
         "reversed" => arrivals == 0 && legs.returned == 1,
         _ => arrivals <= 1 && legs.returned == 0 && legs.recalled == 0,
     };
+
     if !settled {
         let returned = legs.returned;
         let what = format!(
@@ -115,6 +119,7 @@ fn check_out(
             format!("transfer {id} is still in transit"),
         );
     }
+
     for (other, arrival, posting) in &legs.arrived {
         let payee = posting
             .entries
@@ -128,6 +133,7 @@ fn check_out(
                 && entry.amount_minor == out.amount_minor
                 && entry.currency == out.currency
         });
+
         if !same {
             let what = format!(
                 "transfer {id} arrived as {arrival} with another account, amount or currency"
@@ -135,6 +141,7 @@ fn check_out(
             violations.add(Rule::TransferMismatch, Some(&other.unit), what);
         }
     }
+
     let message = ledger
         .messages
         .get(&id)
@@ -171,6 +178,7 @@ fn check_in_transit(
     {
         *balance.entry(&entry.currency).or_default() += i128::from(entry.amount_minor);
     }
+
     for (currency, balance) in balance {
         let owed = outstanding.remove(currency).unwrap_or_default();
         if balance != owed {
@@ -180,6 +188,7 @@ fn check_in_transit(
             violations.add(Rule::InTransitMismatch, None, message);
         }
     }
+
     for (currency, owed) in outstanding {
         let message = format!(
             "the in-transit balance is 0 {currency}, but outstanding transfers total {owed}"

@@ -17,6 +17,7 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
         check_balanced(ledger, *id, posting, violations);
         check_shape(ledger, *id, posting, violations);
     }
+
     check_orphans(ledger, violations);
     check_balances(ledger, violations);
     check_conserved(ledger, violations);
@@ -28,6 +29,7 @@ fn check_balanced(ledger: &Ledger, id: Uuid, posting: &Posting, violations: &mut
     for entry in &posting.entries {
         *sums.entry(&entry.currency).or_default() += i128::from(entry.amount_minor);
     }
+
     for (currency, sum) in sums.into_iter().filter(|(_, sum)| *sum != 0) {
         let message = format!("the entries of posting {id} sum to {sum} {currency}");
         violations.add(Rule::PostingUnbalanced, Some(&ledger.unit), message);
@@ -50,7 +52,7 @@ fn shape<'a>(ledger: &'a Ledger, posting: &'a Posting) -> Option<Vec<(&'a str, i
             reversed
                 .entries
                 .iter()
-                .map(|e| (e.account.as_str(), -i128::from(e.amount_minor)))
+                .map(|entry| (entry.account.as_str(), -i128::from(entry.amount_minor)))
                 .collect()
         }
         "transit_return" => {
@@ -91,12 +93,14 @@ fn check_shape(ledger: &Ledger, id: Uuid, posting: &Posting, violations: &mut Vi
     if is_system_posting(posting) || matches!(posting.kind.as_str(), "voucher" | "exchange") {
         return;
     }
+
     let mut actual: Vec<_> = posting
         .entries
         .iter()
-        .map(|e| (e.account.as_str(), i128::from(e.amount_minor)))
+        .map(|entry| (entry.account.as_str(), i128::from(entry.amount_minor)))
         .collect();
     actual.sort_unstable();
+
     let expected = shape(ledger, posting).map(|mut expected| {
         expected.sort_unstable();
         expected
@@ -108,6 +112,7 @@ fn check_shape(ledger: &Ledger, id: Uuid, posting: &Posting, violations: &mut Vi
     if expected.as_ref() == Some(&actual) && one_currency && posting.amount_minor > 0 {
         return;
     }
+
     let expected = expected.map_or_else(
         || "a known kind and a valid reference".to_owned(),
         |expected| format!("{expected:?}"),
@@ -149,6 +154,7 @@ fn check_balances(ledger: &Ledger, violations: &mut Violations) {
     for (_, entry) in ledger.entries() {
         entries.entry(&entry.account).or_default().push(entry);
     }
+
     for (number, account) in &ledger.accounts {
         let mut entries = entries.remove(number.as_str()).unwrap_or_default();
         entries.sort_unstable_by_key(|entry| entry.sequence);
@@ -173,6 +179,7 @@ fn check_account(
             mismatch.get_or_insert((entry.sequence, entry.balance_after, sum));
         }
     }
+
     if sum != i128::from(account.balance_minor) {
         let message = format!(
             "account {number} has balance {} and its entries sum to {sum}",
@@ -180,12 +187,14 @@ fn check_account(
         );
         violations.add(Rule::BalanceMismatch, Some(&ledger.unit), message);
     }
+
     if let Some((entry, recorded, sum)) = mismatch {
         let message = format!(
             "account {number} has balance {recorded:?} after entry {entry}, but its entries sum to {sum}"
         );
         violations.add(Rule::BalanceMismatch, Some(&ledger.unit), message);
     }
+
     if lowest < i128::from(account.limit_minor) {
         let message = format!(
             "account {number} was at {lowest} with a limit of {}",
@@ -201,12 +210,14 @@ fn check_conserved(ledger: &Ledger, violations: &mut Violations) {
     for account in ledger.accounts.values() {
         *sums.entry(&account.currency).or_default() += i128::from(account.balance_minor);
     }
+
     for (_, entry) in ledger
         .entries()
         .filter(|(_, entry)| is_house(&entry.account))
     {
         *sums.entry(&entry.currency).or_default() += i128::from(entry.amount_minor);
     }
+
     for (currency, sum) in sums.into_iter().filter(|(_, sum)| *sum != 0) {
         let message = format!("balances and house accounts sum to {sum} {currency}");
         violations.add(Rule::MoneyNotConserved, Some(&ledger.unit), message);
@@ -219,12 +230,14 @@ fn check_reversals(ledger: &Ledger, violations: &mut Violations) {
         let Some(reversed) = posting.reverses else {
             continue;
         };
+
         *reversals.entry(reversed).or_default() += 1;
         if !ledger.postings.contains_key(&reversed) {
             let message = format!("posting {id} reverses {reversed}, which does not exist");
             violations.add(Rule::ReversalMismatch, Some(&ledger.unit), message);
         }
     }
+
     for (id, posting) in &ledger.postings {
         let times = reversals.get(id).copied().unwrap_or_default();
         let recorded = posting.state == "reversed";

@@ -22,6 +22,7 @@ pub(super) fn merge(all: Vec<Ledger>) -> Vec<Ledger> {
             None => merged.push(ledger),
         }
     }
+
     merged
         .iter_mut()
         .filter(|ledger| ledger.family.is_some())
@@ -42,6 +43,7 @@ fn absorb(family: &mut Ledger, part: Ledger) {
             family.postings.insert(id, posting);
         }
     }
+
     for (id, message) in part.messages {
         // A message that is pending in any unit is not settled.
         if family
@@ -52,6 +54,7 @@ fn absorb(family: &mut Ledger, part: Ledger) {
             family.messages.insert(id, message);
         }
     }
+
     family.slots.extend(part.slots);
     family.customers.extend(part.customers);
     family.accounts.extend(part.accounts);
@@ -70,7 +73,7 @@ fn join_recalls(family: &mut Ledger) {
             family
                 .postings
                 .get(original)
-                .is_some_and(|it| it.kind == "transfer")
+                .is_some_and(|posting| posting.kind == "transfer")
         };
         if let Some(original) = posting.reverses.filter(is_local)
             && posting
@@ -84,11 +87,13 @@ fn join_recalls(family: &mut Ledger) {
                 .push((posting.key.is_some(), *id));
         }
     }
+
     for mut pair in halves.into_values() {
         pair.sort_unstable();
         let [(false, debit), (true, refund)] = pair[..] else {
             continue;
         };
+
         if let Some((debit, refund)) = family
             .postings
             .remove(&debit)

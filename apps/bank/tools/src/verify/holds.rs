@@ -20,6 +20,7 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
         if hold.state == "open" {
             *held.entry(&hold.account).or_default() += i128::from(hold.amount_minor);
         }
+
         if ledger
             .accounts
             .get(&hold.account)
@@ -30,12 +31,14 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
                 hold.account, hold.currency
             ));
         }
+
         if !has_valid_capture(ledger, hold) {
             report(format!(
                 "hold {id} is {} and was captured by {:?}",
                 hold.state, hold.capture
             ));
         }
+
         if let Some(other) = hold
             .capture
             .and_then(|capture| captures.insert(capture, *id))
@@ -45,6 +48,7 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
             ));
         }
     }
+
     for (number, account) in &ledger.accounts {
         let sum = held.get(number.as_str()).copied().unwrap_or_default();
         if sum != i128::from(account.held_minor) {
@@ -89,6 +93,7 @@ pub(super) fn reconcile(
             }
         }
     }
+
     for (key, operation) in &journal.operations {
         let outcome = operation.outcome();
         let violated = match &operation.request {
@@ -108,6 +113,7 @@ pub(super) fn reconcile(
             }
             _ => None,
         };
+
         if let Some(rule) = violated {
             let message = format!(
                 "{key} requested {:?} with outcome {outcome:?}",
@@ -141,11 +147,13 @@ fn check_completion(all: &[Ledger], hold: &str, outcome: &Outcome<Receipt>) -> O
     let Outcome::Acknowledged(receipt) = outcome else {
         return None;
     };
+
     let id = hold.parse::<Uuid>().ok();
     let hold = id.and_then(|id| all.iter().find_map(|ledger| ledger.holds.get(&id)));
     let Some(hold) = hold else {
         return Some(Rule::AcknowledgedMissing);
     };
+
     let expected_state = if receipt.posting.is_some() {
         "captured"
     } else {

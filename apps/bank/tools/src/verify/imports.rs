@@ -13,6 +13,7 @@ pub(super) fn check(all: &[Ledger], violations: &mut Violations) {
             let Some(legacy_number) = &account.legacy_number else {
                 continue;
             };
+
             let (first, unit) = *first_seen
                 .entry(legacy_number)
                 .or_insert((number, &ledger.unit));

@@ -40,6 +40,7 @@ fn references(payment: &IncomingPayment) -> BTreeSet<String> {
         .uetr
         .iter()
         .map(|uetr| format!("UETR {}", uetr.to_lowercase()));
+
     by_bank.chain(by_uetr).collect()
 }
 

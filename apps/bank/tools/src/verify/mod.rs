@@ -74,6 +74,7 @@ pub async fn verify(
             "reading the ledger of {} in {}",
             primary.unit, primary.dc
         ));
+
         let ledger = snapshot::read(primary).await?;
         units.insert(
             primary.unit.clone(),
@@ -117,6 +118,7 @@ fn check(
         holds::check(ledger, violations);
         clearing::check(ledger, violations);
     }
+
     cross_unit::check(all, violations);
     incoming_payments::check(all, violations);
     reconciliation::check_keys(all, violations);

@@ -31,6 +31,7 @@ fn by_key(all: &[Ledger], normalize: fn(&str) -> &str) -> HashMap<&str, Vec<Loca
             }
         }
     }
+
     keys
 }
 
@@ -68,6 +69,7 @@ pub(super) fn check(
         ..JournalReport::default()
     };
     let mut receipts = HashMap::<String, &str>::new();
+
     for (key, operation) in &journal.operations {
         if operation.request.moves_money() {
             let matches = keys.get(key.as_str()).map_or(&[][..], Vec::as_slice);
@@ -80,6 +82,7 @@ pub(super) fn check(
                 report.lost += 1;
                 continue;
             }
+
             check_payment(all, key, operation, matches, &mut report, violations);
             if let Outcome::Acknowledged(Receipt {
                 posting: Some(posting),
@@ -93,10 +96,12 @@ pub(super) fn check(
             }
         }
     }
+
     check_accounts(all, journal, complete_history, violations);
     if complete_history {
         check_unexplained(all, journal, violations);
     }
+
     report
 }
 
@@ -146,6 +151,7 @@ fn check_payment(
         (Outcome::Unknown { .. }, []) => report.unknown_not_done += 1,
         (Outcome::Unknown { .. }, _) => report.unknown_done += 1,
     }
+
     for (ledger, id, posting) in matches {
         if let Err(difference) = compare(all, operation, posting) {
             let message = format!(
@@ -154,11 +160,12 @@ fn check_payment(
             );
             violations.add(Rule::Altered, Some(&ledger.unit), message);
         }
+
         // An upgrade or a split may have replaced the unit since the request.
         if ledger.unit != operation.unit
             && all
                 .iter()
-                .any(|it| it.unit == operation.unit && it.family.is_none())
+                .any(|other| other.unit == operation.unit && other.family.is_none())
         {
             let message = format!("{key} was for {} and posting {id} is here", operation.unit);
             violations.add(Rule::Misplaced, Some(&ledger.unit), message);
@@ -192,6 +199,7 @@ fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(
         )?;
         differs("currency", amount.currency.code(), &posting.currency)
     };
+
     match &operation.request {
         Request::Deposit {
             account,
@@ -220,7 +228,9 @@ fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(
             amount: expected,
             ..
         } => {
-            let (payer, payee) = (owner(all, from), owner(all, to));
+            let payer = owner(all, from);
+            let payee = owner(all, to);
+
             // Within a family, the kind depends on whether the transfer preceded the split.
             let was_split = payer.is_some_and(|index| all[index].family.is_some())
                 && posting.kind == "transfer_out";
@@ -236,6 +246,7 @@ fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(
                 to,
                 posting.to_account.as_deref().unwrap_or("(none)"),
             )?;
+
             amount(expected)
         }
         Request::Payment {
@@ -245,6 +256,7 @@ fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(
         } => {
             differs("kind", "payment_out", &posting.kind)?;
             differs("payer", from, &posting.account)?;
+
             let payee = format!("{}/{to}", counterparty::CODE);
             differs(
                 "payee",
@@ -305,9 +317,11 @@ fn check_accounts(
             _ => {}
         }
     }
+
     if !complete_history {
         return;
     }
+
     for ledger in all {
         let unexpected = ledger
             .customers
@@ -320,6 +334,7 @@ fn check_accounts(
                 format!("customer {customer}"),
             );
         }
+
         for (number, account) in &ledger.accounts {
             if account.customer.starts_with(SMOKE_TEST_CUSTOMER) {
                 continue;
@@ -351,11 +366,13 @@ fn check_account(
     else {
         return;
     };
+
     let number = receipt.account.clone().unwrap_or_default();
     let Some(account) = all.iter().find_map(|ledger| ledger.accounts.get(&number)) else {
         let message = format!("{key}: account {number} was acknowledged");
         return violations.add(Rule::AcknowledgedMissing, Some(&operation.unit), message);
     };
+
     let same = account.customer == *customer
         && account.currency == currency.code()
         && account.limit_minor == *limit_minor;

@@ -205,7 +205,8 @@ mod tests {
 
     #[test]
     fn only_a_recent_payment_in_transit_is_backlog() {
-        let (mut violations, unit) = (Violations::default(), UnitId::new("unit-1").unwrap());
+        let mut violations = Violations::default();
+        let unit = UnitId::new("unit-1").unwrap();
         for age_s in [0, 60, 600] {
             let sent = uuid::Timestamp::from_unix_time(
                 Timestamp::now().as_second().cast_unsigned() - age_s,
@@ -215,6 +216,7 @@ mod tests {
             );
             violations.add_unsettled(Uuid::new_v7(sent), &unit, String::new());
         }
+
         assert_eq!((violations.backlog, violations.count), (2, 1));
     }
 }

@@ -151,7 +151,7 @@ impl Ledger {
         let attached = self
             .postings
             .iter()
-            .flat_map(|(id, posting)| posting.entries.iter().map(move |e| (id, e)));
+            .flat_map(|(id, posting)| posting.entries.iter().map(move |entry| (id, entry)));
         attached.chain(self.orphans.iter().map(|(id, entry)| (id, entry)))
     }
 
@@ -161,6 +161,7 @@ impl Ledger {
             *balances_minor.entry(account.currency.clone()).or_default() +=
                 i128::from(account.balance_minor);
         }
+
         UnitReport {
             dc,
             epoch,
@@ -221,9 +222,11 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         orphans: Vec::new(),
         messages: BTreeMap::new(),
     };
+
     if !ledger.initialized {
         return Ok(ledger);
     }
+
     ledger.family = primary
         .value(
             "the splits",
@@ -241,6 +244,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         },
     )
     .await?;
+
     let query = "SELECT account, customer, currency::text, limit_minor, balance_minor, held_minor, \
                  CASE WHEN import_id NOT IN (SELECT import_id FROM imports WHERE state IN ('discarded', 'returned')) \
                  THEN legacy_number END FROM accounts";
@@ -254,9 +258,11 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
             legacy_number: row.try_get(6)?,
         };
         ledger.accounts.insert(row.try_get(0)?, account);
+
         Ok(())
     })
     .await?;
+
     let query = "SELECT posting, kind::text, state::text, account, to_account, amount_minor, currency::text, \
                  idempotency_key, peer_posting, reverses FROM postings";
     for_each_row(primary, "postings", query, |row| {
@@ -264,10 +270,12 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         Ok(())
     })
     .await?;
+
     let query = "SELECT posting, entry, account, amount_minor, currency::text, balance_after FROM entries \
                  ORDER BY entry";
     for_each_row(primary, "entries", query, |row| {
-        let (id, entry) = (row.try_get(0)?, entry(row)?);
+        let id = row.try_get(0)?;
+        let entry = entry(row)?;
         match ledger.postings.get_mut(&id) {
             Some(posting) => posting.entries.push(entry),
             None => ledger.orphans.push((id, entry)),
@@ -275,12 +283,14 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         Ok(())
     })
     .await?;
+
     let query = "SELECT hold, account, amount_minor, currency::text, state::text, idempotency_key, capture FROM holds";
     for_each_row(primary, "holds", query, |row| {
         ledger.holds.insert(row.try_get(0)?, hold(row)?);
         Ok(())
     })
     .await?;
+
     let query = "SELECT posting, bank_ids, coalesce(transaction_id, ''), uetr FROM payments_in";
     for_each_row(primary, "payments_in", query, |row| {
         let payment = IncomingPayment {
@@ -317,6 +327,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         },
     )
     .await?;
+
     Ok(ledger)
 }
 
@@ -368,14 +379,16 @@ async fn for_each_row(
         .client
         .query_raw(query, no_parameters)
         .await
-        .map_err(|e| primary.failed(table, &e))?;
+        .map_err(|error| primary.failed(table, &error))?;
     let mut rows = std::pin::pin!(rows);
+
     while let Some(row) = rows
         .try_next()
         .await
-        .map_err(|e| primary.failed(table, &e))?
+        .map_err(|error| primary.failed(table, &error))?
     {
-        visit(&row).map_err(|e| primary.failed(table, &e))?;
+        visit(&row).map_err(|error| primary.failed(table, &error))?;
     }
+
     Ok(())
 }

@@ -69,6 +69,7 @@ impl Server {
             .password(&replica.password.0)
             .application_name("dujiang-verify")
             .connect_timeout(CONNECT_TIMEOUT);
+
         Self {
             dc: dc.clone(),
             config,
@@ -129,7 +130,7 @@ impl Primary {
             .query_one(query, params)
             .await
             .and_then(|row| row.try_get(0))
-            .map_err(|e| self.failed(subject, &e))
+            .map_err(|error| self.failed(subject, &error))
     }
 
     /// Starts a repeatable-read transaction.
@@ -140,7 +141,7 @@ impl Primary {
                 "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT count(*) FROM pg_class",
             )
             .await
-            .map_err(|e| self.failed("a snapshot", &e))
+            .map_err(|error| self.failed("a snapshot", &error))
     }
 
     /// Whether the bank has created its tables, which it does on first use of a unit.
@@ -167,7 +168,8 @@ pub(super) async fn settled_primaries(
     violations: &mut Violations,
     progress: &mut impl FnMut(&str),
 ) -> Result<Vec<Primary>, Failure> {
-    let (mut deadline, mut smallest_backlog) = (Instant::now() + timeout, i64::MAX);
+    let mut deadline = Instant::now() + timeout;
+    let mut smallest_backlog = i64::MAX;
     for poll in 0_u32.. {
         let last = Instant::now() >= deadline;
         // Reconnect each time, because a failover may be in progress.
@@ -177,6 +179,7 @@ pub(super) async fn settled_primaries(
                 for primary in &connections {
                     pending += primary.pending().await?;
                 }
+
                 if pending == 0 || last {
                     for (unit, dc) in stale {
                         let subject = format!("the replica in {dc} is a second primary");
@@ -184,19 +187,25 @@ pub(super) async fn settled_primaries(
                     }
                     return Ok(connections);
                 }
+
                 if pending < smallest_backlog {
-                    (deadline, smallest_backlog) = (Instant::now() + timeout, pending);
+                    deadline = Instant::now() + timeout;
+                    smallest_backlog = pending;
                 }
+
                 format!("{pending} cross-unit messages and interbank responses")
             }
             Err(error) if last => return Err(error),
             Err(error) => error.to_string(),
         };
+
         if poll % POLLS_PER_MESSAGE == 0 {
             progress(&format!("waiting for {waiting}"));
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     unreachable!("the loop ends at its deadline")
 }
 
@@ -213,8 +222,9 @@ pub(crate) async fn primaries(
         for server in &source.servers {
             match connect(server).await {
                 Ok(Some((client, epoch))) => {
-                    let (unit, slots, dc) =
-                        (source.unit.clone(), source.slots.clone(), server.dc.clone());
+                    let unit = source.unit.clone();
+                    let slots = source.slots.clone();
+                    let dc = server.dc.clone();
                     let this = Primary {
                         unit,
                         slots,
@@ -222,6 +232,7 @@ pub(crate) async fn primaries(
                         epoch,
                         client,
                     };
+
                     let (newest, other) = match best.take() {
                         Some(best) if best.epoch > this.epoch => (best, Some(this)),
                         best => (this, best),
@@ -233,6 +244,7 @@ pub(crate) async fn primaries(
                 Err(error) => reasons.push(format!("{}: {error}", server.dc)),
             }
         }
+
         let missing = || {
             Failure::failed(format!(
                 "{} has no primary: {}",
@@ -242,6 +254,7 @@ pub(crate) async fn primaries(
         };
         connections.push(best.ok_or_else(missing)?);
     }
+
     Ok((connections, stale))
 }
 
@@ -255,6 +268,7 @@ async fn connect(server: &Server) -> Result<Option<(Client, u64)>, Box<dyn Error
     if standby {
         return Ok(None);
     }
+
     let epoch: i64 = client
         .query_one("SELECT epoch FROM dujiang.fence", &[])
         .await?

@@ -60,6 +60,7 @@ impl BankGenerator {
             }
             draw -= weight;
         }
+
         Kind::Within
     }
 
@@ -95,6 +96,7 @@ impl BankGenerator {
         } else {
             self.rng.random_range(1..=held_minor)
         };
+
         Request::Capture {
             account,
             hold,
@@ -174,6 +176,7 @@ impl Generator<Request> for BankGenerator {
                 }
             }
         };
+
         ClientRequest {
             request,
             gateway_index: at,
@@ -207,7 +210,7 @@ mod tests {
 
     fn accounts() -> Vec<Vec<String>> {
         (0..3)
-            .map(|unit| (0..4).map(|n| format!("{unit}{n}")).collect())
+            .map(|unit| (0..4).map(|index| format!("{unit}{index}")).collect())
             .collect()
     }
 
@@ -215,11 +218,17 @@ mod tests {
     fn is_deterministic_and_follows_mix() {
         let mut generator = BankGenerator::new(7, Mix::default(), accounts());
         let mut again = BankGenerator::new(7, Mix::default(), accounts());
-        let (mut within, mut across, mut reads, mut holds, mut withdrawals) = (0, 0, 0, 0, 0);
+        let mut within = 0;
+        let mut across = 0;
+        let mut reads = 0;
+        let mut holds = 0;
+        let mut withdrawals = 0;
         let mut ends = BTreeMap::new();
+
         for _ in 0..10_000 {
             let planned = generator.generate();
             assert_eq!(planned, again.generate());
+
             match planned.request {
                 Request::Transfer { from, to, .. } => {
                     assert_ne!(from, to);
@@ -240,6 +249,7 @@ mod tests {
                 _ => {}
             }
         }
+
         // Expected: 43 % intra-unit including fallbacks, 17 % cross-unit, 15 % reads and 6 % interbank.
         assert!((4_000..4_600).contains(&within), "{within}");
         assert!((1_500..1_900).contains(&across), "{across}");
@@ -290,6 +300,7 @@ mod tests {
                 ..Receipt::default()
             };
             generator.acknowledged(hold, receipt);
+
             match generator.generate().request {
                 Request::Capture {
                     account,
@@ -307,6 +318,7 @@ mod tests {
                 Request::Release { account, hold } => assert!(account == "00" && hold == "h"),
                 other => panic!("{other:?}"),
             }
+
             assert!(matches!(
                 generator.generate().request,
                 Request::Transfer { .. }

@@ -76,8 +76,10 @@ impl FromStr for Mix {
                     names.join(", ")
                 )
             })?;
+
             mix.0[index] = weight;
         }
+
         if mix.total() == 0 {
             Err("at least one weight must be positive".to_owned())
         } else {
@@ -99,6 +101,7 @@ mod tests {
                 .eq([(Kind::Read, 1), (Kind::Within, 3)])
         );
         assert_eq!("within=100".parse(), Ok(Mix::PAYMENTS));
+
         for invalid in [
             "",
             "within",

@@ -28,6 +28,7 @@ pub async fn start(options: &Options, accounts: u32, mix: Mix) -> Result<Load<Re
         .div_ceil(options.environment.units.len())
         .max(2);
     let mut accounts = Vec::new();
+
     for customers in client.routing_keys(&options.run, per_unit) {
         let openings = customers
             .into_iter()
@@ -40,6 +41,7 @@ pub async fn start(options: &Options, accounts: u32, mix: Mix) -> Result<Load<Re
                 .await?,
         );
     }
+
     Ok(Load::spawn(
         options,
         client,
@@ -58,6 +60,7 @@ async fn open_funded(client: &Client, index: usize, customer: String) -> Result<
     } else {
         DEPOSIT_MINOR
     };
+
     let account = open_account(client, index, &customer, limit_minor).await?;
     let deposit = Request::Deposit {
         account: account.clone(),
@@ -66,6 +69,7 @@ async fn open_funded(client: &Client, index: usize, customer: String) -> Result<
     client
         .require(&format!("{customer}-deposit"), index, &deposit)
         .await?;
+
     Ok(account)
 }
 
@@ -83,6 +87,7 @@ pub(crate) async fn open_account(
     client
         .require(&format!("{customer}-open"), gateway_index, &request)
         .await?;
+
     let request = Request::OpenAccount {
         customer: customer.to_owned(),
         currency: Currency::CNY,

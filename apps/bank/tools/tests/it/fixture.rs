@@ -82,8 +82,11 @@ impl Fixture {
             b: account(2, 2),
             far: account(BORDER, 1),
         };
-        let (a, b, far) = (&fixture.a, &fixture.b, &fixture.far);
+        let a = &fixture.a;
+        let b = &fixture.b;
+        let far = &fixture.far;
         let operator = fixture.postgres.connect("postgres").await;
+
         for (name, content) in [
             ("clean1", fixture.first_unit(a, b, far)),
             ("clean2", second_unit(a, far)),
@@ -92,22 +95,31 @@ impl Fixture {
                 .execute(&format!("CREATE DATABASE {name}"), &[])
                 .await
                 .unwrap();
+
             let client = fixture.postgres.connect(name).await;
             client
                 .batch_execute(&format!("{TABLES}{content}"))
                 .await
                 .unwrap();
         }
+
         fixture
     }
 
     fn first_unit(&self, a: &str, b: &str, far: &str) -> String {
         let _ = self;
-        let (deposit, transfer, out, back, rejected_transfer, returned) =
-            (uuid(1), uuid(2), uuid(3), uuid(4), uuid(5), uuid(6));
+        let deposit = uuid(1);
+        let transfer = uuid(2);
+        let out = uuid(3);
+        let back = uuid(4);
+        let rejected_transfer = uuid(5);
+        let returned = uuid(6);
+
         // A system-generated posting has no journal entry.
         let accrual = uuid(90);
-        let (held, released, captured) = (uuid(20), uuid(21), uuid(22));
+        let held = uuid(20);
+        let released = uuid(21);
+        let captured = uuid(22);
         format!(
             "INSERT INTO customers VALUES ('c1'), ('c2');
              INSERT INTO accounts VALUES ('{a}', 'c1', 'CNY', 0, 800, 30), ('{b}', 'c2', 'CNY', -50, 0, 0);
@@ -157,17 +169,20 @@ impl Fixture {
                 client
                     .batch_execute(&sql)
                     .await
-                    .unwrap_or_else(|e| panic!("{name}: {e:?}"));
+                    .unwrap_or_else(|error| panic!("{name}: {error:?}"));
             }
+
             let slots = if number == 1 { "0-8191" } else { "8192-16383" };
             let server = server(&self.postgres, "dc", &database);
-            let (unit, slots) = (unit(number), vec![slots.parse().unwrap()]);
+            let unit = unit(number);
+            let slots = vec![slots.parse().unwrap()];
             sources.push(UnitSource {
                 unit,
                 slots,
                 servers: vec![server],
             });
         }
+
         let options = Options {
             complete_history: true,
             settle: Duration::ZERO,
@@ -198,6 +213,7 @@ impl Fixture {
                 }),
             )
         };
+
         let customer = |customer: &str| {
             let request = Request::OpenCustomer {
                 customer: customer.into(),
@@ -211,6 +227,7 @@ impl Fixture {
                 ..Receipt::default()
             })
         };
+
         let unknown = Outcome::Unknown {
             reason: "reset".into(),
         };
@@ -222,13 +239,15 @@ impl Fixture {
             account: self.a.clone(),
             amount: cny(1000),
         };
+
         let reversal = Request::Reversal {
             account: self.b.clone(),
             posting: uuid(2),
         };
         let mut journal = Journal::default();
         let mut add = |key: &str, unit_number, (request, outcome): (Request, Outcome<Receipt>)| {
-            let (key, unit) = (key.to_owned(), unit(unit_number));
+            let key = key.to_owned();
+            let unit = unit(unit_number);
             let at = Timestamp::UNIX_EPOCH;
             journal
                 .add(Line::Sent(Sent {
@@ -241,7 +260,9 @@ impl Fixture {
                     at_us: 0,
                 }))
                 .unwrap();
-            let (gateway, skipped_gateways) = (None, vec![]);
+
+            let gateway = None;
+            let skipped_gateways = vec![];
             let ended = Ended {
                 key,
                 attempt: 1,
@@ -253,8 +274,10 @@ impl Fixture {
                 at_us: 0,
                 outcome: outcome.erase(),
             };
+
             journal.add(Line::Ended(ended)).unwrap();
         };
+
         add("k-c1", 1, customer("c1"));
         add("k-c2", 1, customer("c2"));
         add("k-c3", 2, customer("c3"));
@@ -263,6 +286,7 @@ impl Fixture {
         add("k-far", 2, open(&self.far, 0, "c3"));
         add("k-deposit", 1, (deposit, posted(1)));
         add("k-transfer", 1, (transfer(&self.b, 100), posted(2)));
+
         for (key, number, minor) in [
             ("k-held", 20, 30),
             ("k-let-go", 21, 40),
@@ -279,6 +303,7 @@ impl Fixture {
             };
             add(key, 1, (request, Outcome::Acknowledged(receipt)));
         }
+
         let release = Request::Release {
             account: self.a.clone(),
             hold: uuid(21),
@@ -288,7 +313,10 @@ impl Fixture {
             1,
             (release, Outcome::Acknowledged(Receipt::default())),
         );
-        let (account, hold, to) = (self.a.clone(), uuid(22), self.far.clone());
+
+        let account = self.a.clone();
+        let hold = uuid(22);
+        let to = self.far.clone();
         add(
             "k-out",
             1,
@@ -306,6 +334,7 @@ impl Fixture {
         add("k-gone", 1, (transfer(&self.far, 50), posted(5)));
         add("k-rejected", 1, (transfer(&self.b, 999_999), rejected));
         add("k-unknown", 1, (transfer(&self.b, 7), unknown));
+
         journal
     }
 }
@@ -314,11 +343,18 @@ impl Fixture {
 /// the journal.
 fn interbank_payments() -> String {
     let own = account(4, 7);
-    let (incoming, sent, settled, rejected, back, open) =
-        (uuid(50), uuid(51), uuid(52), uuid(53), uuid(54), uuid(55));
-    let (there, arrived, again) = (uuid(60), uuid(61), uuid(62));
+    let incoming = uuid(50);
+    let sent = uuid(51);
+    let settled = uuid(52);
+    let rejected = uuid(53);
+    let back = uuid(54);
+    let open = uuid(55);
+    let there = uuid(60);
+    let arrived = uuid(61);
+    let again = uuid(62);
     let number = format!("B{}", there.replace('-', ""));
     let to = "102651000015/6222";
+
     format!(
         "INSERT INTO customers VALUES ('smoke-test-9');
          INSERT INTO accounts VALUES ('{own}', 'smoke-test-9', 'CNY', 0, 50);
@@ -350,7 +386,8 @@ fn interbank_payments() -> String {
 }
 
 fn second_unit(_payer: &str, far: &str) -> String {
-    let (arrived, out) = (uuid(101), uuid(3));
+    let arrived = uuid(101);
+    let out = uuid(3);
     format!(
         "INSERT INTO customers VALUES ('c3');
          INSERT INTO accounts VALUES ('{far}', 'c3', 'CNY', 0, 200, 0, 'one', '620001');
@@ -370,5 +407,6 @@ pub(crate) async fn copy(operator: &Client, number: u8, database: &str) {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     operator.execute(&query, &[]).await.unwrap();
 }

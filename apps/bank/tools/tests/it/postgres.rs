@@ -35,30 +35,35 @@ impl TestPostgres {
         if let Some(user) = &account {
             chown(dir.path(), Some(user.uid), Some(user.gid)).unwrap();
         }
+
         let data = dir.path().join("data");
         let command = |program: &str| {
             let mut command = Command::new(bin().join(program));
             if let Some(user) = &account {
                 command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
             }
+
             command
                 .current_dir("/")
                 .stdout(Stdio::null())
                 .stderr(Stdio::null());
             command
         };
+
         let status = command("initdb")
             .args(["-U", "dujiang", "-A", "trust", "--no-sync", "-D"])
             .arg(&data)
             .status()
             .unwrap();
         assert!(status.success());
+
         let ca = TestCa::default();
         let key = data.join("identity.pem");
         ca.bundle("dc/dc/postgres").write(&key).unwrap();
         if let Some(user) = &account {
             chown(&key, Some(user.uid), Some(user.gid)).unwrap();
         }
+
         let port = dujiang_service::ports::free_port();
         let mut postgres = command("postgres");
         postgres
@@ -79,6 +84,7 @@ impl TestPostgres {
             "-c",
             "ssl_key_file=identity.pem",
         ]);
+
         let server = Self {
             server: postgres.spawn().unwrap(),
             port,
@@ -86,6 +92,7 @@ impl TestPostgres {
             dir,
         };
         let deadline = Instant::now() + START_TIMEOUT;
+
         while let Err(error) = server.config("postgres").connect(NoTls).await {
             assert!(
                 Instant::now() < deadline,
@@ -93,6 +100,7 @@ impl TestPostgres {
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+
         server
     }
 
@@ -138,6 +146,7 @@ fn bin() -> PathBuf {
         .map(|entry| entry.unwrap().path())
         .collect();
     versions.sort();
+
     let matches = versions
         .into_iter()
         .rev()

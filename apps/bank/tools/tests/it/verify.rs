@@ -37,6 +37,7 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
             &format!("posting = '{}'", uuid(number)),
         )
     };
+
     let drop_posting = |number| {
         let id = uuid(number);
         format!(
@@ -324,6 +325,7 @@ async fn fails_without_primary() {
         settle: Duration::ZERO,
         ..Options::default()
     };
+
     let error = verify(&sources, None, options, |_| {}).await.unwrap_err();
     assert!(
         error.to_string().starts_with("unit-1 has no primary"),
@@ -345,6 +347,7 @@ async fn detects_split_brain() {
             .unwrap();
         servers.push(server(&fixture.postgres, dc, dc));
     }
+
     let sources = [UnitSource {
         unit: unit(2),
         slots: vec!["8192-16383".parse().unwrap()],
@@ -355,12 +358,14 @@ async fn detects_split_brain() {
         settle: Duration::ZERO,
         ..Options::default()
     };
+
     let report = verify(&sources, None, options, |_| {}).await.unwrap();
     assert_eq!(report.units[&unit(2)].epoch, 2);
+
     let split_brains: Vec<_> = report
         .violations
         .iter()
-        .filter(|v| v.rule == Rule::SplitBrain)
+        .filter(|violation| violation.rule == Rule::SplitBrain)
         .collect();
     assert!(
         split_brains.len() == 1 && split_brains[0].message.contains("old"),
@@ -373,6 +378,7 @@ async fn accepts_uninitialized_unit() {
     let fixture = Fixture::new().await;
     let operator = fixture.postgres.connect("postgres").await;
     copy(&operator, 2, "unused").await;
+
     let client = fixture.postgres.connect("unused").await;
     let check = async || {
         let slots = vec!["8192-16383".parse().unwrap()];
@@ -387,17 +393,21 @@ async fn accepts_uninitialized_unit() {
             settle: Duration::ZERO,
             ..Options::default()
         };
+
         verify(&sources, None, options, |_| {}).await
     };
+
     client
         .batch_execute("DROP TABLE dujiang_outbox")
         .await
         .unwrap();
     assert!(check().await.is_err(), "a partial schema is an error");
+
     client
         .batch_execute("DROP TABLE customers, accounts, postings, entries, holds, recalls")
         .await
         .unwrap();
+
     let report = check().await.unwrap();
     assert!(
         report.is_clean() && !report.units[&unit(2)].initialized,

@@ -24,6 +24,7 @@ pub fn page(envelope: &Envelope) -> Result<String, EnvelopeError> {
         .iter()
         .map(|(name, version)| format!("{name} {version}"))
         .collect();
+
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -55,6 +56,7 @@ pub fn page(envelope: &Envelope) -> Result<String, EnvelopeError> {
             }
         }
     };
+
     Ok(page.into_string())
 }
 
@@ -215,6 +217,7 @@ mod tests {
                 gateways: 2,
             }),
         };
+
         let rule = |name: &str, holds, detail: &str| Verdict {
             name: name.to_owned(),
             holds,
@@ -227,6 +230,7 @@ mod tests {
             unit: "ms".to_owned(),
             limit: Some(9.0),
         };
+
         let verification = Verification {
             acknowledged: 5,
             rejected: 1,
@@ -235,6 +239,7 @@ mod tests {
             lost: 0,
             examples: Vec::new(),
         };
+
         Report {
             units: vec![unit],
             rules: vec![
@@ -281,11 +286,13 @@ mod tests {
         ] {
             assert!(page.contains(text), "{text} is missing in:\n{page}");
         }
+
         assert_eq!(page.matches("<script").count(), 1, "report text is escaped");
         for outside in ["http:", "https:", "src="] {
             let found = page.replace("http://www.w3.org/2000/svg", "");
             assert!(!found.contains(outside), "the page needs {outside}");
         }
+
         let decoded = embedded_envelope(&page).unwrap();
         assert_eq!(decoded, envelope);
         assert_eq!(decoded.verify(&[signer.public()]).unwrap(), full());

@@ -29,6 +29,7 @@ pub(super) fn render(events: &[TimelineEvent]) -> Markup {
         .iter()
         .map(|event| event.after_ms)
         .fold(1.0, f64::max);
+
     let scale = |ms: f64| (LEFT + ms / end_ms * (RIGHT - LEFT)).round();
     let ticks = (0..=TICKS)
         .map(|tick| f64::from(tick) * step(end_ms))
@@ -43,6 +44,7 @@ pub(super) fn render(events: &[TimelineEvent]) -> Markup {
             Some((*x, index, event))
         })
     };
+
     html! {
         svg viewBox={ "0 0 " (WIDTH) " " (bottom + AXIS_HEIGHT) } role="img" aria-label="timeline" {
             @for ms in ticks {

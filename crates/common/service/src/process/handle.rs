@@ -57,6 +57,7 @@ impl Priority {
             setpriority_process(leader, own + self as i32)?;
             setpriority_pgrp(leader, own + self as i32)
         });
+
         if let Err(error) = result
             && error != RustixErrno::SRCH
         {
@@ -198,6 +199,7 @@ impl Process {
         for dir in [files::parent(&spec.log), files::parent(&spec.record)] {
             fs::create_dir_all(dir).map_err(fail(format!("create {}", dir.display())))?;
         }
+
         let log = log::open(&spec.log).map_err(fail(format!("open {}", spec.log.display())))?;
         let stderr = log.try_clone().map_err(fail("share the log".to_owned()))?;
         let mut command = command_for(spec);
@@ -207,12 +209,14 @@ impl Process {
             .env(ENV_RECORD, &spec.record)
             .current_dir(&spec.dir);
         command.stdin(Stdio::null()).stdout(log).stderr(stderr);
+
         let child = command
             .spawn()
             .map_err(fail(format!("start {}", spec.program.display())))?;
         let pid = i32::try_from(child.id()).unwrap_or_default();
         spec.priority.apply(pid);
         raise_file_limit(pid);
+
         let watched = Self::watch(Record {
             name: spec.name.clone(),
             pid,
@@ -222,12 +226,14 @@ impl Process {
                 .unwrap_or_default(),
             fingerprint: spec.fingerprint(),
         });
+
         let process = watched.map_err(fail("watch it".to_owned()))?;
         if let Err(error) = files::write_json(&spec.record, &process.record) {
             // An unrecorded process could not be adopted, and would block its successor's ports.
             let _ = process.kill_group();
             return Err(fail("write its record".to_owned())(error));
         }
+
         Ok(process)
     }
 
@@ -236,12 +242,13 @@ impl Process {
     pub fn adopt(record: &Path) -> io::Result<Option<Self>> {
         if let Some(recorded) = files::read_json::<Record>(record)? {
             let alive = proc::stat(recorded.pid)
-                .is_ok_and(|s| s.is_alive() && s.start_ticks == recorded.start_ticks);
+                .is_ok_and(|stat| stat.is_alive() && stat.start_ticks == recorded.start_ticks);
             if alive {
                 return Self::watch(recorded).map(Some);
             }
             files::remove_file(record)?;
         }
+
         let marker = format!("{ENV_RECORD}={}", record.display());
         for pid in proc::pids()? {
             let is_group_leader =
@@ -251,6 +258,7 @@ impl Process {
                 let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
             }
         }
+
         Ok(None)
     }
 
@@ -277,6 +285,7 @@ impl Process {
             }
             Err(error) => return Err(error.into()),
         }
+
         Ok(Self { record, exit })
     }
 
@@ -303,6 +312,7 @@ impl Process {
             .await
             .ok()
             .and_then(|exit| *exit);
+
         match status {
             Some(exit) => exit,
             // The runtime is shutting down.
@@ -317,6 +327,7 @@ impl Process {
         if self.exited().is_some() || !same {
             return Ok(());
         }
+
         match kill(Pid::from_raw(self.record.pid), signal) {
             Ok(()) | Err(Errno::ESRCH) => Ok(()),
             Err(error) => Err(error.into()),
@@ -331,10 +342,12 @@ impl Process {
             source,
         };
         self.signal(Signal::SIGTERM)
-            .map_err(|e| fail("send SIGTERM", e))?;
+            .map_err(|error| fail("send SIGTERM", error))?;
+
         let result = timeout(grace, self.wait()).await;
         // Children are killed even after a graceful exit.
-        self.kill_group().map_err(|e| fail("kill its group", e))?;
+        self.kill_group()
+            .map_err(|error| fail("kill its group", error))?;
         match result {
             Ok(exit) => Ok(exit),
             Err(_) => timeout(KILL_TIMEOUT, self.wait())
@@ -351,6 +364,7 @@ impl Process {
         if reused {
             return Ok(());
         }
+
         // A new process may not have created its group yet.
         let _ = self.signal(Signal::SIGKILL);
         match killpg(Pid::from_raw(self.record.pid), Signal::SIGKILL) {
@@ -367,6 +381,7 @@ async fn wait_for(fd: &AsyncFd<OwnedFd>) -> Exit {
             std::future::pending::<()>().await;
             continue;
         };
+
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         match waitid(
             WaitId::PidFd(std::os::fd::AsFd::as_fd(fd.get_ref())),

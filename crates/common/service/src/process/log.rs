@@ -56,6 +56,7 @@ mod tests {
         writer.write_all(b"first\n").unwrap();
         rotate_beyond(&path, 100).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"first\n");
+
         rotate_beyond(&path, 3).unwrap();
         writer.write_all(b"second\n").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"second\n");

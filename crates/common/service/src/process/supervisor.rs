@@ -58,6 +58,7 @@ impl ProcessSupervisor {
             backoff: BACKOFF_MIN,
         };
         tokio::spawn(worker.run(stops));
+
         Self { status, stop }
     }
 
@@ -103,6 +104,7 @@ impl Worker {
                 }
                 None => false,
             };
+
             if exited {
                 tracing::warn!(
                     process = self.spec.name,
@@ -110,6 +112,7 @@ impl Worker {
                     "process exited"
                 );
             }
+
             tokio::select! {
                 () = sleep(self.backoff) => {}
                 stop = stops.recv() => return self.finish(stop, None).await,
@@ -130,13 +133,16 @@ impl Worker {
         {
             tracing::error!(process = self.spec.name, %error, source = %error.source, "cannot stop the process");
         }
+
         if let Err(error) = crate::files::remove_file(&self.spec.record) {
             tracing::warn!(process = self.spec.name, %error, "a process record cannot be removed");
         }
+
         self.status.send_replace(Status {
             note: "stopped".to_owned(),
             ..Status::default()
         });
+
         let _ = done.send(());
     }
 
@@ -155,6 +161,7 @@ impl Worker {
                 if let Err(error) = process.stop(REPLACE_GRACE).await {
                     tracing::error!(process = self.spec.name, %error, "cannot stop the outdated process");
                 }
+
                 None
             }
             Ok(None) => None,
@@ -189,8 +196,10 @@ impl Worker {
         let started = Instant::now();
         self.status
             .send_modify(|status| status.pid = Some(process.pid()));
+
         let mut rotate = interval(ROTATE_INTERVAL);
         rotate.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let exit = loop {
             tokio::select! {
                 exit = process.wait() => break exit,
@@ -201,6 +210,7 @@ impl Worker {
         if started.elapsed() >= BACKOFF_RESET {
             self.backoff = BACKOFF_MIN;
         }
+
         self.record_failure(exit.to_string());
     }
 
@@ -228,7 +238,8 @@ impl Worker {
         };
         self.status.send_if_modified(|status| {
             let changed = status.ready != ready || status.note != note;
-            (status.ready, status.note) = (ready, note);
+            status.ready = ready;
+            status.note = note;
             status.failure.take_if(|_| ready);
             changed
         });

@@ -17,8 +17,11 @@ use crate::support::{TIMEOUT, client, wait_for};
 
 #[tokio::test]
 async fn shutdown_closes_listener_and_drains_requests() {
-    let (address, shutdown, gauge) = (free_address(), Arc::new(Notify::new()), Gauge::default());
-    let (trigger, open) = (shutdown.clone(), gauge.clone());
+    let address = free_address();
+    let shutdown = Arc::new(Notify::new());
+    let gauge = Gauge::default();
+    let trigger = shutdown.clone();
+    let open = gauge.clone();
     let handler = move |Extension(ClientAddr(ip))| async move {
         assert_eq!(open.get(), 1);
         trigger.notify_one();
@@ -28,6 +31,7 @@ async fn shutdown_closes_listener_and_drains_requests() {
         .await;
         ip.to_string()
     };
+
     let limits = Limits {
         drain_timeout: TIMEOUT,
         ..Limits::DEFAULT
@@ -38,6 +42,7 @@ async fn shutdown_closes_listener_and_drains_requests() {
         TcpListener::bind(address).await.unwrap(),
         shutdown.notified(),
     );
+
     let ((), response) = tokio::join!(serving, client().get(format!("http://{address}")).send());
     assert_eq!(response.unwrap().text().await.unwrap(), "127.0.0.1");
     assert_eq!(gauge.get(), 0);
@@ -57,10 +62,9 @@ async fn disconnect_and_max_age_end_stalled_requests() {
             drain_timeout: Duration::ZERO,
             ..Limits::DEFAULT
         };
-        let (address, server) = (
-            free_address(),
-            Server::new(Router::new().route("/", get(handler)), limits),
-        );
+
+        let address = free_address();
+        let server = Server::new(Router::new().route("/", get(handler)), limits);
         tokio::spawn(server.serve(TcpListener::bind(address).await.unwrap(), pending()));
         timeout(TIMEOUT, client().get(format!("http://{address}")).send())
             .await

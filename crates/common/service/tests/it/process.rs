@@ -35,6 +35,7 @@ async fn captures_exit_status_and_output() {
     let exit = Process::start(&spec).unwrap().wait().await;
     assert_eq!((exit.status, exit.signal), (Some(3), None));
     assert_eq!(std::fs::read_to_string(&spec.log).unwrap(), "out\nerr\n");
+
     let missing = Spec {
         program: PathBuf::from("/nowhere/thing"),
         ..spec
@@ -61,17 +62,20 @@ async fn applies_priority_to_group() {
         })
         .unwrap();
         std::fs::write(dir.path().join("go"), "").unwrap();
+
         let child = dir.path().join("child");
         wait_for("the child", || {
             std::fs::read_to_string(&child).is_ok_and(|text| text.ends_with('\n'))
         })
         .await;
+
         let child: i32 = std::fs::read_to_string(&child)
             .unwrap()
             .trim()
             .parse()
             .unwrap();
         assert_eq!([process.pid(), child].map(nice_of), [own + more; 2]);
+
         process.stop(Duration::from_millis(100)).await.unwrap();
     }
 }
@@ -87,6 +91,7 @@ async fn raises_open_file_limit() {
         },
     )
     .unwrap();
+
     let dir = temp_dir();
     let process = Process::start(&spec(dir.path(), "sleep 1000")).unwrap();
     let limit = procfs::process::Process::new(process.pid())
@@ -102,6 +107,7 @@ async fn raises_open_file_limit() {
         limit.soft_limit,
         procfs::process::LimitValue::Value(512)
     ));
+
     process.stop(Duration::from_millis(100)).await.unwrap();
 }
 
@@ -118,6 +124,7 @@ async fn stop_kills_process_group() {
         std::fs::read_to_string(&child).is_ok_and(|text| text.ends_with('\n'))
     })
     .await;
+
     let child: i32 = std::fs::read_to_string(&child)
         .unwrap()
         .trim()
@@ -129,6 +136,7 @@ async fn stop_kills_process_group() {
         Some(Signal::SIGKILL as i32),
         "the process ignores SIGTERM"
     );
+
     wait_for("the end of the child", || !is_alive(child)).await;
 }
 
@@ -142,13 +150,16 @@ async fn adoption_checks_start_time() {
         (adopted.pid(), adopted.fingerprint()),
         (process.pid(), spec.fingerprint().as_str())
     );
+
     // Simulates PID reuse.
     let mut record: Record = files::read_json(&spec.record).unwrap().unwrap();
     record.start_ticks += 1;
+
     let other = dir.path().join("run/other.json");
     files::write_json(&other, &record).unwrap();
     assert!(Process::adopt(&other).unwrap().is_none());
     assert!(!other.exists() && is_alive(process.pid()));
+
     adopted.stop(TIMEOUT).await.unwrap();
     process.wait().await;
     assert!(Process::adopt(&spec.record).unwrap().is_none());
@@ -159,6 +170,7 @@ async fn kills_unrecorded_process() {
     let dir = temp_dir();
     let spec = spec(dir.path(), "sleep 1000");
     let process = Process::start(&spec).unwrap();
+
     // Simulates a crash between the spawn and writing the record.
     std::fs::remove_file(&spec.record).unwrap();
     assert!(proc::has_env(
@@ -216,12 +228,14 @@ async fn probes_readiness_url() {
     let address = free_address();
     let mut spec = spec(dir.path(), "sleep 1000");
     spec.ready = Some(format!("http://{address}/readyz"));
+
     let supervisor = ProcessSupervisor::start(spec, client());
     wait_for("a note", || {
         supervisor.status().note.contains("cannot be reached")
     })
     .await;
     assert!(!supervisor.status().ready && supervisor.status().pid.is_some());
+
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     let router = axum::Router::new().route("/readyz", axum::routing::get(|| async { "ok" }));
     tokio::spawn(async move { axum::serve(listener, router).await });

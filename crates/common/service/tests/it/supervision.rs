@@ -128,12 +128,14 @@ async fn signalling_exited_process_is_noop() {
     let dir = Sandbox::new();
     let process = Process::start(&script(dir.path(), "exec sleep 1000")).unwrap();
     assert_eq!(process.exited(), None);
+
     process.signal(Signal::SIGKILL).unwrap();
     let exit = wait_for_exit(&process).await;
     assert_eq!(
         (exit.signal, process.exited()),
         (Some(Signal::SIGKILL as i32), Some(exit))
     );
+
     process.signal(Signal::SIGKILL).unwrap();
     assert_eq!(process.stop(GRACE_SHORT).await.unwrap(), exit);
 }
@@ -154,8 +156,10 @@ async fn ignores_stale_and_invalid_records() {
         start_ticks: start_ticks - 1,
         fingerprint: spec.fingerprint(),
     };
+
     files::write_json(&spec.record, &record).unwrap();
     assert!(Process::adopt(&spec.record).unwrap().is_none());
+
     // An impossible PID.
     files::write_json(
         &spec.record,
@@ -166,10 +170,12 @@ async fn ignores_stale_and_invalid_records() {
     )
     .unwrap();
     assert!(Process::adopt(&spec.record).unwrap().is_none());
+
     for invalid in ["", "{}", "{\"pid\": \"x\"}"] {
         fs::write(&spec.record, invalid).unwrap();
         assert!(Process::adopt(&spec.record).is_err(), "{invalid}");
     }
+
     assert_eq!(other.exited(), None, "left alone");
     assert!(is_alive(other.pid()));
 }
@@ -206,13 +212,16 @@ async fn restarts_with_backoff() {
     let supervisor =
         ProcessSupervisor::start(script(dir.path(), "echo x >> $D/starts; exit 9"), client());
     status(&supervisor, "a fifth start", |status| status.starts >= 5).await;
+
     // The delays are at least 100 + 200 + 400 + 800 ms.
     assert!(started.elapsed() >= Duration::from_millis(1500));
+
     let observed = status(&supervisor, "an end", |status| status.pid.is_none()).await;
     assert_eq!(
         (observed.ready, observed.note.as_str()),
         (false, "exited with status 9")
     );
+
     supervisor.stop(GRACE).await;
     assert!(
         fs::read_to_string(dir.path().join("starts"))
@@ -237,10 +246,12 @@ async fn retries_missing_executable() {
         status.note.contains("cannot start")
     })
     .await;
+
     assert_eq!(
         (observed.pid, observed.ready, observed.starts),
         (None, false, 0)
     );
+
     std::os::unix::fs::symlink("/bin/sleep", program).unwrap();
     status(&supervisor, "a start", |status| {
         status.ready && status.starts == 1
@@ -254,15 +265,18 @@ async fn restarts_adopted_process() {
     let dir = Sandbox::new();
     let spec = script(dir.path(), "exec sleep 1000");
     start_orphan(&spec);
+
     let supervisor = ProcessSupervisor::start(spec, client());
     let adopted = status(&supervisor, "an adoption", |status| status.ready).await;
     assert_eq!(adopted.starts, 0);
+
     send(adopted.pid.unwrap(), Signal::SIGKILL);
     let started = status(&supervisor, "a start", |status| {
         status.ready && status.starts == 1
     })
     .await;
     assert_ne!(started.pid, adopted.pid);
+
     supervisor.stop(GRACE).await;
     assert!(!dir.path().join("run/thing.json").exists());
 }
@@ -277,6 +291,7 @@ async fn rotates_log_of_running_process() {
     );
     fs::create_dir_all(files::parent(&spec.log)).unwrap();
     File::create(&spec.log).unwrap().set_len(17 * MIB).unwrap();
+
     let supervisor = ProcessSupervisor::start(spec.clone(), client());
     let rotated = PathBuf::from(format!("{}.1", spec.log.display()));
     wait_for("the rotation", || rotated.exists()).await;
@@ -287,6 +302,7 @@ async fn rotates_log_of_running_process() {
     })
     .await;
     supervisor.stop(GRACE).await;
+
     // A second rotation replaces the first file.
     File::options()
         .write(true)
@@ -307,6 +323,7 @@ async fn serve_probe(listener: TcpListener, mode: Arc<AtomicUsize>) {
         let Ok((mut stream, _)) = listener.accept().await else {
             return;
         };
+
         let _ = stream.read(&mut [0; 4096]).await;
         match mode.load(Ordering::SeqCst) {
             0 => {}

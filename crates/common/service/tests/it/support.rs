@@ -42,6 +42,7 @@ pub(crate) fn client() -> reqwest::Client {
 pub(crate) fn start_orphan(spec: &Spec) {
     let mut parent = Command::new(std::env::current_exe().unwrap());
     parent.args(["--exact", "support::start_and_exit", "--ignored"]);
+
     let output = parent
         .env(ENV_SPEC, serde_json::to_string(spec).unwrap())
         .output()

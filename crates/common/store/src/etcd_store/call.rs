@@ -130,6 +130,7 @@ fn was_not_sent(error: &etcd_client::Error) -> bool {
     let etcd_client::Error::GRpcStatus(status) = error else {
         return false;
     };
+
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
         if error.is::<tonic::ConnectError>() {
@@ -137,6 +138,7 @@ fn was_not_sent(error: &etcd_client::Error) -> bool {
         }
         cause = error.source();
     }
+
     false
 }
 

@@ -36,6 +36,7 @@ pub(super) fn channel(endpoints: &[&str], identity: &Identity) -> Result<Channel
         .ok_or_else(invalid)?;
     let connector = Connector::with_protocol(identity, AllowedPeers::roles(&[Role::Store]), HTTP_2)
         .map_err(|error| Error::unavailable("load the client certificate", error))?;
+
     // etcd ignores the `:authority` header, so any member's address will do.
     let origin =
         Endpoint::from_shared(format!("https://{}", addresses[0])).map_err(|_| invalid())?;
@@ -48,6 +49,7 @@ pub(super) fn channel(endpoints: &[&str], identity: &Identity) -> Result<Channel
         let members = Arc::clone(&members);
         async move { members.connect().await }
     });
+
     Ok(origin
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
@@ -84,6 +86,7 @@ impl Members {
                 Err(elapsed) => last = elapsed.into(),
             }
         }
+
         Err(last)
     }
 
@@ -110,6 +113,7 @@ mod tests {
             address("https://[::1]:2379/"),
             Some("[::1]:2379".parse().unwrap())
         );
+
         for wrong in [
             "http://127.0.0.1:2379",
             "127.0.0.1:2379",

@@ -83,6 +83,7 @@ impl EtcdStore {
             identity: identity.clone(),
             base: RevisionOffset::default(),
         };
+
         store.base = store.read_base().await?;
         Ok(store)
     }
@@ -96,6 +97,7 @@ impl EtcdStore {
             |mut client| async move { client.member_list().await },
         );
         let response = response.await?;
+
         Ok(response
             .members()
             .iter()
@@ -122,11 +124,13 @@ impl EtcdStore {
                     .await
             },
         );
+
         if let Err(error) = removed.await
             && !is_compacted(&error)
         {
             return Err(error.into());
         }
+
         let done = call_within(
             MAINTENANCE_TIMEOUT,
             "defragment",
@@ -134,6 +138,7 @@ impl EtcdStore {
             client,
             |client| async move { client.maintenance_client().defragment().await },
         );
+
         Ok(done.await.map(drop)?)
     }
 
@@ -156,6 +161,7 @@ impl EtcdStore {
             entries: Vec::new(),
             revision: Revision(0),
         };
+
         loop {
             let options = GetOptions::new()
                 .with_range(end.clone())
@@ -168,6 +174,7 @@ impl EtcdStore {
                 |(mut kv, key, options)| async move { kv.get(key, Some(options)).await },
             )
             .await;
+
             let page = match page {
                 Ok(page) => page,
                 Err(error) if is_compacted(&error) => return Ok(None),
@@ -179,6 +186,7 @@ impl EtcdStore {
             for kv in page.kvs() {
                 listing.entries.push(entry(kv, self.base)?);
             }
+
             match page.kvs().last() {
                 // The least key above the last one.
                 Some(last) if page.more() => next = [last.key(), b"\0"].concat(),
@@ -194,6 +202,7 @@ impl EtcdStore {
             let TxnOpResponse::Get(found) = found else {
                 continue;
             };
+
             let revision = found
                 .kvs()
                 .first()
@@ -210,6 +219,7 @@ impl EtcdStore {
                 });
             }
         }
+
         Err(Error::Corrupt {
             key: NAMESPACE.to_owned(),
             detail: "a conflict without a failed check".to_owned(),
@@ -228,6 +238,7 @@ impl EtcdStore {
                 |(mut kv, key, options)| async move { kv.get(key, Some(options)).await },
             )
         };
+
         let response = match get(at).await {
             Err(error) if is_compacted(&error) => get(Revision(0)).await?,
             outcome => outcome?,
@@ -251,6 +262,7 @@ impl EtcdStore {
         let Some(kv) = response.kvs().first() else {
             return Ok(RevisionOffset::default());
         };
+
         let number = kv.value_str().ok().and_then(|text| text.parse().ok());
         let corrupt = || Error::Corrupt {
             key: BASE_KEY.to_owned(),
@@ -270,6 +282,7 @@ impl EtcdStore {
         );
         put.await?;
         self.base = RevisionOffset(revision.0);
+
         Ok(())
     }
 
@@ -287,13 +300,16 @@ impl EtcdStore {
                 .await
             },
         );
+
         if count.await?.count() > 0 {
             return Err(Error::Invalid {
                 detail: "cannot restore into a non-empty cluster".to_owned(),
             });
         }
+
         self.raise_to(revision).await?;
-        let (mut txn, mut bytes) = (Txn::new(), 0);
+        let mut txn = Txn::new();
+        let mut bytes = 0;
         for (key, value) in entries {
             let size = key.len() + value.len();
             if !txn.writes.is_empty()
@@ -302,9 +318,11 @@ impl EtcdStore {
                 self.write(std::mem::take(&mut txn)).await?;
                 bytes = 0;
             }
+
             bytes += size;
             txn = txn.put(key.clone(), value.clone());
         }
+
         self.write(txn).await
     }
 
@@ -332,6 +350,7 @@ impl Store for EtcdStore {
                 return Ok(listing);
             }
         }
+
         Err(Error::Compacted {
             oldest: self.revision().await?,
         })
@@ -352,6 +371,7 @@ impl Store for EtcdStore {
             }
             (response, _) => response?,
         };
+
         if response.succeeded() {
             Ok(TxnOutcome::Committed(revision_of(
                 response.header(),
@@ -368,6 +388,7 @@ impl Store for EtcdStore {
         if after > revision || (self.base != RevisionOffset::default() && after.0 <= self.base.0) {
             return Err(Error::Compacted { oldest: revision });
         }
+
         Ok(watch::start(
             Box::new(self.clone()),
             self.watch.clone(),
@@ -386,6 +407,7 @@ impl Store for EtcdStore {
             |mut lease| async move { lease.grant(ttl_seconds, None).await },
         )
         .await?;
+
         Ok(LeaseId(convert::unsigned(response.id())))
     }
 
@@ -398,6 +420,7 @@ impl Store for EtcdStore {
             |mut client| async move { client.keep_alive(id).await },
         )
         .await;
+
         match kept {
             Err(call::Failure::Etcd {
                 error: etcd_client::Error::LeaseKeepAliveError(_),
@@ -416,6 +439,7 @@ impl Store for EtcdStore {
             |mut client| async move { client.revoke(id).await },
         )
         .await;
+
         match revoked {
             Err(error) if is_not_found(&error) => Err(Error::LeaseNotFound(lease)),
             revoked => Ok(revoked.map(drop)?),
@@ -436,6 +460,7 @@ impl Store for EtcdStore {
             |(mut kv, options)| async move { kv.get(NAMESPACE, Some(options)).await },
         )
         .await?;
+
         revision_of(response.header(), self.base)
     }
 
@@ -452,6 +477,7 @@ impl Store for EtcdStore {
             AlarmType::Corrupt => "CORRUPT",
             AlarmType::None => "unknown",
         };
+
         Ok(Size {
             bytes: convert::unsigned(status.db_size()),
             quota_bytes: limits::STORE_BYTES_MAX,
@@ -472,6 +498,7 @@ impl Store for EtcdStore {
                 outcome = Err(error);
             }
         }
+
         for raised in self
             .alarms()
             .await?
@@ -481,6 +508,7 @@ impl Store for EtcdStore {
             // Without a member id, etcd reports success but does nothing.
             let mut options = AlarmOptions::new();
             options.with_member(raised.member_id());
+
             let lifted = call(
                 "disarm an alarm",
                 Retry::Always,
@@ -493,6 +521,7 @@ impl Store for EtcdStore {
             );
             lifted.await?;
         }
+
         outcome
     }
 
@@ -500,6 +529,7 @@ impl Store for EtcdStore {
         if revision.0 <= self.base.0 {
             return Ok(());
         }
+
         let theirs = self.base.to_etcd(revision);
         let compacted = call(
             "compact",
@@ -508,6 +538,7 @@ impl Store for EtcdStore {
             |mut kv| async move { kv.compact(theirs, None).await },
         )
         .await;
+
         match compacted {
             Err(error) if is_compacted(&error) => Ok(()),
             Err(error) if is_future(&error) => {
@@ -533,6 +564,7 @@ fn request(txn: &Txn, base: RevisionOffset) -> etcd_client::Txn {
             )
         })
         .collect();
+
     let then: Vec<_> = txn
         .writes
         .iter()
@@ -550,6 +582,7 @@ fn request(txn: &Txn, base: RevisionOffset) -> etcd_client::Txn {
             Write::Delete { key } => TxnOp::delete(convert::key(key), None),
         })
         .collect();
+
     let or_else: Vec<_> = txn
         .checks
         .iter()
@@ -560,6 +593,7 @@ fn request(txn: &Txn, base: RevisionOffset) -> etcd_client::Txn {
             )
         })
         .collect();
+
     etcd_client::Txn::new()
         .when(when)
         .and_then(then)

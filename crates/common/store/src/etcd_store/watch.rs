@@ -66,6 +66,7 @@ pub(super) fn start(
         }
         .run(),
     );
+
     Watch::new(unfold(batches, async |mut batches| {
         batches.recv().await.map(|batch| (batch, batches))
     }))
@@ -114,6 +115,7 @@ impl Follower {
             Ok(_) => {}
             Err(error) => return End::Broken(error),
         }
+
         // From the last revision seen and not the one after it: etcd would serve a stream that begins right at a
         // compacted revision although it may have dropped a deletion made there.
         let options = WatchOptions::new()
@@ -123,6 +125,7 @@ impl Follower {
             // events.
             .with_progress_notify();
         let mut client = self.client.clone();
+
         let watching = timeout(
             CALL_TIMEOUT,
             client.watch(convert::key(&self.prefix), Some(options)),
@@ -136,6 +139,7 @@ impl Follower {
                 .into(),
             );
         };
+
         let mut stream = match watching {
             Ok(stream) => stream,
             Err(error) => return End::Broken(Error::unavailable("watch", error)),
@@ -167,10 +171,12 @@ impl Follower {
             let oldest = self.base.to_store(response.compact_revision());
             return Some(End::Lost(Error::Compacted { oldest }));
         }
+
         if response.canceled() {
             let reason = std::io::Error::other(response.cancel_reason().to_owned());
             return Some(End::Broken(Error::unavailable("watch", reason)));
         }
+
         if response.events().is_empty() && !response.created() {
             let header = response.header();
             let progress =
@@ -178,6 +184,7 @@ impl Follower {
             debug!(prefix = self.prefix, %progress, "watch progress");
             self.after = self.after.max(progress);
         }
+
         let batches = match batches(response, self.after, self.base) {
             Ok(batches) => batches,
             Err(error) => return Some(End::Lost(error)),
@@ -190,6 +197,7 @@ impl Follower {
                 Err(TrySendError::Closed(_)) => return Some(End::Dropped),
             }
         }
+
         None
     }
 }
@@ -203,12 +211,14 @@ fn batches(response: &WatchResponse, after: Revision, base: RevisionOffset) -> R
         if revision <= after {
             continue;
         }
+
         let event = match event.event_type() {
             EventType::Put => Event::Put(entry(kv, base)?),
             EventType::Delete => Event::Delete {
                 key: store_key(kv)?,
             },
         };
+
         match batches.last_mut() {
             Some(batch) if batch.revision == revision => batch.events.push(event),
             _ => batches.push(Batch {
@@ -217,8 +227,10 @@ fn batches(response: &WatchResponse, after: Revision, base: RevisionOffset) -> R
             }),
         }
     }
+
     for batch in &mut batches {
         batch.events.sort_by(|a, b| a.key().cmp(b.key()));
     }
+
     Ok(batches)
 }

@@ -59,6 +59,7 @@ fn open_blocking(path: &Path) -> Result<OpenFile> {
     };
     let (revision, leases) = read_start(&database, path)
         .map_err(|error| Error::unavailable("read its file", error))??;
+
     Ok(OpenFile {
         database,
         revision,
@@ -84,15 +85,19 @@ fn create(path: &Path) -> Result<Database> {
         _ => Path::new("."),
     };
     fs::create_dir_all(dir).map_err(unavailable)?;
+
     let mut temp_path = OsString::from(path);
     temp_path.push(".new");
+
     let temp_path = PathBuf::from(temp_path);
     match fs::remove_file(&temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unavailable(error)),
         _ => {}
     }
+
     let database = open_database(&temp_path)?;
     format(&database).map_err(|fault| Error::unavailable("create its file", fault))?;
+
     // Unlike a rename, a link cannot replace a store that another process has just created.
     match fs::hard_link(&temp_path, path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -102,6 +107,7 @@ fn create(path: &Path) -> Result<Database> {
         }
         outcome => outcome.map_err(unavailable)?,
     }
+
     fs::remove_file(&temp_path).map_err(unavailable)?;
     File::open(dir)
         .and_then(|dir| dir.sync_all())
@@ -132,6 +138,7 @@ fn fill(database: &Database, revision: Revision, entries: &[(String, Bytes)]) ->
         table.insert(META_COMPACTED, revision.0)?;
     }
     transaction.commit()?;
+
     Ok(())
 }
 
@@ -147,6 +154,7 @@ fn format(database: &Database) -> RedbResult<()> {
         table.insert(META_REVISION, FIRST_REVISION)?;
     }
     transaction.commit()?;
+
     Ok(())
 }
 
@@ -157,6 +165,7 @@ fn read_start(database: &Database, path: &Path) -> RedbResult<Result<(Revision, 
         let table = transaction.open_table(META)?;
         (meta(&table, META_FORMAT)?, meta(&table, META_REVISION)?)
     };
+
     if format != FORMAT {
         let detail = format!("unsupported format version {format}; expected {FORMAT}");
         return Ok(Err(Error::Corrupt {
@@ -164,6 +173,7 @@ fn read_start(database: &Database, path: &Path) -> RedbResult<Result<(Revision, 
             detail,
         }));
     }
+
     let mut leases = Leases::default();
     let now = Instant::now();
     for row in transaction.open_table(LEASES)?.iter()? {
@@ -174,6 +184,7 @@ fn read_start(database: &Database, path: &Path) -> RedbResult<Result<(Revision, 
             now,
         );
     }
+
     transaction.abort()?;
     Ok(Ok((Revision(revision), leases)))
 }

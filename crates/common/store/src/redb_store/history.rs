@@ -47,7 +47,8 @@ pub(super) fn follow(
                         return Ok(Some((batch, (shared, revisions, page))));
                     }
                     if *revisions.borrow_and_update() > page.end {
-                        let (prefix, end) = (prefix.clone(), page.end);
+                        let prefix = prefix.clone();
+                        let end = page.end;
                         let shared = shared.upgrade().ok_or(Error::Closed)?;
                         page = shared
                             .read(move |database| read_page(database, &prefix, end))
@@ -71,7 +72,8 @@ fn ended(shared: &Weak<Shared>) -> Error {
 pub(super) fn check_start(database: &Database, after: Revision) -> RedbResult<Result<()>> {
     let transaction = database.begin_read()?;
     let table = transaction.open_table(META)?;
-    let (compacted, revision) = (meta(&table, META_COMPACTED)?, meta(&table, META_REVISION)?);
+    let compacted = meta(&table, META_COMPACTED)?;
+    let revision = meta(&table, META_REVISION)?;
     let kept = compacted <= after.0 && after.0 <= revision;
     Ok(if kept {
         Ok(())
@@ -91,6 +93,7 @@ fn read_page(database: &Database, prefix: &str, after: Revision) -> RedbResult<R
             oldest: Revision(compacted),
         }));
     }
+
     let mut page = Page {
         batches: VecDeque::new(),
         end: after,
@@ -98,14 +101,17 @@ fn read_page(database: &Database, prefix: &str, after: Revision) -> RedbResult<R
     let mut bytes = 0;
     for row in transaction.open_table(HISTORY)?.range((after.0 + 1, 0)..)? {
         let (position, row) = row?;
-        let (revision, row) = (position.value().0, row.value());
+        let revision = position.value().0;
+        let row = row.value();
         if page.end.0 < revision && bytes >= PAGE_BYTES_MAX {
             return Ok(Ok(page));
         }
+
         page.end = Revision(revision);
         if !row.0.starts_with(prefix) {
             continue;
         }
+
         bytes += event_bytes(row.0, row.3);
         match page.batches.back_mut() {
             Some(batch) if batch.revision == page.end => batch.events.push(event(revision, row)),
@@ -115,6 +121,7 @@ fn read_page(database: &Database, prefix: &str, after: Revision) -> RedbResult<R
             }),
         }
     }
+
     page.end = Revision(meta(&table, META_REVISION)?);
     Ok(Ok(page))
 }

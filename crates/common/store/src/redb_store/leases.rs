@@ -74,6 +74,7 @@ mod tests {
             !leases.keep_alive(LeaseId(2), at(5)),
             "a lease that is due cannot be revived"
         );
+
         leases.remove(LeaseId(1));
         leases.remove(LeaseId(2));
         assert_eq!(leases.next_deadline(), None);

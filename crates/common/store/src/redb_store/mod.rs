@@ -54,6 +54,7 @@ impl RedbStore {
             revision,
             leases: opened.leases,
         };
+
         tokio::spawn(writer.run());
         Ok(Self {
             path: path.as_ref().to_owned(),
@@ -84,6 +85,7 @@ impl RedbStore {
         {
             return outcome;
         }
+
         // The writer drops pending commands before it records its error, so wait for it to exit.
         self.commands.closed().await;
         Err(self.shared.terminal_error())
@@ -191,6 +193,7 @@ fn list(database: &Database, prefix: &str) -> RedbResult<Listing> {
         }
         entries.push(entry(key.value(), row.value()));
     }
+
     let revision = meta(&transaction.open_table(META)?, META_REVISION)?;
     Ok(Listing {
         entries,

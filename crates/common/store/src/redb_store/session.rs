@@ -84,6 +84,7 @@ impl<'t> Session<'t> {
                 }));
             }
         }
+
         for write in &txn.writes {
             if let Write::Put {
                 lease: Some(lease), ..
@@ -93,6 +94,7 @@ impl<'t> Session<'t> {
                 return Ok(Err(Error::LeaseNotFound(*lease)));
             }
         }
+
         let mut writes = Vec::with_capacity(txn.writes.len());
         for write in &txn.writes {
             let changes = match write {
@@ -107,6 +109,7 @@ impl<'t> Session<'t> {
                 writes.push(write);
             }
         }
+
         if !writes.is_empty() {
             writes.sort_by_key(|write| write.key());
             self.raise_revision();
@@ -120,6 +123,7 @@ impl<'t> Session<'t> {
                 }
             }
         }
+
         Ok(Ok(TxnOutcome::Committed(Revision(self.revision))))
     }
 
@@ -136,6 +140,7 @@ impl<'t> Session<'t> {
         if self.leases.remove(lease.0)?.is_none() {
             return Ok(false);
         }
+
         self.dirty = true;
         let mut keys = Vec::new();
         for row in self.lease_keys.range((lease.0, "")..(lease.0 + 1, ""))? {
@@ -147,6 +152,7 @@ impl<'t> Session<'t> {
         for key in keys {
             self.delete(&key)?;
         }
+
         Ok(true)
     }
 
@@ -159,10 +165,12 @@ impl<'t> Session<'t> {
             );
             return Ok(Err(Error::Invalid { detail }));
         }
+
         if revision.0 > self.compacted {
             self.discard_history(revision.0)?;
             self.dirty = true;
         }
+
         Ok(Ok(()))
     }
 
@@ -186,6 +194,7 @@ impl<'t> Session<'t> {
         if old_lease != lease {
             self.rebind(key, old_lease, lease)?;
         }
+
         self.entries
             .insert(key, (self.revision, created, lease, value))?;
         self.record(key, created, lease, value)
@@ -239,6 +248,7 @@ impl<'t> Session<'t> {
             })?;
         self.history_bytes = self.history_bytes.saturating_sub(bytes);
         self.compacted = revision;
+
         Ok(())
     }
 }

@@ -78,6 +78,7 @@ impl Writer {
             if due.is_empty() && commands.is_empty() {
                 continue;
             }
+
             let shared = Arc::clone(&self.shared);
             let applied =
                 tokio::task::spawn_blocking(move || apply(&shared.database, &due, commands)).await;
@@ -102,12 +103,14 @@ impl Writer {
             let command = self.commands.recv().await?;
             self.admit(command, &mut waiting);
         }
+
         for _ in 1..COMMANDS_MAX {
             let Ok(command) = self.commands.try_recv() else {
                 break;
             };
             self.admit(command, &mut waiting);
         }
+
         Some(waiting)
     }
 
@@ -136,9 +139,11 @@ impl Writer {
             self.leases
                 .insert(lease, Duration::from_secs(ttl_seconds.into()), now);
         }
+
         for lease in applied.ended {
             self.leases.remove(lease);
         }
+
         self.revision.send_if_modified(|revision| {
             let newer = *revision < applied.revision;
             *revision = applied.revision;
@@ -164,9 +169,11 @@ fn apply(database: &Database, due: &[LeaseId], commands: Vec<Command>) -> RedbRe
         session.end_lease(lease)?;
         applied.ended.push(lease);
     }
+
     for command in commands {
         execute(&mut session, command, &mut applied)?;
     }
+
     let (revision, dirty) = session.close()?;
     applied.revision = revision;
     if dirty {
@@ -174,6 +181,7 @@ fn apply(database: &Database, due: &[LeaseId], commands: Vec<Command>) -> RedbRe
     } else {
         transaction.abort()?;
     }
+
     Ok(applied)
 }
 
@@ -203,6 +211,7 @@ fn execute(session: &mut Session<'_>, command: Command, applied: &mut Commit) ->
         Command::Compact(revision, response) => Reply::Done(response, session.compact(revision)?),
         Command::KeepAlive(..) => unreachable!("handled in admit"),
     };
+
     applied.replies.push(reply);
     Ok(())
 }

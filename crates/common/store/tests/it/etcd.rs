@@ -30,6 +30,7 @@ async fn skips_dead_member() {
         .watch("k", store.revision().await.unwrap())
         .await
         .unwrap();
+
     // Writes are retried too, because a request without a connection was never sent.
     for i in 0..100 {
         let outcome = store
@@ -41,6 +42,7 @@ async fn skips_dead_member() {
             outcome.committed().unwrap()
         );
     }
+
     assert_eq!(store.list("k").await.unwrap().entries.len(), 100);
 }
 
@@ -136,6 +138,7 @@ async fn foreign_put(server: &EtcdServer, key: &[u8]) {
         .arg("put")
         .arg(OsStr::from_bytes(key))
         .arg("x");
+
     let done = tokio::time::timeout(DEADLINE, command.output())
         .await
         .unwrap();
@@ -155,6 +158,7 @@ async fn shares_cluster() {
     let mut watch = store.watch("", start).await.unwrap();
     foreign_put(&server, b"/dujian").await;
     foreign_put(&server, b"/dujiang0").await;
+
     let revision = store
         .compare_and_set("a", Revision(0), "1".into())
         .await
@@ -166,9 +170,11 @@ async fn shares_cluster() {
         Revision(start.0 + 3),
         "every program's writes count"
     );
+
     let listing = store.list("").await.unwrap();
     assert_eq!((listing.entries.len(), listing.revision), (1, revision));
     assert_eq!(next(&mut watch).await.unwrap().revision, revision);
+
     // An undecodable key in the namespace is an error, not skipped.
     foreign_put(&server, b"/dujiang/\xff").await;
     assert!(matches!(store.list("").await, Err(Error::Corrupt { .. })));

@@ -34,6 +34,7 @@ async fn get(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Str
         stream.flush().await?;
         stream.read_to_end(&mut response).await
     };
+
     // A rejected connection is reset.
     drop(
         timeout(DEADLINE, exchange)
@@ -60,6 +61,7 @@ fn anonymous(authority: &TestCa) -> TlsConnector {
     roots
         .add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap())
         .unwrap();
+
     let config =
         ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let config = config
@@ -85,6 +87,7 @@ fn cross_ca_identity(
             .replace(bundle.ca_certificate(), trusted.ca().certificate()),
     )
     .unwrap();
+
     let identity = Identity::from_file(&path).unwrap();
     (dir, identity)
 }
@@ -97,6 +100,7 @@ async fn requires_store_certificate() {
         (server.peer_endpoint(), "/members"),
     ];
     let member = server.authority.identity("dc/a/store");
+
     for (port, path) in &ports {
         // A member is accepted on both ports.
         let response = get_as(&member, port, path).await;
@@ -135,6 +139,7 @@ async fn requires_store_certificate() {
             );
         }
     }
+
     // A control server is a client, not a member.
     let client = server.client();
     assert!(
@@ -160,8 +165,10 @@ async fn rejects_untrusted_server() {
 async fn survives_certificate_renewal() {
     const LIFETIME_S: u64 = 6;
     let mut server = EtcdServer::start_with_ca(TestCa::with_lifetime(LIFETIME_S)).await;
+
     // Starting etcd may have taken most of the initial certificate's lifetime.
     server.certify();
+
     let mut renewed = Instant::now();
     let first = server.authority.bundle("dc/a/store").not_after().unwrap();
     let store = server.connect().await;
@@ -170,12 +177,14 @@ async fn survives_certificate_renewal() {
         .await
         .unwrap();
     let client = server.client();
+
     // Run past the first certificates' expiry, renewing well before it.
     while std::time::SystemTime::now() < first + Duration::from_secs(2) {
         if renewed.elapsed() > Duration::from_secs(LIFETIME_S / 3) {
             server.certify();
             renewed = Instant::now();
         }
+
         // Check both the existing connection and a new one.
         let written = store
             .transact(Txn::new().put("k", "v"))
@@ -191,16 +200,20 @@ async fn survives_certificate_renewal() {
                 .revision,
             written
         );
+
         let another = EtcdStore::connect(&[&server.endpoint()], &client)
             .await
             .unwrap();
         assert_eq!(another.revision().await.unwrap(), written);
+
         sleep(Duration::from_millis(100)).await;
     }
+
     assert!(
         client.not_after() > first,
         "the client certificate was renewed too"
     );
+
     // A restarted member loads the newest certificate.
     server.certify();
     server.stop().await;

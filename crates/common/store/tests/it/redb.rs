@@ -41,15 +41,18 @@ async fn bounds_history() {
     let start = store.revision().await.unwrap();
     let rounds = HISTORY_EVENTS_MAX / TXN_OPS_MAX + 2;
     let mut revisions = vec![start];
+
     for round in 0..rounds {
         let txn = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| {
             txn.put(format!("k{i}"), round.to_string())
         });
         revisions.push(commit(&store, txn).await);
     }
+
     let Err(Error::Compacted { oldest }) = store.watch("", start).await else {
         panic!("more was kept than {HISTORY_EVENTS_MAX} events")
     };
+
     let kept = revisions
         .iter()
         .filter(|revision| **revision > oldest)
@@ -59,6 +62,7 @@ async fn bounds_history() {
         HISTORY_EVENTS_MAX / TXN_OPS_MAX,
         "as many whole revisions as fit"
     );
+
     let mut watch = store.watch("k7", oldest).await.unwrap();
     for revision in &revisions[revisions.len() - kept..] {
         assert_eq!(next(&mut watch).await.revision, *revision);
@@ -98,6 +102,7 @@ async fn rejects_foreign_file_unchanged() {
         );
         assert_eq!(std::fs::read(&path).unwrap(), content);
     }
+
     let rejected = RedbStore::open(dir.path()).await;
     assert!(
         matches!(rejected, Err(Error::Unavailable { .. })),
@@ -111,8 +116,10 @@ async fn replaces_partial_file() {
     let nested = dir.path().join("control").join("data");
     std::fs::create_dir_all(&nested).unwrap();
     std::fs::write(nested.join("store.redb.new"), b"half").unwrap();
+
     let store = open(&nested).await;
     assert_eq!(store.revision().await.unwrap(), Revision(1));
+
     let names: Vec<_> = std::fs::read_dir(&nested)
         .unwrap()
         .map(|file| file.unwrap().file_name())
@@ -124,6 +131,7 @@ async fn replaces_partial_file() {
 async fn full_disk_loses_no_write() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("store.redb");
+
     // Limit files to 4 MiB (in 512-byte blocks) and ignore SIGXFSZ, so that writes fail with an error.
     let child = Command::new("sh")
         .args([
@@ -135,18 +143,21 @@ async fn full_disk_loses_no_write() {
         .env(CHILD_FILE, &path)
         .output()
         .unwrap();
+
     let output = String::from_utf8_lossy(&child.stdout);
     assert!(
         child.status.success(),
         "{output}{}",
         String::from_utf8_lossy(&child.stderr)
     );
+
     let output = output
         .lines()
         .find_map(|line| line.split("acknowledged ").nth(1))
         .unwrap();
     let acknowledged: usize = output.parse().unwrap();
     assert!(acknowledged > 0);
+
     // Without the limit, all acknowledged writes are present and new ones succeed.
     let store = RedbStore::open(&path).await.unwrap();
     let listing = store.list("k").await.unwrap();
@@ -173,6 +184,7 @@ async fn full_disk_writer() {
         }
     };
     assert!(matches!(full, Error::Unavailable { .. }), "{full:?}");
+
     println!("acknowledged {acknowledged}");
     // All later requests fail.
     assert!(matches!(
@@ -183,6 +195,7 @@ async fn full_disk_writer() {
         store.grant(DEADLINE).await,
         Err(Error::Unavailable { .. })
     ));
+
     let end = timeout(DEADLINE, async {
         loop {
             if let Err(end) = watch.next().await {
@@ -191,8 +204,10 @@ async fn full_disk_writer() {
         }
     });
     assert!(matches!(end.await.unwrap(), Error::Unavailable { .. }));
+
     // After reopening, reads work although the disk is still full.
     drop(store);
+
     let store = RedbStore::open(path).await.unwrap();
     assert!(store.list("k").await.unwrap().entries.len() >= acknowledged);
 }
@@ -206,6 +221,7 @@ async fn parses_store_url() {
         .await
         .unwrap();
     assert_eq!(store.revision().await.unwrap(), Revision(1));
+
     for url in [
         "",
         "redb:",
@@ -244,6 +260,7 @@ impl Model {
                 };
             }
         }
+
         let revision = Revision(self.revision + 1);
         let mut events = BTreeMap::new();
         for write in &txn.writes {
@@ -271,6 +288,7 @@ impl Model {
                     else {
                         continue;
                     };
+
                     *entry = Entry {
                         value: value.clone(),
                         revision,
@@ -286,6 +304,7 @@ impl Model {
                 }
             }
         }
+
         if !events.is_empty() {
             self.revision = revision.0;
             self.history.push(Batch {
@@ -293,6 +312,7 @@ impl Model {
                 events: events.into_values().collect(),
             });
         }
+
         TxnOutcome::Committed(Revision(self.revision))
     }
 
@@ -301,6 +321,7 @@ impl Model {
         if after < self.compacted || after > self.revision {
             return None;
         }
+
         let under = |batch: &Batch| {
             let events = batch
                 .events
@@ -310,8 +331,10 @@ impl Model {
                 revision: batch.revision,
                 events: events.cloned().collect(),
             };
+
             (!batch.events.is_empty()).then_some(batch)
         };
+
         Some(
             self.history
                 .iter()
@@ -351,7 +374,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => any::<u8>().prop_map(Change::Raise),
         2 => Just(Change::Delete),
     ];
-    let prefix = (0..PREFIXES.len()).prop_map(|i| PREFIXES[i]);
+    let prefix = (0..PREFIXES.len()).prop_map(|index| PREFIXES[index]);
+
     prop_oneof![
         12 => (
             // A check against the true revision, or against a wrong one.
@@ -377,6 +401,7 @@ fn txn(model: &Model, checks: &[(usize, bool)], writes: &BTreeMap<usize, Change>
             revision: Revision(if correct { revision } else { revision + 1 }),
         }
     });
+
     let mut txn = Txn {
         checks: checks.collect(),
         writes: Vec::new(),
@@ -388,6 +413,7 @@ fn txn(model: &Model, checks: &[(usize, bool)], writes: &BTreeMap<usize, Change>
             Change::Delete => txn.delete(KEYS[key]),
         };
     }
+
     txn
 }
 
@@ -398,6 +424,7 @@ async fn walk(steps: Vec<Step>) {
         revision: 1,
         ..Model::default()
     };
+
     for step in steps {
         match step {
             Step::Transact { checks, writes } => {
@@ -435,6 +462,7 @@ async fn walk(steps: Vec<Step>) {
             Step::Compact(revision) => {
                 let outcome = store.compact(Revision(revision)).await;
                 assert_eq!(outcome.is_ok(), revision <= model.revision);
+
                 if outcome.is_ok() {
                     model.compacted = model.compacted.max(revision);
                     model
@@ -447,6 +475,7 @@ async fn walk(steps: Vec<Step>) {
                 store = Arc::new(open(dir.path()).await);
             }
         }
+
         assert_eq!(store.revision().await.unwrap().0, model.revision);
         for key in KEYS {
             assert_eq!(

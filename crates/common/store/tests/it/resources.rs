@@ -43,13 +43,17 @@ async fn save(
 async fn revision_comes_from_store() {
     let (_dir, resources) = open().await;
     assert_eq!(resources.get::<OperationSpec>("op-1").await.unwrap(), None);
+
     let created = save(&resources, &operation("op-1")).await.unwrap();
     assert!(created.metadata.revision > Revision(0));
+
     let mut read: Operation = resources.get("op-1").await.unwrap().unwrap();
     assert_eq!(read, created);
+
     read.status.paused = true;
     let updated = save(&resources, &read).await.unwrap();
     assert!(updated.metadata.revision > created.metadata.revision);
+
     let entry = resources
         .store()
         .get("operations/op-1")
@@ -72,8 +76,10 @@ async fn rejects_stale_revision() {
         save(&resources, &operation("op-1")).await,
         Err(Some(created.clone()))
     );
+
     let updated = save(&resources, &created).await.unwrap();
     assert_eq!(save(&resources, &created).await, Err(Some(updated.clone())));
+
     for (version, deleted) in [(&created, false), (&updated, true)] {
         let outcome = resources
             .store()
@@ -82,6 +88,7 @@ async fn rejects_stale_revision() {
             .unwrap();
         assert_eq!(outcome.committed().is_some(), deleted);
     }
+
     assert_eq!(save(&resources, &updated).await, Err(None));
 }
 
@@ -92,6 +99,7 @@ async fn saves_and_lists_several() {
     for name in ["op-2", "op-1"] {
         txn.save(&operation(name)).unwrap();
     }
+
     let revision = resources
         .store()
         .transact(txn)
@@ -120,6 +128,7 @@ async fn rejects_corrupt_resource() {
             .unwrap()
             .committed()
             .unwrap();
+
         let result = resources.get::<OperationSpec>("op-1").await;
         assert!(
             matches!(&result, Err(Error::Corrupt { key, .. }) if key == "operations/op-1"),

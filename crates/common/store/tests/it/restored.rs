@@ -14,13 +14,19 @@ const FIRST: Revision = Revision(1 << 50);
 
 /// Entries that exceed one etcd transaction in both count and size.
 fn entries() -> Vec<(String, Bytes)> {
-    let value = |i: usize| {
+    let value = |index: usize| {
         Bytes::from(vec![
             b'x';
-            if i.is_multiple_of(50) { 300 * 1024 } else { i }
+            if index.is_multiple_of(50) {
+                300 * 1024
+            } else {
+                index
+            }
         ])
     };
-    (0..300).map(|i| (format!("k{i:03}"), value(i))).collect()
+    (0..300)
+        .map(|index| (format!("k{index:03}"), value(index)))
+        .collect()
 }
 
 async fn assert_restored(store: Arc<dyn Store>) {
@@ -28,16 +34,17 @@ async fn assert_restored(store: Arc<dyn Store>) {
     let is: Vec<_> = listing
         .entries
         .iter()
-        .map(|e| (e.key.clone(), e.value.clone()))
+        .map(|entry| (entry.key.clone(), entry.value.clone()))
         .collect();
     assert!(is == entries());
     assert!(
         listing
             .entries
             .iter()
-            .all(|e| FIRST <= e.revision && e.revision <= listing.revision)
+            .all(|entry| FIRST <= entry.revision && entry.revision <= listing.revision)
     );
     assert_eq!(store.revision().await.unwrap(), listing.revision);
+
     // Watches from before the restore must list again.
     for after in [Revision(0), Revision(7), Revision(FIRST.0 - 1)] {
         let rejected = match store.watch("k", after).await {
@@ -49,6 +56,7 @@ async fn assert_restored(store: Arc<dyn Store>) {
             "{after}: {rejected}"
         );
     }
+
     let mut watch = store.watch("k", listing.revision).await.unwrap();
     let entry = &listing.entries[1];
     let stale = store
@@ -59,26 +67,31 @@ async fn assert_restored(store: Arc<dyn Store>) {
         stale.committed().is_none(),
         "an old revision matches nothing"
     );
+
     let absent = store
         .transact(Txn::new().check("new", Revision(0)).put("new", "1"))
         .await
         .unwrap();
     assert!(absent.committed().is_some());
+
     let written = store
         .compare_and_set(&entry.key, entry.revision, "new".into())
         .await
         .unwrap();
     let written = written.committed().unwrap();
     assert!(written > listing.revision);
+
     let batch = tokio::time::timeout(DEADLINE, watch.next())
         .await
         .unwrap()
         .unwrap();
     assert_eq!(batch.revision, written);
     assert!(matches!(&batch.events[..], [Event::Put(put)] if put.revision == written));
+
     store.compact(Revision(5)).await.unwrap();
     store.compact(written).await.unwrap();
     store.reclaim().await.unwrap();
+
     let size = store.size().await.unwrap();
     assert!(
         size.bytes > 0 && size.bytes < size.quota_bytes && size.alarms.is_empty(),
@@ -111,14 +124,18 @@ async fn etcd_continues_at_higher_revision() {
         store.fill(FIRST, &entries()).await.is_err(),
         "the cluster must be empty"
     );
+
     drop(store);
     assert_restored(Arc::new(server.connect().await)).await;
+
     server.stop().await;
     server.restart().await;
+
     let store = server.connect().await;
     assert!(
         store.revision().await.unwrap() > FIRST,
         "the offset is persistent"
     );
+
     server.kill();
 }

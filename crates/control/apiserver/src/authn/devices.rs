@@ -51,12 +51,14 @@ pub(crate) async fn user_of(
     else {
         return Ok(None);
     };
+
     let (Ok(()), Ok(signature)) = (check_name(name), URL_SAFE_NO_PAD.decode(signature)) else {
         return Ok(None);
     };
     let Some(user) = users::get(store, name).await? else {
         return Ok(None);
     };
+
     let is_valid = hmac::verify(
         &key(secret),
         signed_message(name, &user.value).as_bytes(),
@@ -87,11 +89,13 @@ mod tests {
                 "generation": Uuid::from_u128(generation), "created_at": "2026-01-01T00:00:00Z"});
             serde_json::from_value(record).unwrap()
         };
+
         let stored = serde_json::to_vec(&user(1)).unwrap();
         let txn = Txn::new()
             .put(users::key("li"), stored.clone())
             .put(users::key("wang"), stored);
         assert!(store.transact(txn).await.unwrap().committed().is_some());
+
         let other = Secret("another".to_owned());
         let valid = cookie(&secret, "li", &user(1));
         for (cookie, expected) in [

@@ -67,10 +67,12 @@ pub(crate) async fn verify(
         // The check keeps a login from bypassing a concurrent enrollment.
         return Ok(CodeCheck::Valid(Txn::new().check(key, Revision(0))));
     };
+
     let code = code.trim().to_lowercase();
     if code.is_empty() {
         return Ok(CodeCheck::Missing);
     }
+
     if let Some(period) = factor.secret.verify(&code, now, factor.last) {
         factor.last = period;
     } else {
@@ -80,6 +82,7 @@ pub(crate) async fn verify(
         };
         factor.recovery.remove(at);
     }
+
     Ok(CodeCheck::Valid(
         Txn::new()
             .check(&*key, revision)
@@ -99,8 +102,10 @@ pub(crate) fn replace(
     let Some(last) = secret.verify(code, now, 0) else {
         return Ok(None);
     };
+
     let codes: Vec<String> = (0..RECOVERY_CODES).map(|_| passwords::random()).collect();
     let recovery = codes.iter().map(|code| digest(code)).collect();
+
     // Keep only the revision check, because a transaction may write a key once.
     let txn = Txn {
         checks: consumed.checks,
@@ -114,5 +119,6 @@ pub(crate) fn replace(
             recovery,
         })?,
     );
+
     Ok(Some((txn, codes)))
 }

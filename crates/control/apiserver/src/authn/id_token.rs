@@ -35,6 +35,7 @@ pub(super) fn verify(
     {
         return Err(ErrorKind::InvalidAudience.into());
     }
+
     Ok(claims)
 }
 
@@ -69,7 +70,8 @@ mod tests {
 
         fn keys(&self) -> JwkSet {
             let point = self.0.public_key().as_ref();
-            let (x, y) = (encoded(&point[1..33]), encoded(&point[33..]));
+            let x = encoded(&point[1..33]);
+            let y = encoded(&point[33..]);
             let key =
                 json!({"kty": "EC", "crv": "P-256", "kid": "one", "use": "sig", "x": x, "y": y});
             serde_json::from_value(json!({"keys": [key]})).unwrap()
@@ -85,6 +87,7 @@ mod tests {
                 .0
                 .sign(&ring::rand::SystemRandom::new(), text.as_bytes())
                 .unwrap();
+
             format!("{text}.{}", encoded(signed))
         }
     }
@@ -100,7 +103,8 @@ mod tests {
 
     #[test]
     fn rejects_foreign_and_forged_tokens() {
-        let (issuer, header) = (Issuer::new(), json!({"alg": "ES256", "kid": "one"}));
+        let issuer = Issuer::new();
+        let header = json!({"alg": "ES256", "kid": "one"});
         let read = |token: &str, keys: &JwkSet| verify(token, keys, ISSUER, "dujiang");
         let valid = issuer.issue(&header, &claims(&json!({})));
         let verified = read(&valid, &issuer.keys()).unwrap();

@@ -42,13 +42,15 @@ impl Limits {
     }
 
     pub(crate) fn record_login_failure(&self, from: IpAddr, now: Timestamp) {
-        let (mut failures, from) = (lock(&self.failures), normalize(from));
+        let mut failures = lock(&self.failures);
+        let from = normalize(from);
         if failures.len() >= ADDRESSES_MAX
             && !failures.contains_key(&from)
             && let Some((&least, _)) = failures.iter().min_by_key(|(_, limiter)| **limiter)
         {
             failures.remove(&least);
         }
+
         failures
             .entry(from)
             .or_default()
@@ -56,10 +58,12 @@ impl Limits {
     }
 
     pub(crate) fn allow_request(&self, user: &str, now: Timestamp) -> bool {
-        let (mut requests, now) = (lock(&self.requests), since_epoch(now));
+        let mut requests = lock(&self.requests);
+        let now = since_epoch(now);
         if requests.len() >= USERS_MAX {
             requests.retain(|_, limiter| !limiter.is_idle(now));
         }
+
         requests
             .entry(user.to_owned())
             .or_default()

@@ -173,6 +173,7 @@ impl OidcClient {
             ("code_challenge", &challenge),
             ("code_challenge_method", "S256"),
         ]);
+
         let provider = url.host_str().unwrap_or_default().to_owned();
         Ok(OidcRedirect {
             provider,
@@ -204,6 +205,7 @@ impl OidcClient {
             ("client_id", &config.client_id),
             ("code_verifier", &callback.verifier),
         ];
+
         let mut request = client
             .post(parse_url(&endpoints.token_endpoint)?)
             .form(&form);
@@ -214,12 +216,14 @@ impl OidcClient {
                 Some(form_encode(secret.trim())),
             );
         }
+
         let tokens: Tokens = request.send().await?.error_for_status()?.json().await?;
         let keys: JwkSet = get(&client, &endpoints.jwks_uri).await?;
         let claims = id_token::verify(&tokens.id_token, &keys, &config.issuer, &config.client_id)?;
         if claims.nonce.as_ref() != Some(&callback.nonce) {
             return Err(Error::Nonce);
         }
+
         let name = match &*config.username_claim {
             "sub" => Some(&*claims.sub),
             claim => claims.others.get(claim).and_then(serde_json::Value::as_str),
@@ -227,6 +231,7 @@ impl OidcClient {
         let name = name
             .ok_or_else(|| Error::Claim(config.username_claim.clone()))?
             .to_owned();
+
         Ok(OidcIdentity {
             name,
             subject: format!("{} {}", config.issuer, claims.sub),
@@ -246,6 +251,7 @@ impl OidcClient {
         {
             return Ok(endpoints);
         }
+
         let url = format!(
             "{}/.well-known/openid-configuration",
             config.issuer.trim_end_matches('/')
@@ -254,6 +260,7 @@ impl OidcClient {
         if endpoints.issuer != config.issuer {
             return Err(Error::Issuer(endpoints.issuer));
         }
+
         *cached() = Some(CachedDiscovery {
             config: config.clone(),
             at: Instant::now(),
@@ -326,6 +333,7 @@ mod tests {
             std::future::ready(Json(metadata.clone()))
         });
         tokio::spawn(axum::serve(listener, callback).into_future());
+
         let provider = OidcClient::new(PathBuf::new(), TestCa::default().identity("control"));
         let config = |client: &str| -> OidcConfig {
             let config = json!({"issuer": issuer, "client_id": client, "console_url": "http://w", "username_claim": "sub"});

@@ -57,6 +57,7 @@ impl HashPermit {
                 .map_err(|error| error.to_string())
         });
         let hash = hash.await.map_err(|error| error.to_string()).flatten();
+
         hash.map_err(|reason| {
             ApiError::new(
                 Code::Internal,
@@ -70,6 +71,7 @@ impl HashPermit {
         let Some(hash) = hash else {
             return self.hash(password).await.map(|_| false);
         };
+
         let matches = tokio::task::spawn_blocking(move || {
             let hash = PasswordHash::new(&hash);
             hash.is_ok_and(|hash| {
@@ -78,6 +80,7 @@ impl HashPermit {
                     .is_ok()
             })
         });
+
         matches.await.map_err(ApiError::internal)
     }
 }
@@ -106,6 +109,7 @@ mod tests {
             dujiang_access::password::validate("admin", &password),
             Ok(())
         );
+
         let hash = permit.hash(password.clone()).await.unwrap();
         assert!(
             hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),

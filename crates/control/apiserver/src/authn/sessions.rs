@@ -181,6 +181,7 @@ pub(crate) async fn create(
     let token = new_token();
     let lease = store.grant(LIFETIME).await?;
     let txn = txn.put_leased(key(&token), codec::encode(&session)?, lease);
+
     Ok((
         txn,
         ActiveSession {
@@ -210,6 +211,7 @@ pub(crate) async fn issue(
     };
     let secret = format!("{API_TOKEN_PREFIX}{}", new_token());
     let key = key(&secret);
+
     let token = Token {
         id: id_of(&key),
         key: key.clone(),
@@ -219,6 +221,7 @@ pub(crate) async fn issue(
         .check(&*key, Revision(0))
         .put(key, codec::encode(&session)?);
     let listing = store.list(PREFIX).await?;
+
     let is_expired = |entry: &&Entry| {
         let session = codec::decode::<Session>(entry);
         session
@@ -227,6 +230,7 @@ pub(crate) async fn issue(
     for entry in listing.entries.iter().filter(is_expired).take(PRUNE_MAX) {
         txn = txn.delete(&*entry.key);
     }
+
     Ok((txn, secret, token))
 }
 
@@ -256,6 +260,7 @@ pub(crate) async fn tokens(
             });
         }
     }
+
     tokens.sort_by_key(|token| token.session.expires_at);
     Ok(tokens)
 }
@@ -282,6 +287,7 @@ pub(crate) async fn find(
     let Some(active) = lookup(store, token, now).await? else {
         return Ok(None);
     };
+
     // Every use of an API token counts.
     let is_used = is_interactive || active.session.scope.is_some();
     if is_used && active.session.seen_at + TOUCH_INTERVAL < now {
@@ -289,6 +295,7 @@ pub(crate) async fn find(
         let Some(entry) = store.get(&key).await? else {
             return Ok(None);
         };
+
         let seen = codec::encode(&Session {
             seen_at: now,
             ..active.session.clone()
@@ -298,6 +305,7 @@ pub(crate) async fn find(
             Some(lease) => txn.put_leased(key, seen, lease),
             None => txn.put(key, seen),
         };
+
         if let Err(error) = store.transact(txn).await {
             tracing::warn!(
                 error = crate::error::chain(&error),
@@ -305,6 +313,7 @@ pub(crate) async fn find(
             );
         }
     }
+
     Ok(Some(active))
 }
 
@@ -318,9 +327,11 @@ pub(crate) async fn lookup(
     else {
         return Ok(None);
     };
+
     let Some(user) = users::get(store, &session.user).await? else {
         return Ok(None);
     };
+
     let is_valid = session.generation == user.value.generation
         && !user.value.disabled
         && now < session.expires_at

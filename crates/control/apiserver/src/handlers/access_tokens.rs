@@ -65,6 +65,7 @@ pub(super) async fn create(
         let reason = "a token can only be created by its own user in a login session, or by an administrator for a service account";
         return Err(ApiError::new(Code::Forbidden, reason));
     }
+
     let ttl_s_max = if user.service {
         SERVICE_TTL_S_MAX
     } else {
@@ -75,22 +76,26 @@ pub(super) async fn create(
             "ttl_s: must be between 1 and {ttl_s_max}"
         )));
     }
+
     if label.chars().count() > LABEL_LEN_MAX {
         return Err(ApiError::invalid(format!(
             "label: at most {LABEL_LEN_MAX} characters"
         )));
     }
+
     if let Some(role) = roles.iter().find(|role| !role.is_implied_by(&user.roles)) {
         return Err(ApiError::invalid(format!(
             "roles: {name} does not have the role {role}"
         )));
     }
+
     if tokens(&app, &name).await?.len() >= TOKENS_MAX {
         return Err(ApiError::new(
             Code::Rejected,
             format!("{name} already has {TOKENS_MAX} tokens; revoke one first"),
         ));
     }
+
     let roles = if roles.is_empty() {
         user.roles.clone()
     } else {
@@ -102,10 +107,12 @@ pub(super) async fn create(
         created_by: caller.name,
         created_at: Timestamp::now(),
     };
+
     let lifetime = Duration::from_secs(ttl_s.into());
     let (txn, secret, token) =
         sessions::issue(&**app.store(), &name, &user, scope, lifetime).await?;
     app.commit(txn).await?;
+
     let token = to_response(token)
         .ok_or_else(|| ApiError::new(Code::Internal, "the token has no scope"))?;
     Ok((
@@ -129,6 +136,7 @@ pub(super) async fn delete(
     let token = token
         .ok_or_else(|| ApiError::new(Code::NotFound, format!("{name} has no token {id:?}")))?;
     app.commit(Txn::new().delete(token.key)).await?;
+
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -144,7 +152,9 @@ fn to_response(Token { id, session, .. }: Token) -> Option<AccessToken> {
         created_by,
         created_at,
     } = session.scope?;
-    let (expires_at, used_at) = (session.expires_at, session.seen_at);
+    let expires_at = session.expires_at;
+    let used_at = session.seen_at;
+
     Some(AccessToken {
         id,
         label,

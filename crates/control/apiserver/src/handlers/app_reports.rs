@@ -64,6 +64,7 @@ impl ReportCache {
                     .try_lock()
                     .is_ok_and(|slot| slot.iter().any(|cached| cached.is_fresh(now)))
         });
+
         Arc::clone(slots.entry(key).or_default())
     }
 }
@@ -76,7 +77,8 @@ pub(super) async fn get(
     Path((name, report)): Path<(String, String)>,
     query: Query<Parameters>,
 ) -> ApiResult<Response> {
-    let (requested_at, parameters) = (Instant::now(), query.0);
+    let requested_at = Instant::now();
+    let parameters = query.0;
     let application = app.require::<ApplicationSpec>(&name).await?;
     let undeclared = || {
         ApiError::new(
@@ -84,12 +86,14 @@ pub(super) async fn get(
             format!("spec.reports of {name} declares no {report:?}"),
         )
     };
+
     let reports = application.spec.reports.as_ref().ok_or_else(undeclared)?;
     let item = reports
         .items
         .iter()
         .find(|item| item.name == report)
         .ok_or_else(undeclared)?;
+
     if let Some(unknown) = parameters
         .keys()
         .find(|parameter| !item.parameters.contains(parameter))
@@ -99,6 +103,7 @@ pub(super) async fn get(
             item.parameters
         )));
     }
+
     let slot = app
         .extension::<ReportCache>()
         .slot(format!("{name}{} {parameters:?}", item.path), requested_at);
@@ -106,7 +111,8 @@ pub(super) async fn get(
     let cached = if let Some(cached) = slot.take().filter(|cached| cached.is_fresh(requested_at)) {
         slot.insert(cached)
     } else {
-        let (token, started) = (token(&app, &application, reports).await?, Instant::now());
+        let token = token(&app, &application, reports).await?;
+        let started = Instant::now();
         let result = fetch(&app, &token, &item.path, &parameters).await;
         slot.insert(CachedReport {
             result,
@@ -114,6 +120,7 @@ pub(super) async fn get(
             duration: started.elapsed(),
         })
     };
+
     Ok((
         [(header::AGE, cached.at.elapsed().as_secs())],
         cached.result.clone()?,
@@ -126,6 +133,7 @@ async fn token(app: &App, application: &Application, reports: &ReportsSpec) -> A
     let Some(auth) = &application.spec.auth else {
         return app_tokens::issue(app, application, &reports.token.request("dujiang-reports"));
     };
+
     let name = application.name();
     let unavailable = |cause: &str| {
         ApiError::new(
@@ -137,6 +145,7 @@ async fn token(app: &App, application: &Application, reports: &ReportsSpec) -> A
         .report_token_file
         .clone()
         .ok_or_else(|| unavailable("set it to read reports"))?;
+
     let token = tokio::task::spawn_blocking(move || read_token_file(file.as_ref())).await;
     token
         .map_err(ApiError::internal)?
@@ -155,16 +164,19 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
         .map_err(ApiError::internal)?;
     let unavailable = |error: reqwest::Error| ApiError::new(Code::UnitUnavailable, chain(&error));
     let cache = app.cache();
+
     for host in app.hosts_nearest_first() {
         let Some(dc) = cache.datacenters.get(&host.spec.dc) else {
             continue;
         };
+
         let mut url =
             Url::parse(&host.spec.gateway_url(&dc.spec.gateway)).map_err(ApiError::internal)?;
         url.set_path(path);
         for (name, value) in parameters {
             url.query_pairs_mut().append_pair(name, value);
         }
+
         match client.get(url).bearer_auth(token).send().await {
             // Passed through, these statuses would mean that the caller's own session is invalid.
             Ok(response)
@@ -184,10 +196,8 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
                 return Err(ApiError::new(Code::UnitUnavailable, detail));
             }
             Ok(response) => {
-                let (status, headers) = (
-                    response.status(),
-                    proxy::select(response.headers(), &["content-type"]),
-                );
+                let status = response.status();
+                let headers = proxy::select(response.headers(), &["content-type"]);
                 return Ok((
                     status,
                     headers,
@@ -200,6 +210,7 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
             Err(error) => return Err(unavailable(error)),
         }
     }
+
     Err(ApiError::new(
         Code::UnitUnavailable,
         "no gateway is reachable; see `dujiang status`",

@@ -48,12 +48,14 @@ pub fn issue(app: &App, application: &Application, request: &AppTokenRequest) ->
         );
         return Err(ApiError::new(Code::Forbidden, detail));
     }
+
     if is_production(app)? {
         let detail = format!(
             "the platform issues no tokens in production; set spec.auth of {name} to an OIDC provider"
         );
         return Err(ApiError::new(Code::Forbidden, detail));
     }
+
     let token = app.trust.token_issuer.issue(name, request);
     token.map_err(ApiError::internal)
 }

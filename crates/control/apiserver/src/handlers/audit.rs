@@ -46,6 +46,7 @@ pub(super) async fn list(
             "limit: {limit} is not between 1 and {PAGE_MAX}"
         )));
     }
+
     let is =
         |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
     let is_visible = |entry: &Entry| {
@@ -55,26 +56,31 @@ pub(super) async fn list(
             .into_iter()
             .chain(entry.before.as_object())
             .flatten();
+
         // The path of an approval names only the operation.
         let changed = changed
             .map(|(key, _)| key)
             .filter(|_| entry.approval.is_some());
+
         // A denial may name another tenant's user.
         entry.result != Code::Forbidden
             && changed
                 .chain([&entry.object])
                 .any(|key| visibility.includes_key(&app.kinds, key))
     };
+
     let matches = |entry: &Entry| {
         (visibility == Visibility::All || is_visible(entry))
             && is(&query.user, &entry.user)
             && is(&query.action, &entry.action)
             && is(&query.result, &entry.result)
     };
+
     // The extra entry reveals whether there is a next page.
     let mut items = app.audit_log.read(query.before, limit + 1, matches).await?;
     let more = items.len() > limit;
     items.truncate(limit);
+
     let next = items.last().filter(|_| more).map(|last| last.seq);
     Ok(axum::Json(AuditPage { items, next }))
 }

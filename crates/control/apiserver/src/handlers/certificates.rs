@@ -31,14 +31,17 @@ pub(super) async fn issue(
             "requests: at most {REQUESTS_MAX}"
         )));
     }
+
     let (_, host) = host_of(&app, &peer)?;
-    let (mut certificates, removed) = (Vec::new(), removed_hosts(&app).await?);
+    let mut certificates = Vec::new();
+    let removed = removed_hosts(&app).await?;
     for (number, request) in body.requests.iter().enumerate() {
         let name: SpiffeId = request
             .name
             .parse()
             .map_err(|error| ApiError::invalid(format!("{error}")))?;
         authorize(&app, &peer, &host, &name)?;
+
         let trust = &app.trust;
         let store = name.role() == Role::Store;
         let ca = if store { &trust.store_ca } else { &trust.ca };
@@ -48,9 +51,11 @@ pub(super) async fn issue(
             &[host.address],
             &dns_names(&app, &name),
         );
+
         let certificate = signed
             .map_err(|error| ApiError::invalid(format!("requests[{number}].request: {error}")))?;
         tracing::info!(%name, by = %peer.name, "certificate issued");
+
         let revocation_list = ca
             .revocation_list(&name, &removed)
             .map_err(ApiError::internal)?;
@@ -60,6 +65,7 @@ pub(super) async fn issue(
             revocation_list,
         });
     }
+
     Ok(axum::Json(CertificatesReply { certificates }))
 }
 
@@ -68,6 +74,7 @@ fn dns_names(app: &App, name: &SpiffeId) -> Vec<String> {
     if name.role() != Role::Gateway {
         return Vec::new();
     }
+
     let cache = app.cache();
     let apis = cache
         .apis
@@ -76,9 +83,10 @@ fn dns_names(app: &App, name: &SpiffeId) -> Vec<String> {
     let names: BTreeSet<String> = cache
         .applications
         .values()
-        .flat_map(|it| it.spec.dns_names())
+        .flat_map(|application| application.spec.dns_names())
         .chain(apis)
         .collect();
+
     names.into_iter().collect()
 }
 
@@ -88,7 +96,8 @@ pub(super) async fn keyring(
     State(app): State<App>,
     Extension(peer): Extension<Peer>,
 ) -> ApiResult<axum::Json<HostKeys>> {
-    let ((host, spec), cache) = (host_of(&app, &peer)?, app.cache());
+    let (host, spec) = host_of(&app, &peer)?;
+    let cache = app.cache();
     let local = cache
         .units
         .iter()
@@ -101,6 +110,7 @@ pub(super) async fn keyring(
             unit.status.password_generation,
         )
     }));
+
     for (name, unit) in &cache.units {
         let role = credential_name(
             unit.spec.application.as_str(),
@@ -109,7 +119,7 @@ pub(super) async fn keyring(
         if cache
             .applications
             .get(&unit.spec.application)
-            .is_some_and(|it| it.spec.has_sidecars_in(&spec.dc))
+            .is_some_and(|application| application.spec.has_sidecars_in(&spec.dc))
         {
             keys.passwords
                 .entry(name.clone())
@@ -117,6 +127,7 @@ pub(super) async fn keyring(
                 .insert(role.clone(), Secret(master.password(name, &role)));
         }
     }
+
     for (name, _) in cache
         .applications
         .iter()
@@ -128,6 +139,7 @@ pub(super) async fn keyring(
                 .map(|key| (name.clone(), key.0)),
         );
     }
+
     Ok(axum::Json(keys))
 }
 
@@ -143,6 +155,7 @@ fn host_of(app: &App, peer: &Peer) -> ApiResult<(HostId, HostSpec)> {
         .get(name)
         .map(|host| host.spec.clone())
         .filter(|host| Some(&host.dc) == peer.name.dc());
+
     Ok((
         name.clone(),
         host.ok_or_else(|| ApiError::not_found("Host", name.as_str()))?,
@@ -160,14 +173,13 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
             peer.name
         ));
     }
+
     match name.role() {
         Role::Store if !host.control => deny("only a control host runs an etcd member"),
         Role::Agent | Role::Gateway | Role::Telemetry | Role::Postgres | Role::Store => Ok(()),
         Role::Application => {
-            let (cache, application) = (
-                app.cache(),
-                name.subject().and_then(|name| AppId::new(name).ok()),
-            );
+            let cache = app.cache();
+            let application = name.subject().and_then(|name| AppId::new(name).ok());
             match application.and_then(|name| cache.applications.get(&name)) {
                 Some(application) if application.spec.data_centers.contains(&host.dc) => Ok(()),
                 _ => deny("the application does not run in this data center"),

@@ -35,17 +35,16 @@ pub(super) async fn credentials(
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<DatabaseCredentials>> {
     app.require::<ApplicationSpec>(&name).await?;
-    let (ca, keyring, cache) = (
-        &app.trust.ca,
-        Keyring::new(app.trust.secret.0.as_bytes()),
-        app.cache(),
-    );
+    let ca = &app.trust.ca;
+    let keyring = Keyring::new(app.trust.secret.0.as_bytes());
+    let cache = app.cache();
     let certificate = ca.sign_for(
         &body.request,
         &SpiffeId::read_only(ca.platform()),
         &[],
         CREDENTIALS_LIFETIME,
     );
+
     let units = cache
         .units
         .iter()
@@ -56,6 +55,7 @@ pub(super) async fn credentials(
             Secret(keyring.password(id, READ_ONLY_DATABASE_ROLE)),
         )
     });
+
     Ok(axum::Json(DatabaseCredentials {
         certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
         ca_certificate: ca.certificate().to_owned(),
@@ -71,7 +71,8 @@ pub(super) async fn losses(
     Path(name): Path<String>,
 ) -> ApiResult<axum::Json<UnitLosses>> {
     app.require::<UnitSpec>(&name).await?;
-    let (cache, path) = (app.cache(), format!("/v1/units/{name}/losses"));
+    let cache = app.cache();
+    let path = format!("/v1/units/{name}/losses");
     let read = async |host: &HostSpec| {
         let response = proxy::to_agent(&app, host, Method::GET, &path, None).await?;
         response
@@ -79,6 +80,7 @@ pub(super) async fn losses(
             .await
             .map_err(|error| chain(&error))
     };
+
     let results = join_all(
         cache
             .hosts
@@ -88,6 +90,7 @@ pub(super) async fn losses(
     )
     .await;
     let mut losses = UnitLosses::default();
+
     for (host, result) in cache.hosts.keys().zip(results) {
         match result {
             Ok(found) => {
@@ -100,6 +103,7 @@ pub(super) async fn losses(
             Err(cause) => drop(losses.unreachable.insert(host.clone(), cause)),
         }
     }
+
     Ok(axum::Json(losses))
 }
 

@@ -50,11 +50,13 @@ pub(super) async fn create(
         })
     };
     let body = body.authorize(&app, scope).await?;
+
     if body.ttl_s == 0 || body.ttl_s > TTL_S_MAX {
         return Err(ApiError::invalid(format!(
             "ttl_s: must be between 1 and {TTL_S_MAX}"
         )));
     }
+
     let _lock = app.write_lock.lock().await;
     let host = app.require::<HostSpec>(body.host.as_str()).await?.spec;
     if host.control && !caller.has_certificate() {
@@ -62,8 +64,10 @@ pub(super) async fn create(
             "a control host receives the CA keys, so its token requires an operator certificate";
         return Err(ApiError::new(Code::Forbidden, detail));
     }
+
     let now = Timestamp::now();
     prune(&app, now).await?;
+
     let id = format!("t-{}", &Uuid::new_v4().simple().to_string()[..ID_LEN]);
     let lifetime = Duration::from_secs(body.ttl_s.into());
     let ca = &app.trust.ca;
@@ -73,6 +77,7 @@ pub(super) async fn create(
     let certificate = signed.map_err(|error| ApiError::invalid(format!("request: {error}")))?;
     let expires_at = now + lifetime;
     let mut approval = None;
+
     if approval_required(&app, &caller.name).await? {
         approval = Some(
             operations::submit(
@@ -86,10 +91,12 @@ pub(super) async fn create(
             .await?,
         );
     }
+
     let pending_approval = approval
         .as_ref()
         .map(|submitted| submitted.response.operation.name().to_owned());
-    let (control, created_by) = (servers(&app, &host), caller.name);
+    let control = servers(&app, &host);
+    let created_by = caller.name;
     let token = JoinToken {
         id,
         host: body.host,
@@ -99,6 +106,7 @@ pub(super) async fn create(
         pending_approval,
         used: None,
     };
+
     let txn = join_tokens::save(&token, Revision(0))?;
     if let Some(mut submitted) = approval {
         submitted.txn = txn;
@@ -106,6 +114,7 @@ pub(super) async fn create(
     } else {
         app.commit(txn).await?;
     }
+
     tracing::warn!(token = token.id, host = %token.host, by = token.created_by, %expires_at, "join token created");
     let certificate = Certificate {
         certificate,
@@ -132,6 +141,7 @@ fn servers(app: &App, joining: &HostSpec) -> Vec<String> {
     let others = others
         .map(HostSpec::control_address)
         .filter(|other| *other != app.address);
+
     iter::once(app.address)
         .chain(others)
         .map(|address| format!("https://{address}"))
@@ -184,6 +194,7 @@ pub(super) async fn join(
     let (id, name) =
         presented.ok_or_else(|| forbidden(format!("{} is not a join token", peer.name)))?;
     let mut host = app.require::<HostSpec>(name.as_str()).await?;
+
     let Some(Stored {
         value: token,
         revision,
@@ -193,18 +204,21 @@ pub(super) async fn join(
             "token {id} does not exist; it may have been deleted"
         )));
     };
+
     // A host that was deleted and added again may be a control host now.
     if host.metadata.created_at > Some(token.created_at) {
         return Err(forbidden(format!(
             "token {id} is for an earlier host named {name}"
         )));
     }
+
     let now = Timestamp::now();
     let agent = SpiffeId::in_dc(peer.name.platform(), &host.spec.dc, Role::Agent).on(name);
     let ca = &app.trust.ca;
     let signed = ca.sign(&body.request, &agent, &[host.spec.address]);
     let certificate = signed.map_err(|error| ApiError::invalid(format!("request: {error}")))?;
     let usage = join_tokens::check(&token, name, &body.request, now).map_err(forbidden)?;
+
     if usage == Usage::First {
         // Two agents must never manage the same databases.
         if app.is_reporting(name) {
@@ -213,6 +227,7 @@ pub(super) async fn join(
             );
             return Err(ApiError::new(Code::Rejected, detail));
         }
+
         // Commit before responding, so that the token works only once.
         let mut txn =
             join_tokens::save(&join_tokens::mark_used(token, &body.request, now), revision)?;
@@ -220,6 +235,7 @@ pub(super) async fn join(
         txn.save(&host)?;
         app.commit(txn).await?;
     }
+
     tracing::warn!(token = id, %agent, again = usage == Usage::Repeated, "host joined");
     let cache = app.cache();
     Ok(axum::Json(JoinReply {
@@ -251,9 +267,11 @@ async fn prune(app: &App, now: Timestamp) -> ApiResult<()> {
         app.commit(Txn::new().delete(join_tokens::key(&token.id)))
             .await?;
     }
+
     if retained.len() < TOKENS_MAX {
         return Ok(());
     }
+
     let detail = format!("there are already {TOKENS_MAX} tokens; delete unused ones");
     Err(ApiError::new(Code::Rejected, detail))
 }

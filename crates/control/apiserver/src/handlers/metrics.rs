@@ -22,10 +22,8 @@ type Gauges<T> = Family<Vec<(&'static str, String)>, Gauge<T, AtomicU64>>;
 #[utoipa::path(get, path = "/metrics", tag = "platform",
     responses((status = 200, body = String, content_type = "application/openmetrics-text")))]
 pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> {
-    let (mut registry, status) = (
-        app.metrics.clone().into_registry(),
-        crate::status::status(&app),
-    );
+    let mut registry = app.metrics.clone().into_registry();
+    let status = crate::status::status(&app);
     let mut gauge =
         |name: &str, help: &str, value: u64| registry.register(name, help, ConstGauge::new(value));
     gauge(
@@ -55,6 +53,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         "Number of unfinished operations",
         status.operations.len() as u64,
     );
+
     if let Some(store) = &status.store {
         gauge("store_size_bytes", "Size of the store on disk", store.bytes);
         gauge(
@@ -68,11 +67,13 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
             store.alarm.is_some().into(),
         );
     }
+
     let ages = Gauges::<f64>::default();
     for (host, agent) in &app.observed().agents {
         ages.get_or_create(&vec![("name", host.to_string())])
             .set(agent.at.elapsed().as_secs_f64());
     }
+
     registry.register(
         "agent_report_age_seconds",
         "Age of the agent's latest report",
@@ -80,6 +81,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     );
     unit_gauges(&mut registry, &status);
     lag_gauges(&mut registry, &status);
+
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry).map_err(ApiError::internal)?;
     Ok((
@@ -100,8 +102,10 @@ fn unit_gauges(registry: &mut Registry, status: &Status) {
                 .get_or_create(&vec![("name", unit.to_string())])
                 .set(value);
         }
+
         registry.register(name, help, family);
     };
+
     gauge("unit_epoch", "Current epoch", |view| {
         Some(view.unit.status.epoch.0)
     });
@@ -144,6 +148,7 @@ fn lag_gauges(registry: &mut Registry, status: &Status) {
             }
         }
     }
+
     registry.register(
         "replication_lag_bytes",
         "Replication lag in WAL bytes",

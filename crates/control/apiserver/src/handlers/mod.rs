@@ -91,5 +91,6 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::MetricsRead, routes!(telemetry::silences));
     all.add(Action::AlertsSilence, routes!(telemetry::silence));
     all.add(Action::AlertsSilence, routes!(telemetry::end_silence));
+
     all
 }

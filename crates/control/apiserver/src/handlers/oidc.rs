@@ -47,7 +47,8 @@ pub(super) async fn complete(
     let known_device = devices::user_of(store, &app.trust.secret, &headers)
         .await?
         .is_some();
-    let (action, via) = (Action::SessionsCreate, AuthMethod::Oidc);
+    let action = Action::SessionsCreate;
+    let via = AuthMethod::Oidc;
     let mut attempt = Attempt {
         action,
         name: String::new(),
@@ -55,6 +56,7 @@ pub(super) async fn complete(
         via,
         known_device,
     };
+
     attempt.check_lockout(&app, None).await?;
     let identity = match app.oidc.exchange(&config, &request).await {
         Ok(identity) => identity,
@@ -68,6 +70,7 @@ pub(super) async fn complete(
         }
         Err(error) => return Err(unavailable(&error)),
     };
+
     attempt.name.clone_from(&identity.name);
     let Some(user) = find_user(&app, &identity).await? else {
         attempt.fail(&app, None, Code::NotAdmitted).await?;
@@ -79,6 +82,7 @@ pub(super) async fn complete(
             ),
         ));
     };
+
     let (txn, user) = bind_subject(user, identity)?;
     let (txn, active) = sessions::create(store, txn, &attempt.name, user, Timestamp::now()).await?;
     attempt.commit(&app, txn).await?;
@@ -109,6 +113,7 @@ async fn find_user(app: &App, identity: &OidcIdentity) -> ApiResult<Option<Store
     if check_name(&identity.name).is_err() {
         return Ok(None);
     }
+
     let user = users::get(app.audit_log.store(), &identity.name).await?;
     Ok(user.filter(|Stored { value, .. }| {
         let is_same = value
@@ -128,6 +133,7 @@ fn bind_subject(user: Stored<User>, identity: OidcIdentity) -> ApiResult<(Txn, S
     if value.subject.is_some() {
         return Ok((Txn::new(), Stored { value, revision }));
     }
+
     if value.must_change {
         value = User {
             password: String::new(),
@@ -136,6 +142,7 @@ fn bind_subject(user: Stored<User>, identity: OidcIdentity) -> ApiResult<(Txn, S
             ..value
         };
     }
+
     let value = User {
         subject: Some(identity.subject),
         activated: true,
@@ -145,5 +152,6 @@ fn bind_subject(user: Stored<User>, identity: OidcIdentity) -> ApiResult<(Txn, S
     let txn = Txn::new()
         .check(&*key, revision)
         .put(key, codec::encode(&value)?);
+
     Ok((txn, Stored { value, revision }))
 }

@@ -37,15 +37,19 @@ pub(super) async fn agent(
             report.dc
         )));
     }
+
     if report.session.is_empty() || report.session.len() > SESSION_LEN_MAX {
         return Err(ApiError::invalid(format!(
             "session: 1 to {SESSION_LEN_MAX} bytes"
         )));
     }
-    let (renew, units) = (report.renew.clone(), report.units.keys().cloned().collect());
+
+    let renew = report.renew.clone();
+    let units = report.units.keys().cloned().collect();
     let term = app.leader.term();
     let pending = |_| app.preflight().pending_for(&host, &report, Instant::now());
     let preflight = term.and_then(pending);
+
     // A reordered report is stale and renews no lease.
     let current = {
         let mut observed = app.observed();
@@ -55,6 +59,7 @@ pub(super) async fn agent(
         }
         current
     };
+
     let mut leases = BTreeMap::new();
     if current {
         app.mark_reported(units);
@@ -66,6 +71,7 @@ pub(super) async fn agent(
             leases.extend(granted?);
         }
     }
+
     let revision = app.cache().revision;
     Ok(axum::Json(AgentReply {
         is_leader: term.is_some(),
@@ -96,20 +102,24 @@ async fn grant(
     else {
         return Ok(None);
     };
+
     let cell = app.unit(&unit);
     if let Some(token) = cell.start_read() {
         let read = app.resources.get::<UnitSpec>(unit.as_str()).await?;
         let Some(record) = read else { return Ok(None) };
         cell.finish_read(&record, token);
     }
+
     cell.follow(watched);
     // Recheck after the store read: the next leader does not account for leases granted after this term.
     if app.leader.term() != term {
         return Ok(None);
     }
+
     let Some(lease_ms) = cell.grant(dc, epoch, app.now_ms()) else {
         return Ok(None);
     };
+
     app.metrics.leases_granted.inc();
     Ok(Some((
         unit,

@@ -58,9 +58,11 @@ pub(super) async fn discovery(
     let reads_operations = authz::visibility(&app, &caller, OperationSpec::PLURAL)
         .await
         .is_ok();
+
     // Evaluating the policies for every kind must not block lease renewals.
     let build = tokio::task::spawn_blocking(move || {
-        let (mut discovery, policies) = (app.kinds.discovery(), app.policies.get());
+        let mut discovery = app.kinds.discovery();
+        let policies = app.policies.get();
         for DynKind { info, access, .. } in app.kinds.iter() {
             let allowed = [
                 Action::ResourcesRead,
@@ -88,8 +90,10 @@ pub(super) async fn discovery(
                 allowed.map(Action::to_string).collect(),
             );
         }
+
         discovery
     });
+
     build.await.map(Json).map_err(ApiError::internal)
 }
 
@@ -112,13 +116,15 @@ pub(super) async fn list(
     Path(kind): Path<String>,
     Query(query): Query<ListQuery>,
 ) -> ApiResult<Json<ResourceList>> {
-    let (kind, selector) = (app.kind(&kind)?, parse_selector(query.selector.as_deref())?);
+    let kind = app.kind(&kind)?;
+    let selector = parse_selector(query.selector.as_deref())?;
     let limit = query.limit.unwrap_or(PAGE_MAX);
     if !(1..=PAGE_MAX).contains(&limit) {
         return Err(ApiError::invalid(format!(
             "limit: {limit} is not between 1 and {PAGE_MAX}"
         )));
     }
+
     let listing = app.store().list(&kind.key("")).await?;
     let after = kind.key(&query.after.unwrap_or_default());
     let documents = listing
@@ -133,6 +139,7 @@ pub(super) async fn list(
         }
         Err(_) => visibility == Visibility::All,
     });
+
     let items: Vec<Document> = matching.by_ref().take(limit).collect::<Result<_, _>>()?;
     let next = matching
         .next()
@@ -203,6 +210,7 @@ pub(super) async fn put(
             format!("{plural} cannot be written with PUT"),
         ));
     }
+
     write(
         &app,
         &caller,
@@ -257,9 +265,11 @@ async fn write(
         let mut request = AdmissionRequest::load(app, caller, kind, name, input).await?;
         precondition.check(request.old.as_ref().map(|old| old.metadata.revision))?;
         admission::admit(app, &mut request).await?;
+
         let warnings = warning_headers(&request.warnings);
         if request.needs_approval == Some(true) {
-            let (kind, object) = (kind.info.plural.clone(), name.to_owned());
+            let kind = kind.info.plural.clone();
+            let object = name.to_owned();
             let submitted = match input.cloned() {
                 Some(document) => {
                     operations::submit(
@@ -276,6 +286,7 @@ async fn write(
                 }
                 None => operations::submit(app, caller, &Delete { kind, object }).await?,
             };
+
             let response = if dry_run {
                 submitted.response
             } else {
@@ -283,6 +294,7 @@ async fn write(
             };
             return Ok((StatusCode::ACCEPTED, warnings, Json(response)).into_response());
         }
+
         let old = request.old.clone();
         let (mut new, txn) = request.into_txn()?;
         if !dry_run && (old.as_ref() != Some(&new) || deletion::is_complete(&new)) {
@@ -291,6 +303,7 @@ async fn write(
                 result => new.metadata.revision = result?,
             }
         }
+
         let response = match old {
             None => resource_response(StatusCode::CREATED, &new),
             Some(_) if input.is_none() && deletion::is_complete(&new) => {
@@ -300,6 +313,7 @@ async fn write(
         };
         return Ok((warnings, response).into_response());
     }
+
     Err(ApiError::new(
         Code::RevisionConflict,
         format!("{} keeps changing; try again", kind.key(name)),
@@ -311,7 +325,7 @@ fn warning_headers(warnings: &[String]) -> HeaderMap {
     let values = warnings.iter().take(WARNINGS_MAX).filter_map(|text| {
         let text: String = text
             .chars()
-            .filter(|it| !it.is_control())
+            .filter(|character| !character.is_control())
             .take(WARNING_CHARS_MAX)
             .collect();
         HeaderValue::from_bytes(format!("299 - {}", Value::from(text)).as_bytes()).ok()

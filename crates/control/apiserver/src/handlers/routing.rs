@@ -51,6 +51,7 @@ impl RoutingEvents {
         if std::mem::replace(version, table.version) != table.version {
             events.clear();
         }
+
         let event = || match base.and_then(|base| base.diff(table)) {
             Some(patch) => encode("patch", Some(table.version), &json!(patch).to_string()),
             None => encode("table", Some(table.version), &json!(table).to_string()),
@@ -71,17 +72,17 @@ pub(super) async fn watch(
     Extension(disconnect): Extension<Disconnect>,
     Query(query): Query<WatchQuery>,
 ) -> ApiResult<Response> {
-    let (mut tables, events) = (
-        app.table.subscribe(),
-        app.extension::<RoutingEvents>().clone(),
-    );
+    let mut tables = app.table.subscribe();
+    let events = app.extension::<RoutingEvents>().clone();
     respond(&app, &caller, disconnect, |sender| async move {
         let mut sent = None;
         loop {
             let table = tables.borrow_and_update().clone();
             sender.send(events.encode(sent.as_deref(), &table)).await?;
+
             let spacing = SPACING_PER_GATEWAY * u32::try_from(table.mesh.len()).unwrap_or(u32::MAX);
             sent = query.patches.then_some(table);
+
             let changed = async {
                 tokio::time::sleep(spacing).await;
                 tables.changed().await

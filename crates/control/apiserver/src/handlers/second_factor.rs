@@ -68,6 +68,7 @@ pub(super) async fn enroll(
     };
     let permit = app.hasher.acquire().await?;
     attempt.check(&app, &permit, request.password).await?;
+
     let consumed = attempt.consume_code(&app, &request.code).await?;
     let replaced = factors::replace(
         consumed,
@@ -82,6 +83,7 @@ pub(super) async fn enroll(
             "new_code does not match the secret; check the authenticator's clock",
         )
     })?;
+
     attempt.commit(&app, txn).await?;
     Ok(axum::Json(RecoveryCodes { recovery_codes }))
 }

@@ -75,6 +75,7 @@ pub(super) async fn login(
         via: AuthMethod::Password,
         known_device,
     };
+
     let permit = app.hasher.acquire().await?;
     let user = attempt.check(&app, &permit, request.password).await?;
     let consumed = attempt.consume_code(&app, &request.code).await?;
@@ -85,6 +86,7 @@ pub(super) async fn login(
     let txn = txn.delete(users::failures_key(&attempt.name, known_device));
     attempt.commit(&app, txn).await?;
     tracing::info!(user = attempt.name, %from, "login succeeded");
+
     login_response(&app, &active).await
 }
 
@@ -124,6 +126,7 @@ pub(super) async fn logout(
     attempt
         .commit(&app, Txn::new().delete(sessions::key(&active.token)))
         .await?;
+
     Ok((
         StatusCode::NO_CONTENT,
         with_cookies(&[sessions::cookie("")]),
@@ -151,6 +154,7 @@ pub(super) async fn change_password(
     if request.old == request.new {
         return Err(weak(password::PasswordError::Same));
     }
+
     password::validate(&attempt.name, &request.new).map_err(weak)?;
     let permit = app.hasher.acquire().await?;
     let Stored {
@@ -165,6 +169,7 @@ pub(super) async fn change_password(
         generation: Uuid::new_v4(),
         ..user
     };
+
     let key = users::key(&attempt.name);
     let txn = Txn::new()
         .check(&*key, revision)
@@ -176,6 +181,7 @@ pub(super) async fn change_password(
         value: user,
         revision,
     };
+
     let store = app.audit_log.store();
     let (txn, active) = sessions::create(store, txn, &attempt.name, user, Timestamp::now()).await?;
     attempt.commit(&app, txn).await?;
@@ -209,11 +215,13 @@ impl Attempt {
         };
         self.check_lockout(app, failures.as_ref().map(|failures| failures.value))
             .await?;
+
         let user = if is_name {
             users::get(store, &self.name).await?
         } else {
             None
         };
+
         // Service accounts and OIDC users may have no password.
         let hash = user
             .as_ref()
@@ -224,6 +232,7 @@ impl Attempt {
         if let Some(user) = user.filter(|user| matches && !user.value.disabled) {
             return Ok(user);
         }
+
         self.fail(app, failures, Code::InvalidCredentials).await?;
         Err(ApiError::new(
             Code::InvalidCredentials,
@@ -246,6 +255,7 @@ impl Attempt {
         let Some(wait) = locked.map(|until| until.duration_since(now)).max(throttled) else {
             return Ok(());
         };
+
         self.deny(app, Txn::new(), Code::SessionLocked).await?;
         let seconds = u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
         Err(ApiError::retry_after(
@@ -291,6 +301,7 @@ impl Attempt {
         if !self.known_device {
             app.limits.record_login_failure(self.from, now);
         }
+
         let mut txn = Txn::new();
         if let Some(Stored { value, revision }) = failures {
             let key = users::failures_key(&self.name, self.known_device);
@@ -301,13 +312,15 @@ impl Attempt {
                 lease,
             );
         }
+
         tracing::warn!(user = self.loggable_name(), from = %self.from, %reason, "login failed");
         self.deny(app, txn, reason).await
     }
 
     /// Commits the transaction with its audit entry.
     pub(super) async fn commit(&self, app: &App, txn: Txn) -> ApiResult<()> {
-        let (audit_log, event) = (&app.audit_log, self.audit_event(DONE));
+        let audit_log = &app.audit_log;
+        let event = self.audit_event(DONE);
         // Logout is exempt from the audit quota.
         if self.action != Action::SessionsDelete {
             audit_log.reserve(&event)?;
@@ -317,7 +330,8 @@ impl Attempt {
 
     /// Commits the effects of a denial, with an audit entry if the quota allows.
     async fn deny(&self, app: &App, txn: Txn, reason: Code) -> ApiResult<()> {
-        let (audit_log, event) = (&app.audit_log, self.audit_event(reason.as_str()));
+        let audit_log = &app.audit_log;
+        let event = self.audit_event(reason.as_str());
         let within_quota = audit_log.record_denial(&event);
         require_commit(if within_quota {
             audit_log.write(txn, event).await
@@ -390,7 +404,10 @@ async fn session(
     roles: BTreeSet<Grant>,
     active: Option<&ActiveSession>,
 ) -> ApiResult<Session> {
-    let (policies, user, grants) = (app.policies.get(), name.to_owned(), roles.clone());
+    let policies = app.policies.get();
+    let user = name.to_owned();
+    let grants = roles.clone();
+
     // Evaluating every action takes tens of milliseconds, which must not block lease renewals.
     let allowed =
         tokio::task::spawn_blocking(move || policies.allowed_actions(&user, &grants)).await;
@@ -400,6 +417,7 @@ async fn session(
             format!("cannot evaluate the permissions of {name}: {error}"),
         )
     })?;
+
     let second_factor = active.is_some() && factors::exists(app.audit_log.store(), name).await?;
     Ok(Session {
         user: name.to_owned(),

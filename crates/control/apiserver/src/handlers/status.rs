@@ -86,7 +86,8 @@ pub(super) async fn watch_status(
     Extension(caller): Extension<Caller>,
     Extension(disconnect): Extension<Disconnect>,
 ) -> ApiResult<Response> {
-    let (visibility, server) = (visibility(&app, &caller).await, app.clone());
+    let visibility = visibility(&app, &caller).await;
+    let server = app.clone();
     let mut snapshots = app.status_json.subscribe();
     app.status_wake.notify_one();
     respond(&app, &caller, disconnect, |sender| async move {
@@ -95,6 +96,7 @@ pub(super) async fn watch_status(
                 changed = snapshots.changed() => changed.map_err(|_| Closed)?,
                 () = sender.closed() => return Err(Closed),
             }
+
             let text = snapshots.borrow_and_update().clone();
             if visibility == Visibility::All {
                 sender.send(encode("status", None, &text)).await?;

@@ -27,6 +27,7 @@ pub(super) async fn compact(State(app): State<App>, _: Operator) -> ApiResult<St
     store.compact(store.revision().await?).await?;
     store.reclaim().await?;
     store_size::measure(&app).await?;
+
     let after = store.size().await?;
     tracing::warn!(
         before_bytes = before.bytes,

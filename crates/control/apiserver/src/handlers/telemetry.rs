@@ -136,6 +136,7 @@ pub(super) async fn silence(
     if let Some(error) = silence.validate(Timestamp::now()) {
         return Err(ApiError::invalid(error));
     }
+
     let silence = serde_json::to_vec(&Silence {
         created_by: name,
         ..silence

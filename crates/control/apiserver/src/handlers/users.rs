@@ -42,6 +42,7 @@ pub(super) async fn list(State(app): State<App>) -> ApiResult<axum::Json<UserLis
             .await?,
         );
     }
+
     Ok(axum::Json(UserList { items }))
 }
 
@@ -81,21 +82,25 @@ pub(super) async fn put(
             "name: {RESERVED_NAME} is reserved for the platform"
         )));
     }
+
     if display.chars().count() > DISPLAY_LEN_MAX {
         return Err(ApiError::invalid(format!(
             "display: at most {DISPLAY_LEN_MAX} characters"
         )));
     }
+
     if roles.is_empty() {
         return Err(ApiError::invalid(
             "roles: must not be empty; use `disabled` to block a user",
         ));
     }
+
     if service && roles.iter().any(|grant| grant.role == Role::Approver) {
         return Err(ApiError::invalid(
             "roles: a service account cannot be an approver",
         ));
     }
+
     let precondition = Precondition::of(&headers)?;
     let _lock = app.write_lock.lock().await;
     let old = users::get(&**app.store(), &name).await?;
@@ -107,11 +112,13 @@ pub(super) async fn put(
             conflict
         });
     }
+
     if old.as_ref().is_some_and(|old| old.value.service != service) {
         return Err(ApiError::invalid(
             "service: is immutable; create another user",
         ));
     }
+
     // Disabling a user is urgent and needs no approval.
     let only_disables =
         |old: &users::User| disabled && old.display == display && old.roles == roles;
@@ -127,6 +134,7 @@ pub(super) async fn put(
         service,
         was,
     };
+
     let status = if new {
         StatusCode::CREATED
     } else {
@@ -194,11 +202,13 @@ async fn apply_or_submit(
         )
             .into_response());
     }
+
     let planned = plan(app, &name, &change, None).await?;
     app.commit(planned.txn).await?;
     if change == UserChange::Delete {
         return Ok(status.into_response());
     }
+
     let user = to_response(app, &name, require_user(app, &name).await?).await?;
     Ok((
         status,
@@ -211,7 +221,8 @@ async fn apply_or_submit(
 }
 
 async fn to_response(app: &App, name: &str, user: Stored<users::User>) -> ApiResult<User> {
-    let (store, now) = (&**app.store(), Timestamp::now());
+    let store = &**app.store();
+    let now = Timestamp::now();
     let unknown_device = users::failures(store, name, false)
         .await?
         .value
@@ -220,6 +231,7 @@ async fn to_response(app: &App, name: &str, user: Stored<users::User>) -> ApiRes
         .await?
         .value
         .locked_until(now);
+
     let Stored {
         value: user,
         revision,
@@ -233,6 +245,7 @@ async fn to_response(app: &App, name: &str, user: Stored<users::User>) -> ApiRes
         created_at,
         ..
     } = user;
+
     Ok(User {
         name: name.to_owned(),
         revision,

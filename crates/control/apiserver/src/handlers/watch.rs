@@ -58,6 +58,7 @@ pub(super) async fn watch(
         .get("last-event-id")
         .map(|id| id.to_str().unwrap_or_default().parse())
         .transpose();
+
     let last_event_id =
         last_event_id.map_err(|_| ApiError::invalid("Last-Event-ID: is not a revision"))?;
     let (snapshot, mut watch) = match query.from.or(last_event_id) {
@@ -72,6 +73,7 @@ pub(super) async fn watch(
             .await
             .map(|(snapshot, watch)| (Some(snapshot), watch))?,
     };
+
     respond(&app, &caller, disconnect, |sender| async move {
         if let Some(snapshot) = snapshot {
             sender
@@ -91,6 +93,7 @@ pub(super) async fn watch(
                         .await;
                 }
             };
+
             for event in &batch.events {
                 filter.forward(&sender, event, batch.revision).await?;
             }
@@ -113,6 +116,7 @@ async fn authorized_kinds(
             .collect(),
     };
     let mut kinds = BTreeMap::new();
+
     for plural in plurals {
         let kind = app
             .kind(plural)
@@ -125,6 +129,7 @@ async fn authorized_kinds(
             Err(_) => {}
         }
     }
+
     Ok(kinds)
 }
 
@@ -155,6 +160,7 @@ impl Filter {
         if is_visible {
             self.sent.insert(key.to_owned(), is_selected);
         }
+
         is_selected
     }
 
@@ -171,6 +177,7 @@ impl Filter {
                     .map(|entry| (entry.key.clone(), entry)),
             );
         }
+
         // The listings are not simultaneous. Replaying up to the newest entry ensures that no later event is older than the snapshot.
         let newest = entries
             .values()
@@ -178,6 +185,7 @@ impl Filter {
             .max()
             .unwrap_or_default();
         let mut watch = store.watch("", revision).await?;
+
         while revision < newest {
             let batch = watch.next().await?;
             revision = batch.revision;
@@ -192,10 +200,12 @@ impl Filter {
                 };
             }
         }
+
         let mut items = Vec::new();
         for (key, entry) in entries {
             items.extend(decode(&entry).filter(|document| self.select(&key, document)));
         }
+
         Ok((
             ResourceList {
                 revision,
@@ -216,7 +226,9 @@ impl Filter {
         let Some((kind, visibility, name)) = self.parse_key(event.key()) else {
             return Ok(());
         };
-        let (kind, name) = (kind.to_owned(), name.to_owned());
+
+        let kind = kind.to_owned();
+        let name = name.to_owned();
         let may_have = visibility.includes_key(&self.app.kinds, event.key());
         let mut was_visible = self.sent.remove(event.key()).unwrap_or(may_have);
         if let Event::Put(entry) = event {
@@ -228,6 +240,7 @@ impl Filter {
             }
             was_visible &= entry.created < revision;
         }
+
         if was_visible {
             sender
                 .send_json(
@@ -241,6 +254,7 @@ impl Filter {
                 )
                 .await?;
         }
+
         Ok(())
     }
 }

@@ -60,7 +60,9 @@ impl Workflow for ChangeUserWorkflow {
             ctx.password_share.as_deref(),
         )
         .await?;
-        (ctx.txn, ctx.password_share) = (plan.txn, plan.password);
+        ctx.txn = plan.txn;
+        ctx.password_share = plan.password;
+
         Ok(Progress::Done)
     }
 }
@@ -73,10 +75,8 @@ async fn readmit(
     name: &str,
     apply: Option<&Apply>,
 ) -> ApiResult<Txn> {
-    let (caller, input) = (
-        Caller::requester(&operation.spec.requested_by),
-        apply.map(|apply| &apply.document),
-    );
+    let caller = Caller::requester(&operation.spec.requested_by);
+    let input = apply.map(|apply| &apply.document);
     let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, input).await?;
     if apply.is_some_and(|apply| apply.base != request.base()) {
         let detail = format!(
@@ -84,15 +84,15 @@ async fn readmit(
         );
         return Err(ApiError::new(Code::Rejected, detail));
     }
-    (request.approved, request.approver) = (
-        true,
-        operation
-            .status
-            .approval
-            .as_ref()
-            .and_then(|it| it.by.clone()),
-    );
+
+    request.approved = true;
+    request.approver = operation
+        .status
+        .approval
+        .as_ref()
+        .and_then(|approval| approval.by.clone());
     admission::admit(app, &mut request).await?;
+
     Ok(request.into_txn()?.1)
 }
 

@@ -68,6 +68,7 @@ async fn create_operation(
         .authorize(&app, |request| Ok(decode(request)?.target.scope()))
         .await?;
     let spec = decode(&request)?.by(&requester);
+
     if lookup(&app, &spec.kind)?.action.is_none() {
         let detail = format!(
             "only the server starts {} operations; GET /v1/workflows lists the others",
@@ -75,6 +76,7 @@ async fn create_operation(
         );
         return Err(ApiError::new(Code::Rejected, detail));
     }
+
     let key = idempotency_key(&headers)?;
     let _lock = app.write_lock.lock().await;
     let existing = submission::list(&app).await?;
@@ -82,6 +84,7 @@ async fn create_operation(
         other.spec.requested_by == requester
             && other.metadata.labels.get(HEADER_IDEMPOTENCY_KEY) == key.as_ref()
     };
+
     if key.is_some()
         && let Some(first) = existing.iter().find(has_key)
     {
@@ -93,6 +96,7 @@ async fn create_operation(
         }
         return Ok(([(HEADER_IDEMPOTENCY_REPLAYED, "true")], created(first)).into_response());
     }
+
     let mut submitted = submission::admit(&app, &caller, spec, existing).await?;
     submitted
         .response
@@ -100,6 +104,7 @@ async fn create_operation(
         .metadata
         .labels
         .extend(key.map(|key| (HEADER_IDEMPOTENCY_KEY.to_owned(), key)));
+
     let response = if query.dry_run {
         submitted.response
     } else {
@@ -221,6 +226,7 @@ async fn update_status(
             "state: must be running, succeeded or failed",
         ));
     }
+
     if status
         .events
         .iter()
@@ -230,6 +236,7 @@ async fn update_status(
             "events: an event exceeds {EVENT_BYTES_MAX} bytes"
         )));
     }
+
     update(&app, &name, |operation| {
         if lookup(&app, &operation.spec.kind)?.execution != Execution::Remote {
             return Err(ApiError::new(
@@ -237,6 +244,7 @@ async fn update_status(
                 format!("{name} is run by the server"),
             ));
         }
+
         dujiang_workflow::merge(operation, status, Timestamp::now())?;
         if operation.status.events.len() > EVENTS_MAX && !operation.status.state.is_finished() {
             return Err(ApiError::new(
@@ -244,6 +252,7 @@ async fn update_status(
                 format!("{name} has more than {EVENTS_MAX} events"),
             ));
         }
+
         Ok(())
     })
     .await
@@ -283,5 +292,6 @@ async fn update(
         }
         ctx.commit(&mut operation).await?;
     }
+
     Ok(resource_response(StatusCode::OK, &operation))
 }

@@ -45,7 +45,8 @@ impl ServerDriver {
     }
 
     fn reset(&mut self, undoing: bool) {
-        (self.ctx, self.undoing) = (Context::new(&self.ctx.app), undoing);
+        self.ctx = Context::new(&self.ctx.app);
+        self.undoing = undoing;
     }
 }
 
@@ -74,11 +75,13 @@ impl Driver for ServerDriver {
             Ok(Err(error)) => error.0,
             Err(_) => ApiError::new(Code::Internal, "the attempt timed out").0,
         };
+
         self.reset(false);
         operation.status = before;
         if problem.status < 500 {
             return Err(problem.detail);
         }
+
         tracing::warn!(
             operation = operation.name(),
             step = step.name,
@@ -94,6 +97,7 @@ impl Driver for ServerDriver {
         self.ctx
             .operation_result
             .clone_from(&operation.status.result);
+
         let attempt = self
             .entry
             .workflow
@@ -123,7 +127,8 @@ pub(crate) async fn run(app: App) {
 
 /// Runs at most one task per operation. A task that started from a stale copy fails its revision check.
 async fn reconcile_all(app: &App) {
-    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<_, AbortHandle>::new());
+    let mut tasks = JoinSet::new();
+    let mut running = BTreeMap::<_, AbortHandle>::new();
     let mut changes = app.cache.subscribe();
     loop {
         let _ = timeout(RETRY_INTERVAL, changes.changed()).await;
@@ -133,6 +138,7 @@ async fn reconcile_all(app: &App) {
             tasks.abort_all();
             continue;
         }
+
         for (id, operation) in &app.cache().operations {
             running
                 .entry(id.clone())
@@ -145,6 +151,7 @@ async fn reconcile(app: App, mut operation: Operation) {
     let Ok((mut driver, steps)) = ServerDriver::new(&app, &operation.spec.kind) else {
         return;
     };
+
     let result = if dujiang_workflow::expire(&mut operation.status, Timestamp::now()) {
         driver.save(&mut operation).await
     } else if driver.entry.execution == Execution::Remote {
@@ -152,6 +159,7 @@ async fn reconcile(app: App, mut operation: Operation) {
     } else {
         dujiang_workflow::drive(&steps, &mut driver, &mut operation).await
     };
+
     if let Err(error) = result {
         tracing::warn!(
             operation = operation.name(),
@@ -159,6 +167,7 @@ async fn reconcile(app: App, mut operation: Operation) {
             "operation did not advance"
         );
     }
+
     drop(driver);
     // Wait for the cache to catch up, or the next task would repeat a completed step.
     let _ = app
@@ -227,10 +236,11 @@ mod tests {
             };
             Operation::new("op", spec.clone(), status).with_revision(Revision(revision))
         });
+
         let revisions = |keep| {
             surplus(all.to_vec(), keep)
                 .iter()
-                .map(|o| o.metadata.revision.0)
+                .map(|operation| operation.metadata.revision.0)
                 .collect::<Vec<_>>()
         };
         assert_eq!(revisions(3), Vec::<u64>::new());

@@ -42,6 +42,7 @@ impl Submitted {
             mut ctx,
         } = self;
         let entry = lookup(app, &operation.spec.kind)?;
+
         if operation.status.state == OperationState::Awaiting {
             if let Some(share) = &ctx.password_share {
                 // A leased key is never backed up, and the audit log redacts fields named "secret".
@@ -61,6 +62,7 @@ impl Submitted {
                 dujiang_workflow::advance(&entry.steps, &mut operation.status, Timestamp::now());
             }
         }
+
         ctx.txn.checks.extend(txn.checks);
         ctx.txn.writes.extend(txn.writes);
         ctx.commit(&mut operation).await?;
@@ -89,9 +91,11 @@ pub(super) async fn admit(
     spec: OperationSpec,
     mut existing: Vec<Operation>,
 ) -> ApiResult<Submitted> {
-    let (mut ctx, now) = (Context::new(app), Timestamp::now());
+    let mut ctx = Context::new(app);
+    let now = Timestamp::now();
     existing.retain_mut(is_active);
     ctx.active = existing;
+
     let admission = lookup(app, &spec.kind)?
         .workflow
         .admit(&mut ctx, caller, &spec.params)
@@ -100,19 +104,23 @@ pub(super) async fn admit(
         require_person(caller)?;
         check_approval_queue(app, &ctx.active, &spec)?;
     }
+
     let epoch = spec
         .unit()
         .and_then(|unit| Some(app.cache().units.get(&unit)?.status.epoch));
     let name = generate_name(&spec.kind, &spec.target.name);
     let mut operation =
         dujiang_workflow::request(&name, spec, &admission.summary, admission.approval_ttl, now);
-    (operation.metadata.uid, operation.metadata.created_at) =
-        (Uuid::new_v4().to_string(), Some(now));
+    operation.metadata.uid = Uuid::new_v4().to_string();
+    operation.metadata.created_at = Some(now);
+
     let event = &mut operation.status.events[0];
-    (event.epoch, event.rules) = (epoch.unwrap_or_default(), admission.rules);
+    event.epoch = epoch.unwrap_or_default();
+    event.rules = admission.rules;
     if let Some(approval) = &mut operation.status.approval {
         approval.data_loss = admission.data_loss;
     }
+
     crate::admission::admit_created(app, caller, operation.to_document()).await?;
     Ok(Submitted {
         txn: Txn::new(),
@@ -132,6 +140,7 @@ pub(super) async fn approve(
 ) -> ApiResult<OperationResponse> {
     require_person(caller)?;
     dujiang_workflow::approve(&mut operation, &caller.name, Timestamp::now())?;
+
     let mut ctx = Context::new(app);
     ctx.active = list(app).await?;
     ctx.active
@@ -140,6 +149,7 @@ pub(super) async fn approve(
         .workflow
         .admit(&mut ctx, caller, &operation.spec.params)
         .await?;
+
     let key = share_key(&operation);
     let share = app
         .store()
@@ -147,6 +157,7 @@ pub(super) async fn approve(
         .await?
         .and_then(|entry| serde_json::from_slice::<Value>(&entry.value).ok());
     ctx.password_share = share.and_then(|share| share["secret"].as_str().map(str::to_owned));
+
     let response = OperationResponse {
         operation,
         password_share: None,
@@ -158,16 +169,16 @@ pub(super) async fn approve(
     }
     .commit(app)
     .await?;
-    let (operation, requested_by) = (
-        response.operation.name(),
-        &response.operation.spec.requested_by,
-    );
+
+    let operation = response.operation.name();
+    let requested_by = &response.operation.spec.requested_by;
     tracing::warn!(
         operation,
         requested_by,
         approved_by = caller.name,
         "operation approved"
     );
+
     Ok(response)
 }
 
@@ -185,13 +196,11 @@ pub fn controller_operation(spec: OperationSpec, summary: &str) -> Operation {
 }
 
 fn admitted(spec: OperationSpec, summary: &str) -> Operation {
-    let (name, now) = (
-        generate_name(&spec.kind, &spec.target.name),
-        Timestamp::now(),
-    );
+    let name = generate_name(&spec.kind, &spec.target.name);
+    let now = Timestamp::now();
     let mut operation = dujiang_workflow::request(&name, spec, summary, None, now);
-    (operation.metadata.uid, operation.metadata.created_at) =
-        (Uuid::new_v4().to_string(), Some(now));
+    operation.metadata.uid = Uuid::new_v4().to_string();
+    operation.metadata.created_at = Some(now);
     operation
 }
 
@@ -239,6 +248,7 @@ fn check_approval_queue(app: &App, active: &[Operation], spec: &OperationSpec) -
             .iter()
             .filter(|other| other.status.state == OperationState::Awaiting)
     };
+
     let detail = match awaiting()
         .find(|other| other.spec.kind == spec.kind && other.spec.params == spec.params)
     {
@@ -257,6 +267,7 @@ fn check_approval_queue(app: &App, active: &[Operation], spec: &OperationSpec) -
             format!("{AWAITING_MAX} operations are awaiting approval; approve or reject some first")
         }
     };
+
     Err(ApiError::new(Code::Rejected, detail))
 }
 
@@ -281,10 +292,8 @@ mod tests {
             "u".repeat(63),
             format!("{}-{}", "u".repeat(39), "x".repeat(20)),
         ] {
-            let (first, second) = (
-                generate_name("delete", &unit),
-                generate_name("delete", &unit),
-            );
+            let first = generate_name("delete", &unit);
+            let second = generate_name("delete", &unit);
             assert_ne!(first, second);
             dujiang_api::OperationId::new(first).unwrap();
         }

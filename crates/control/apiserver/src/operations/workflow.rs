@@ -147,7 +147,8 @@ impl Context {
 
     /// Commits the staged writes with `operation`, whose revision is checked and updated.
     pub(super) async fn commit(&mut self, operation: &mut Operation) -> ApiResult<()> {
-        let (mut txn, _lock) = (std::mem::take(&mut self.txn), self.unit_lock.take());
+        let mut txn = std::mem::take(&mut self.txn);
+        let _lock = self.unit_lock.take();
         txn.save(operation)?;
         operation.metadata.revision = self.app.commit(txn).await?;
         Ok(())
@@ -246,6 +247,7 @@ impl Workflows {
             evidence: W::EVIDENCE,
             schema: || json_schema(&W::Params::name(), collect_schemas::<W::Params>),
         };
+
         let kind = W::Params::TYPE;
         assert!(
             self.0.insert(kind, registration).is_none(),
@@ -267,6 +269,7 @@ impl Workflows {
             schema: (entry.schema)(),
             steps: entry.steps.iter().map(step).collect(),
         };
+
         self.0.iter().map(info).collect()
     }
 

@@ -173,6 +173,7 @@ async fn password_change_revokes_tokens() {
             .unwrap()
             .status()
     };
+
     assert_eq!(status(&li).await, 200);
     assert_eq!(
         li.set_password(PASSWORD, "another fish and a weir")

@@ -39,6 +39,7 @@ async fn with_gateways() -> (TestServer, Vec<TcpListener>) {
             .await;
         listeners.push(listener);
     }
+
     let mut shop = application();
     shop["spec"]["reports"] = json!({"token": {"scopes": ["sales:read"]},
         "items": [{"name": "sales", "title": "Sales", "path": "/v1/sales", "parameters": ["day"]}]});
@@ -109,6 +110,7 @@ async fn coalesces_and_caches_reports() {
                 .parse::<u32>()
                 .is_ok()
         );
+
         (
             response.status().as_u16(),
             response.json::<Value>().await.unwrap()["number"].clone(),

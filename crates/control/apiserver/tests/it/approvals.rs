@@ -139,11 +139,13 @@ async fn administrator_cannot_self_approve() {
             .await
             .unwrap()
     };
+
     let admin: User = create("admin").await.json().await.unwrap();
     let mut browser = Browser::at(console);
     let first = admin.one_time_password.expect("li is alone");
     browser.sign_in("admin", &first).await;
     assert_eq!(browser.set_password(&first, PASSWORD).await.status(), 200);
+
     let requested = expect_awaiting(create("wang").await).await;
     let own = both
         .request(Method::POST, &approval(&requested))
@@ -159,6 +161,7 @@ async fn removing_approver_needs_approval() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;
     signed_in(&server, console, "li", &["approver"]).await;
+
     let send = async |caller: &str, method: Method, path: &str, body: Value| {
         server
             .request_as(caller, method, path)
@@ -167,6 +170,7 @@ async fn removing_approver_needs_approval() {
             .await
             .unwrap()
     };
+
     // Disabling is immediate, and the disabled approver still counts.
     let out = json!({"roles": ["approver"], "disabled": true});
     assert_eq!(
@@ -175,6 +179,7 @@ async fn removing_approver_needs_approval() {
             .status(),
         200
     );
+
     for (method, path, body) in [
         (Method::PUT, "/v1/users/li", json!({"roles": ["approver"]})),
         (
@@ -187,6 +192,7 @@ async fn removing_approver_needs_approval() {
     ] {
         expect_awaiting(send("operator/zhang", method, path, body).await).await;
     }
+
     // The holder of the CA can recover by issuing a second operator certificate.
     let requested = expect_awaiting(
         send(
@@ -198,6 +204,7 @@ async fn removing_approver_needs_approval() {
         .await,
     )
     .await;
+
     let own = problem(
         send(
             "operator/zhang",
@@ -235,6 +242,7 @@ async fn request_is_withdrawn_or_rejected() {
             operation.operation.metadata.name
         )
     };
+
     for (role, caller, what) in [
         ("member", &admin, "withdrawn"),
         ("operator", &li, "rejected"),
@@ -255,6 +263,7 @@ async fn request_is_withdrawn_or_rejected() {
             Code::Forbidden,
             "neither requester nor approver"
         );
+
         let rejected: Operation = reject(caller).await.json().await.unwrap();
         assert_eq!(rejected.status.state, OperationState::Failed);
         assert_eq!(rejected.status.events.last().unwrap().name, what);
@@ -263,6 +272,7 @@ async fn request_is_withdrawn_or_rejected() {
             Code::Rejected,
             "already finished"
         );
+
         let approve = li
             .request(Method::POST, &call(&requested, "approve"))
             .json(&json!({}));
@@ -271,6 +281,7 @@ async fn request_is_withdrawn_or_rejected() {
             Code::Rejected
         );
     }
+
     assert_eq!(
         server
             .request(Method::GET, "/v1/users/wang")
@@ -280,6 +291,7 @@ async fn request_is_withdrawn_or_rejected() {
             .status(),
         404
     );
+
     let actual = server
         .get("/v1/audit?action=operations.reject&result=done")
         .await;
@@ -297,6 +309,7 @@ async fn stale_request_cannot_enable_user() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;
     signed_in(&server, console, "li", &["approver"]).await;
+
     let mut wang = signed_in(&server, console, "wang", &["operator"]).await;
     let put = async |body: Value| server.try_put("/v1/users/wang", &body).await;
     let approve = async |requested: &OperationResponse| {
@@ -315,6 +328,7 @@ async fn stale_request_cannot_enable_user() {
         Code::RevisionConflict
     );
     assert_eq!(wang.sign_in("wang", PASSWORD).await.status(), 401);
+
     // The summary shows the approver that the user is disabled.
     let requested = expect_awaiting(put(json!({"roles": ["operator"]})).await).await;
     let actual = &requested.operation.status.events[0].reason;
@@ -336,6 +350,7 @@ async fn expire_approvals(server: &mut TestServer) {
         let txn = Txn::new().put(&*entry.key, operation.to_string());
         assert!(store.transact(txn).await.unwrap().committed().is_some());
     }
+
     drop(store);
     server.restart().await;
 }
@@ -346,6 +361,7 @@ async fn unapproved_request_expires() {
     let console = server.open_console().await;
     signed_in(&server, console, "li", &["approver"]).await;
     server.put("/v1/datacenters/d", &data_center(14)).await;
+
     let delete = async |server: &TestServer| {
         server
             .request(Method::DELETE, "/v1/datacenters/d")
@@ -355,6 +371,7 @@ async fn unapproved_request_expires() {
     };
     let late = expect_awaiting(delete(&server).await).await;
     expire_approvals(&mut server).await;
+
     let approve = async |server: &TestServer, requested: &OperationResponse| {
         let request = server.request_as("operator/wang", Method::POST, &approval(requested));
         request.json(&json!({})).send().await.unwrap()
@@ -363,12 +380,14 @@ async fn unapproved_request_expires() {
         problem(approve(&server, &late).await).await.code,
         Code::Rejected
     );
+
     let started = Instant::now();
     let ended = loop {
         let ended = operation(&server, &late.operation.metadata.name).await;
         if ended.status.state == OperationState::Failed {
             break ended;
         }
+
         assert!(
             started.elapsed() < DEADLINE,
             "the request did not expire: {ended:?}"
@@ -379,18 +398,21 @@ async fn unapproved_request_expires() {
         server.get("/v1/datacenters/d").await["metadata"]["name"],
         "d"
     );
+
     // A new request is accepted once the cache has the expiry.
     let again = loop {
         let requested = delete(&server).await;
         if requested.status() == 202 {
             break expect_awaiting(requested).await;
         }
+
         assert!(
             started.elapsed() < DEADLINE,
             "{}",
             requested.text().await.unwrap()
         );
     };
+
     assert_eq!(approve(&server, &again).await.status(), 200);
 }
 
@@ -400,20 +422,24 @@ async fn deletion_is_rechecked_on_approval() {
     let console = server.open_console().await;
     let approver = signed_in(&server, console, "li", &["approver"]).await;
     server.put("/v1/datacenters/d", &data_center(14)).await;
+
     let delete = async |path: &str| server.request(Method::DELETE, path).send().await.unwrap();
     let used = problem(delete("/v1/datacenters/a").await).await;
     assert!(
         used.detail.contains("in use"),
         "validation precedes approval: {used}"
     );
+
     let requested = expect_awaiting(delete("/v1/datacenters/d").await).await;
     assert_eq!(
         server.get("/v1/datacenters/d").await["metadata"]["name"],
         "d"
     );
+
     let mut shop = crate::server::application();
     shop["spec"]["data_centers"] = json!(["a", "b", "c", "d"]);
     server.put("/v1/applications/shop", &shop).await;
+
     let approve = async || {
         approver
             .request(Method::POST, &approval(&requested))
@@ -424,6 +450,7 @@ async fn deletion_is_rechecked_on_approval() {
     };
     let used = problem(approve().await).await;
     assert!(used.detail.contains("in use"), "{used}");
+
     server
         .put("/v1/applications/shop", &crate::server::application())
         .await;

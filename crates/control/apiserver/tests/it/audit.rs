@@ -28,6 +28,7 @@ async fn all(server: &TestServer, page: usize) -> Vec<Entry> {
             None => break,
         }
     }
+
     entries.reverse();
     entries
 }
@@ -127,12 +128,14 @@ async fn quota_prevents_log_flooding() {
     let console = server.open_console().await;
     let li = signed_in(&server, console, "li", &["operator"]).await;
     let before = all(&server, 1000).await;
+
     // Throttled and forbidden requests both use up the quota, which then blocks the user's changes.
     let waits = loop {
         assert!(
             started.elapsed() < DEADLINE,
             "the quota was never exhausted"
         );
+
         let requested = join_all((0..300).map(|_| li.get("/v1/users"))).await;
         assert!(
             requested
@@ -140,20 +143,25 @@ async fn quota_prevents_log_flooding() {
                 .all(|status| [403, 429].contains(&status.as_u16())),
             "{requested:?}"
         );
+
         if let Some(rejected) = try_drain(&li).await {
             break rejected;
         }
     };
+
     assert!(
         waits.detail.starts_with("audit quota") && waits.retry_after.is_some(),
         "{waits:?}"
     );
+
     let entries = all(&server, 1000).await;
     assert_eq!(entries[..before.len()], before);
     assert_eq!(check(&entries), Ok(entries.last().unwrap().head()));
+
     let of_li: Vec<&Entry> = entries.iter().filter(|entry| entry.user == "li").collect();
     let room = 500 + usize::try_from(started.elapsed().as_secs()).unwrap() / 60 + 1;
     assert!(of_li.len() <= room, "{} entries", of_li.len());
+
     let results: BTreeSet<&str> = of_li.iter().map(|entry| entry.result.as_str()).collect();
     let expected = ["identity.forbidden", "session.too_many_requests"];
     assert!(
@@ -174,11 +182,14 @@ async fn try_drain(browser: &Browser) -> Option<Problem> {
         if response.status() == 201 {
             return None;
         }
+
         let rejected = problem(response).await;
         assert_eq!(rejected.code, Code::TooManyRequests);
+
         if rejected.detail != "request rate limit exceeded" {
             return Some(rejected);
         }
+
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -189,6 +200,7 @@ async fn audits_request_body_at_start() {
     server
         .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
         .await;
+
     let check = json!({"unit": "unit-1", "dc": "b", "test_promotion": true});
     let requested = server
         .request(Method::POST, "/v1/preflight-checks")
@@ -197,6 +209,7 @@ async fn audits_request_body_at_start() {
         .await
         .unwrap();
     assert_eq!(requested.status(), 201);
+
     // The attempt is audited even though it fails.
     let silence = json!({"matchers": [{"name": "alertname", "value": "LeaseLost"}], "comment": "see https://a/b"});
     server
@@ -205,6 +218,7 @@ async fn audits_request_body_at_start() {
         .send()
         .await
         .unwrap();
+
     let started = server.get("/v1/audit?result=started").await;
     assert_eq!(started["items"][1]["after"], check);
     assert_eq!(
@@ -218,13 +232,16 @@ async fn audits_request_body_at_start() {
 async fn detects_tampered_entry() {
     let mut server = TestServer::with_platform().await;
     server.kill();
+
     let store = server.open_store().await;
     let listing = store.list("audit/").await.unwrap();
     let second = &listing.entries[1];
     let mut entry: BTreeMap<String, Value> = serde_json::from_slice(&second.value).unwrap();
     entry.insert("user".to_owned(), json!("mallory"));
+
     let txn = Txn::new().put(&*second.key, serde_json::to_vec(&entry).unwrap());
     assert!(store.transact(txn).await.unwrap().committed().is_some());
+
     drop(store);
     server.restart().await;
     assert_eq!(

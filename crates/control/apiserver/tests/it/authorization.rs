@@ -38,6 +38,7 @@ fn documented() -> BTreeMap<(String, String), String> {
         .skip_while(|line| !line.starts_with('|'))
         .take_while(|line| line.starts_with('|'))
         .collect();
+
     let heads = cells(rows[0]);
     let mut table = BTreeMap::new();
     for row in &rows[2..] {
@@ -46,6 +47,7 @@ fn documented() -> BTreeMap<(String, String), String> {
             table.insert((row[0].clone(), head.clone()), cell.clone());
         }
     }
+
     table
 }
 
@@ -55,13 +57,16 @@ async fn is_allowed(browser: &Browser, method: &str, path: &str) -> bool {
     if ["PUT", "POST"].contains(&method) {
         request = request.json(&json!({}));
     }
+
     let response = request.send().await.unwrap();
     if response.status() != 403 {
         assert_ne!(response.status(), 401, "{method} {path}");
         return true;
     }
+
     let problem: Problem = response.json().await.unwrap();
     assert_eq!(problem.code, Code::Forbidden, "{method} {path}");
+
     false
 }
 
@@ -76,6 +81,7 @@ async fn permissions_match_documentation() {
             signed_in(&server, console, &format!("a-{role}"), &[role]).await,
         );
     }
+
     let table = documented();
     let mut walked = BTreeSet::new();
     let description = server.get("/openapi.json").await;
@@ -83,11 +89,13 @@ async fn permissions_match_documentation() {
         for method in item.as_object().unwrap().keys() {
             let method = method.to_uppercase();
             let call = format!("{method} {path}");
+
             // Logout ends the session, so it is tested last.
             if call == "DELETE /v1/session" {
                 walked.insert(call);
                 continue;
             }
+
             for (role, browser) in &users {
                 let of = async |kind: &str| {
                     let path = path
@@ -101,6 +109,7 @@ async fn permissions_match_documentation() {
                     )
                     .await
                 };
+
                 let actual = match (of("units").await, of("applications").await) {
                     (true, true) => "yes",
                     (false, false) => "-",
@@ -112,11 +121,14 @@ async fn permissions_match_documentation() {
                     .map(String::as_str);
                 assert_eq!(expected, Some(actual), "{call} for {role}");
             }
+
             walked.insert(call);
         }
     }
+
     let listed: BTreeSet<String> = table.keys().map(|(call, _)| call.clone()).collect();
     assert_eq!(walked, listed, "the documented routes differ from the API");
+
     for (role, browser) in &users {
         assert!(is_allowed(browser, "DELETE", "/v1/session").await, "{role}");
     }
@@ -134,6 +146,7 @@ async fn anonymous_callers_get_only_health() {
             "{path}"
         );
     }
+
     for path in ["/metrics", "/openapi.json", "/v1/status"] {
         assert_eq!(anonymous.get(path).await, 401, "{path}");
     }
@@ -167,6 +180,7 @@ async fn changing_command_requires_certificate() {
         status_of(&team, Method::PUT, shop, &with("instances", json!(2))).await,
         200
     );
+
     for (field, value) in [
         ("command", json!("/bin/sh")),
         ("args", json!(["--identity", "/etc/shadow"])),
@@ -186,9 +200,11 @@ async fn changing_command_requires_certificate() {
                 "{field}"
             );
         }
+
         server.put(shop, &changed).await;
         server.put(shop, &application()).await;
     }
+
     let new = with("port", json!(9_100));
     assert_eq!(
         status_of(&team, Method::PUT, "/v1/applications/cards", &new).await,
@@ -213,15 +229,18 @@ async fn disabled_user_certificate_is_denied() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
+
     until(200).await;
     for (user, status) in [(&li, 200), (&disabled, 403), (&li, 200)] {
         server.put("/v1/users/li", user).await;
         until(status).await;
     }
+
     let rejected = server
         .get("/v1/audit?user=li&result=identity.forbidden")
         .await;
     assert_eq!(rejected["items"][0]["action"], "status.read", "{rejected}");
+
     // The platform's own identity cannot be disabled.
     let platform = problem(server.try_put("/v1/users/supervisor", &disabled).await).await;
     assert_eq!(platform.code, Code::RequestInvalid);

@@ -109,6 +109,7 @@ impl Browser {
             .send()
             .await
             .unwrap();
+
         for cookie in response.headers().get_all(SET_COOKIE) {
             let cookie = cookie.to_str().unwrap().split(';').next().unwrap();
             self.cookies.insert(
@@ -116,6 +117,7 @@ impl Browser {
                 cookie.to_owned(),
             );
         }
+
         if response.headers().contains_key(SET_COOKIE) {
             let session = self
                 .request(Method::GET, "/v1/session")
@@ -124,6 +126,7 @@ impl Browser {
                 .unwrap();
             self.csrf = session.json::<Session>().await.unwrap().csrf;
         }
+
         response
     }
 }
@@ -141,6 +144,7 @@ pub(crate) async fn create_user(server: &TestServer, name: &str, roles: &[&str])
             .one_time_password
             .unwrap();
     }
+
     let requested: OperationResponse = created.json().await.unwrap();
     let path = format!(
         "/v1/operations/{}/approve",
@@ -150,6 +154,7 @@ pub(crate) async fn create_user(server: &TestServer, name: &str, roles: &[&str])
         .request_as("operator/another", Method::POST, &path)
         .json(&json!({}));
     let approved: OperationResponse = approved.send().await.unwrap().json().await.unwrap();
+
     format!(
         "{}-{}",
         requested.password_share.unwrap(),

@@ -19,6 +19,7 @@ async fn run_script(script: &str, args: &[&str]) -> String {
         console.join("dist/index.html").exists(),
         "scripts/build-console builds it"
     );
+
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
     let mut process = Command::new("node");
     process
@@ -26,6 +27,7 @@ async fn run_script(script: &str, args: &[&str]) -> String {
         .args(args)
         .arg(&screenshots)
         .current_dir(&console);
+
     let process = process
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -34,6 +36,7 @@ async fn run_script(script: &str, args: &[&str]) -> String {
         .unwrap();
     let output = process.wait_with_output().await.unwrap();
     assert!(output.status.success(), "see {}", screenshots.display());
+
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -52,6 +55,7 @@ async fn adds_data_center_and_unit() {
     create_user(&server, "wang", &["member"]).await;
     signed_in(&server, console, "admin", &["administrator"]).await;
     signed_in(&server, console, "li", &["approver"]).await;
+
     let command = run_script("resources", &[&format!("http://{console}"), PASSWORD]).await;
     let (_, join_command) = command.split_once(" && ").unwrap();
     let control = server.url("");
@@ -59,6 +63,7 @@ async fn adds_data_center_and_unit() {
         join_command.trim_end(),
         format!("dujiang join chengdu-3a.token --control {control}")
     );
+
     // The key generated in the browser makes a valid join token.
     let token = JoinToken::from_line(command.split('\'').nth(1).unwrap()).unwrap();
     assert_eq!(
@@ -79,6 +84,7 @@ async fn supports_custom_kind_and_workflow() {
     };
     server.kill();
     server.restart().await;
+
     let console = server.open_console().await;
     signed_in(&server, console, "wang", &["operator"]).await;
     signed_in(&server, console, "admin", &["administrator", "operator"]).await;

@@ -98,15 +98,19 @@ async fn serves_tls_and_audits_client_address() {
 #[tokio::test]
 async fn reloads_certificate() {
     let mut server = TestServer::start().await;
-    let (old, new) = (TestCa::new("corp"), TestCa::new("corp"));
+    let old = TestCa::new("corp");
+    let new = TestCa::new("corp");
     let file = server.access_file.with_file_name("console.pem");
+
     // The file may appear later.
     let port = server.open_tls_console(file.clone()).await;
     let page = format!("https://127.0.0.1:{port}/");
     assert!(browser(&old).get(&page).send().await.is_err());
+
     for ca in [old, new] {
         fs::write(&file, ca.bundle("control").to_pem()).unwrap();
-        let (client, started) = (browser(&ca), Instant::now());
+        let client = browser(&ca);
+        let started = Instant::now();
         while let Err(error) = client.get(&page).send().await {
             assert!(started.elapsed() < DEADLINE, "{error:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -37,8 +37,8 @@ async fn unit_initializes_serves_and_moves() {
 
     let name = request_move(&server, "b").await;
     let unit = fleet
-        .until(&server, "moved", |u| {
-            u.status.home == dc("b") && u.status.phase == Phase::Serving
+        .until(&server, "moved", |unit| {
+            unit.status.home == dc("b") && unit.status.phase == Phase::Serving
         })
         .await;
     assert_eq!(unit.status.epoch, Epoch(2));
@@ -80,13 +80,16 @@ async fn move_aborts_if_requests_do_not_drain() {
     let mut fleet = serving(&server).await;
     fleet.in_flight = 3;
     let name = request_move(&server, "c").await;
-    let holding = |u: &dujiang_api::unit::Unit| matches!(u.status.phase, Phase::Holding { .. });
+    let holding =
+        |unit: &dujiang_api::unit::Unit| matches!(unit.status.phase, Phase::Holding { .. });
     fleet.until(&server, "holding", holding).await;
 
     let status: Status = serde_json::from_value(server.get("/v1/status").await).unwrap();
     assert_eq!(status.operations.len(), 1);
     let unit = fleet
-        .until(&server, "aborted", |u| u.status.phase == Phase::Serving)
+        .until(&server, "aborted", |unit| {
+            unit.status.phase == Phase::Serving
+        })
         .await;
     assert_eq!(
         (unit.status.home, unit.status.epoch, unit.status.operation),
@@ -111,10 +114,12 @@ async fn failover_waits_for_lease_expiry() {
     let server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     fleet.alive.remove(&dc("a"));
+
     let leased_at = fleet.leased_at.unwrap();
     let unit = fleet
-        .until(&server, "failed over", |u| u.status.home != dc("a"))
+        .until(&server, "failed over", |unit| unit.status.home != dc("a"))
         .await;
+
     // This lower bound is a safety property: no promotion happens during the lease.
     assert!(
         leased_at.elapsed() > Duration::from_millis(Timing::FAST.lease_ms),
@@ -122,8 +127,10 @@ async fn failover_waits_for_lease_expiry() {
         leased_at.elapsed()
     );
     assert_eq!(unit.status.epoch, Epoch(2));
+
     let unit = fleet.until_served(&server).await;
     assert!(fleet.leases.contains_key(&unit.status.home));
+
     let failovers = operations(&server).await;
     assert_eq!(failovers.len(), 1);
     assert!(matches!(failovers[0].spec.parse(), Some(Failover { from, .. }) if from == dc("a")));
@@ -135,6 +142,7 @@ async fn failover_waits_for_lease_expiry() {
 async fn stopped_primary_fails_over_immediately() {
     let server = TestServer::with_platform().await;
     let mut fleet = serving(&server).await;
+
     // The agent reports a stopped primary and then disappears.
     let body = json!({"dc": "a", "session": "session-1", "sequence": 1_000_000, "instances": {}, "renew": {},
         "units": {UNIT: {"revision": server.get(&format!("/v1/units/{UNIT}")).await["metadata"]["revision"],
@@ -147,11 +155,13 @@ async fn stopped_primary_fails_over_immediately() {
         .await
         .unwrap();
     assert_eq!(response.status(), 200);
+
     fleet.alive.remove(&dc("a"));
     let unit = fleet
-        .until(&server, "failed over", |u| u.status.home != dc("a"))
+        .until(&server, "failed over", |unit| unit.status.home != dc("a"))
         .await;
     assert_eq!(unit.status.epoch, Epoch(2));
+
     let failover = &operations(&server).await[0];
     assert!(
         failover.status.events[0]
@@ -199,6 +209,7 @@ async fn forced_promotion_needs_approval() {
         {
             break status;
         }
+
         assert!(started.elapsed() < DEADLINE, "{status:#?}");
     };
     let view = &status.units[&UnitId::new(UNIT).unwrap()];
@@ -257,7 +268,7 @@ async fn forced_promotion_needs_approval() {
     let home = operations(&server).await;
     assert!(
         home.iter()
-            .all(|o| o.status.state != OperationState::Running),
+            .all(|operation| operation.status.state != OperationState::Running),
         "nothing has begun"
     );
     fleet.tick(&server).await;
@@ -271,13 +282,13 @@ async fn forced_promotion_needs_approval() {
         "it is approved already"
     );
     let unit = fleet
-        .until(&server, "forced", |u| u.status.home == dc("b"))
+        .until(&server, "forced", |unit| unit.status.home == dc("b"))
         .await;
     assert_eq!(unit.status.forced, None, "the promotion clears the request");
     let operation = operations(&server)
         .await
         .into_iter()
-        .find(|o| o.metadata.name == requested.metadata.name)
+        .find(|operation| operation.metadata.name == requested.metadata.name)
         .unwrap();
     assert_eq!(
         (
@@ -346,12 +357,14 @@ async fn idempotency_key_replays_operation() {
             .json(&body);
         request.send().await.unwrap()
     };
+
     let first: Operation = send("k-1", "b").await.json().await.unwrap();
     fleet
-        .until(&server, "moved", |u| {
-            u.status.home == dc("b") && u.status.phase == Phase::Serving
+        .until(&server, "moved", |unit| {
+            unit.status.home == dc("b") && unit.status.phase == Phase::Serving
         })
         .await;
+
     let again = send("k-1", "b").await;
     assert_eq!(again.status(), 201);
     assert_eq!(again.headers()["idempotency-replayed"], "true");
@@ -372,6 +385,7 @@ async fn assert_consistent(server: &TestServer, fleet: &mut Fleet, name: &str) {
     let operation = operation(server, name).await;
     let mut seen = names(&operation);
     assert_eq!(unit.status.operation, None);
+
     match operation.status.state {
         OperationState::Succeeded => {
             assert_eq!(
@@ -388,6 +402,7 @@ async fn assert_consistent(server: &TestServer, fleet: &mut Fleet, name: &str) {
         OperationState::Failed => assert_eq!(seen.last(), Some(&"failed"), "{operation:?}"),
         other => panic!("{other:?}: {operation:?}"),
     }
+
     seen.sort_unstable();
     let all = seen.len();
     seen.dedup();
@@ -409,14 +424,17 @@ async fn move_resumes_after_crash_at_each_step() {
             server.kill();
             server.restart().await;
         }
+
         if matches!(
             now.status.state,
             OperationState::Succeeded | OperationState::Failed
         ) {
             break;
         }
+
         assert!(started.elapsed() < DEADLINE, "{now:?}");
     }
+
     assert!(steps >= 2, "the move had begun when it was first killed");
     assert_consistent(&server, &mut fleet, &name).await;
 }
@@ -437,6 +455,7 @@ async fn move_survives_periodic_crashes() {
                 server.kill();
                 server.restart().await;
             }
+
             let now = operation(&server, &name).await;
             if matches!(
                 now.status.state,
@@ -444,11 +463,13 @@ async fn move_survives_periodic_crashes() {
             ) {
                 break;
             }
+
             assert!(
                 started.elapsed() < DEADLINE,
                 "killed every {after}: {now:?}"
             );
         }
+
         assert_consistent(&server, &mut fleet, &name).await;
     }
 }
@@ -460,15 +481,17 @@ async fn failover_resumes_after_crash() {
     fleet.alive.remove(&dc("a"));
     for phase in ["electing", "promoting"] {
         fleet
-            .until(&server, phase, |u| {
-                u.status.phase.to_string().starts_with(phase) || u.status.epoch > Epoch(1)
+            .until(&server, phase, |unit| {
+                unit.status.phase.to_string().starts_with(phase) || unit.status.epoch > Epoch(1)
             })
             .await;
         server.kill();
         server.restart().await;
     }
+
     let unit = fleet.until_served(&server).await;
     assert_ne!(unit.status.home, dc("a"));
+
     for operation in operations(&server).await {
         let mut seen = names(&operation);
         let all = seen.len();
@@ -487,12 +510,14 @@ async fn restart_waits_one_lease_before_electing() {
     let mut server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     server.kill();
+
     // The home fails during the outage, possibly just after a lease was granted.
     fleet.alive.remove(&dc("a"));
+
     let started = Instant::now();
     server.restart().await;
     fleet
-        .until(&server, "electing", |u| u.status.epoch > Epoch(1))
+        .until(&server, "electing", |unit| unit.status.epoch > Epoch(1))
         .await;
     assert!(
         started.elapsed() > Duration::from_millis(Timing::FAST.lease_ms),

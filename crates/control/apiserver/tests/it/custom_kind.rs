@@ -169,6 +169,7 @@ async fn runs_admission_steps_in_order() {
             field
         );
     }
+
     assert_eq!(
         problem(server.try_put(PATH, &queue(9, &json!({}))).await)
             .await
@@ -181,8 +182,10 @@ async fn runs_admission_steps_in_order() {
 async fn dry_run_stores_nothing() {
     let server = start().await;
     server.put(PATH, &queue(1, &json!({}))).await;
+
     let before = server.get("/v1/queues").await["items"].take();
-    let (dry_run, update) = (format!("{PATH}?dry_run=true"), queue(2, &json!({})));
+    let dry_run = format!("{PATH}?dry_run=true");
+    let update = queue(2, &json!({}));
     assert_eq!(server.put(&dry_run, &update).await["spec"]["workers"], 2);
     assert_eq!(
         server
@@ -221,11 +224,9 @@ async fn selects_by_label() {
             )
             .await
     };
-    let (a, _, c) = (
-        label("a", "gold").await,
-        label("b", "tin").await,
-        label("c", "gold").await,
-    );
+    let a = label("a", "gold").await;
+    let _ = label("b", "tin").await;
+    let c = label("c", "gold").await;
     let first = server.get("/v1/queues?selector=tier=gold&limit=1").await;
     let last = server
         .get("/v1/queues?selector=tier=gold&limit=1&after=a")
@@ -268,6 +269,7 @@ async fn references_owners_and_finalizers_delay_deletion() {
             .status(),
         400
     );
+
     for dependent in [
         json!({"spec": {"partitions": 1, "consumer": "shop"}}),
         owned_by(uid),
@@ -280,11 +282,13 @@ async fn references_owners_and_finalizers_delay_deletion() {
                 .contains("queues/orders")
         );
     }
+
     server
         .put(PATH, &queue(1, &json!({"finalizers": ["drain"]})))
         .await;
     assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 200);
     assert!(server.get(PATH).await["metadata"]["deleted_at"].is_string());
+
     server
         .put(PATH, &queue(1, &json!({"finalizers": []})))
         .await;
@@ -296,6 +300,7 @@ async fn references_owners_and_finalizers_delay_deletion() {
 async fn is_restricted_by_default() {
     let mut server = start().await;
     server.put(PATH, &queue(1, &json!({}))).await;
+
     let console = server.open_console().await;
     let operator = signed_in(&server, console, "li", &["operator"]).await;
     let requests = |path| {
@@ -304,12 +309,14 @@ async fn is_restricted_by_default() {
             server.request_as("dc/a/agent", Method::GET, path),
         ]
     };
+
     for request in [PATH, "/v1/queues", "/v1/watch?kinds=queues"]
         .into_iter()
         .flat_map(requests)
     {
         assert_eq!(request.send().await.unwrap().status(), 403);
     }
+
     for request in requests("/v1/watch") {
         let snapshot = Reader::open(request)
             .await
@@ -324,6 +331,7 @@ async fn is_restricted_by_default() {
                 && !snapshot.contains("argon2")
         );
     }
+
     assert_eq!(
         send(&server, Method::GET, "/v1/watch?kinds=users")
             .await
@@ -345,6 +353,7 @@ async fn reads_only_related_kinds() {
         register_queues(extensions);
     })
     .await;
+
     // The operation runner cannot be omitted.
     let listed = || {
         let prefixes = std::mem::take(&mut *server.listed_prefixes.lock().unwrap());
@@ -356,11 +365,13 @@ async fn reads_only_related_kinds() {
     listed();
     server.put(PATH, &queue(1, &json!({}))).await;
     assert_eq!(listed(), ["applications/"]);
+
     server.put("/v1/applications/shop", &application()).await;
     assert_eq!(
         listed(),
         ["datacenters/", "applications/", "units/", "apis/"]
     );
+
     Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues,units")).await;
     assert_eq!(listed(), ["queues/", "units/"]);
     assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 204);

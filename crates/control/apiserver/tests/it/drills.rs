@@ -294,14 +294,17 @@ async fn move_needs_approval_if_configured() {
 async fn production_drill_needs_approval() {
     let mut server = TestServer::with_platform().await;
     set_access(&mut server, &json!({"production": true})).await;
+
     let console = server.open_console().await;
     let li = signed_in(&server, console, "li", &["operator@a"]).await;
     assert_eq!(
         problem(request(&li, &outage_drill("b")).await).await.code,
         Code::Forbidden
     );
+
     let requested = request(&li, &outage_drill("a")).await;
     assert_eq!(requested.status(), 202);
+
     let requested: Operation = requested.json().await.unwrap();
     assert_eq!(
         problem(report_progress(&server, &requested.metadata.name, "running", "loading").await)
@@ -309,6 +312,7 @@ async fn production_drill_needs_approval() {
             .code,
         Code::Rejected
     );
+
     let path = format!("/v1/operations/{}/approve", requested.metadata.name);
     let approve = async |caller: &str| {
         server
@@ -322,6 +326,7 @@ async fn production_drill_needs_approval() {
         problem(approve("operator/li").await).await.code,
         Code::Rejected
     );
+
     let approved: Operation = approve("operator/wang").await.json().await.unwrap();
     assert_eq!(approved.status.state, OperationState::Pending);
     assert_eq!(
@@ -329,6 +334,7 @@ async fn production_drill_needs_approval() {
         Code::Rejected,
         "an approval is single-use"
     );
+
     let unknown = json!({"type": "drill", "params": {"kind": "units", "object": "x"}});
     let unknown = server
         .request(Method::POST, "/v1/operations")

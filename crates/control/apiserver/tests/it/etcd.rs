@@ -38,6 +38,7 @@ impl Etcd {
             child: None,
         };
         etcd.restart().await;
+
         etcd
     }
 
@@ -51,15 +52,12 @@ impl Etcd {
     }
 
     async fn restart(&mut self) {
-        let (client, peer) = (
-            self.endpoint(),
-            format!("https://127.0.0.1:{}", self.ports[1]),
-        );
-        let (own, client_identity) = (
-            self.dir.path().join("store.pem"),
-            self.ca.identity("control"),
-        );
+        let client = self.endpoint();
+        let peer = format!("https://127.0.0.1:{}", self.ports[1]);
+        let own = self.dir.path().join("store.pem");
+        let client_identity = self.ca.identity("control");
         self.ca.bundle("dc/a/store").write(&own).unwrap();
+
         let child = Command::new(PROGRAM)
             .args(["--name", "one", "--log-level", "error"])
             .arg("--data-dir")
@@ -82,6 +80,7 @@ impl Etcd {
             .stderr(Stdio::null())
             .spawn()
             .expect("etcd; install it with: apt-get install etcd-server");
+
         self.child = Some(child);
         let started = Instant::now();
         while EtcdStore::connect(&[client.as_str()], &client_identity)
@@ -112,21 +111,24 @@ async fn move_survives_server_crash() {
     let etcd = Etcd::start().await;
     let mut server = etcd.server().await;
     server.make_platform().await;
+
     let mut fleet = serving(&server).await;
     let name = request_move(&server, "b").await;
     fleet
-        .until(&server, "moving", |u| {
-            u.status.phase != Phase::Serving || u.status.home == dc("b")
+        .until(&server, "moving", |unit| {
+            unit.status.phase != Phase::Serving || unit.status.home == dc("b")
         })
         .await;
     server.kill();
     server.restart().await;
+
     let unit = fleet.until_served(&server).await;
     let operation = operation(&server, &name).await;
     assert_eq!(
         unit.status.home == dc("b"),
         operation.status.state == OperationState::Succeeded
     );
+
     let gone = server
         .request(Method::GET, "/v1/watch?from=1000000")
         .send()
@@ -140,11 +142,13 @@ async fn recovers_from_etcd_outage() {
     let mut etcd = Etcd::start().await;
     let server = etcd.server().await;
     server.make_platform().await;
+
     let mut tables = Reader::open(server.request(Method::GET, "/v1/routing/watch")).await;
     assert_eq!(
         tables.next().await.unwrap().data["mesh"]["a"],
         "127.0.11.1:7200"
     );
+
     etcd.kill();
     let rejected = problem(server.try_put("/v1/datacenters/d", &data_center(14)).await).await;
     let expected = [
@@ -156,6 +160,7 @@ async fn recovers_from_etcd_outage() {
         expected.contains(&rejected.platform_code().unwrap()),
         "{rejected}"
     );
+
     let unready = problem(server.request(Method::GET, "/readyz").send().await.unwrap()).await;
     assert_eq!(unready.code, Code::StoreUnavailable);
     assert_eq!(
@@ -163,6 +168,7 @@ async fn recovers_from_etcd_outage() {
         "127.0.11.1:7200",
         "cached data is still served"
     );
+
     etcd.restart().await;
     let again = async {
         while !server
@@ -178,6 +184,7 @@ async fn recovers_from_etcd_outage() {
     server
         .put("/v1/hosts/d", &host("d", "127.0.14.1", false))
         .await;
+
     // The watch may have been closed during the outage, and writes may recover before the cache does.
     let actual = async {
         loop {
@@ -190,6 +197,7 @@ async fn recovers_from_etcd_outage() {
             }
         }
     };
+
     tokio::time::timeout(DEADLINE, actual).await.unwrap();
 }
 
@@ -214,6 +222,7 @@ async fn follower_takes_over_from_dead_leader() {
             started.elapsed() < DEADLINE,
             "the follower does not show the reports"
         );
+
         fleet.tick(&second).await;
         assert!(
             fleet.leases.is_empty(),
@@ -235,8 +244,8 @@ async fn follower_takes_over_from_dead_leader() {
     fleet.tick(&second).await;
     let name = request_move(&second, "b").await;
     fleet
-        .until(&second, "at b", |u| {
-            u.status.phase == Phase::Serving && u.status.home == dc("b")
+        .until(&second, "at b", |unit| {
+            unit.status.phase == Phase::Serving && unit.status.home == dc("b")
         })
         .await;
     assert_eq!(
@@ -304,10 +313,10 @@ async fn follower_forwards_session_writes() {
         204
     );
     let entries = other.get("/v1/audit?user=li&limit=4").await;
-    let actual = |n: usize| {
+    let actual = |index: usize| {
         format!(
             "{} {}",
-            entries["items"][n]["object"], entries["items"][n]["result"]
+            entries["items"][index]["object"], entries["items"][index]["result"]
         )
     };
     assert_eq!(actual(0), r#""session" "done""#);

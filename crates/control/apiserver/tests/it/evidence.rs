@@ -122,7 +122,8 @@ async fn move_and_failover_are_chained() {
             report.rules
         );
     }
-    let (a, b) = (Some(dc("a")), Some(dc("b")));
+    let a = Some(dc("a"));
+    let b = Some(dc("b"));
     assert_eq!((&moved.units[0].from, &moved.units[0].to), (&a, &b));
     assert_eq!(failed_over.units[0].from, b);
     let names: Vec<&str> = failed_over.units[0]
@@ -208,10 +209,13 @@ async fn failed_drill_sets_metric() {
         let actual = text
             .lines()
             .find_map(|line| line.strip_prefix("dujiang_control_drill_failed_timestamp_seconds "));
+
         actual.unwrap().parse::<i64>().unwrap()
     };
+
     submit_ok(&server, &drill("drill-1", "drill")).await;
     assert_eq!(failed_at().await, 0);
+
     let mut failed = drill("drill-2", "drill");
     failed["outcome"] = json!("failed");
     assert_eq!(
@@ -237,11 +241,13 @@ async fn drill_inherits_rules_and_approvals() {
         if response.status() == 202 {
             break response.json().await.unwrap();
         }
+
         assert!(
             started.elapsed() < DEADLINE,
             "{}",
             response.text().await.unwrap()
         );
+
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     fleet.tick(&server).await;
@@ -299,6 +305,7 @@ async fn writes_missing_report_after_crash() {
     fleet.until_served(&server).await;
     server.kill();
     server.restart().await;
+
     let list = until_written(&mut fleet, &server, 1).await;
     assert_eq!(list.items[0].id, name);
 }

@@ -31,6 +31,7 @@ async fn new_secret(browser: &Browser) -> (String, Secret) {
         uri.starts_with("otpauth://totp/Dujiang%20") && uri.contains(&secret),
         "{uri}"
     );
+
     (secret.clone(), secret.try_into().unwrap())
 }
 
@@ -144,6 +145,7 @@ async fn wrong_codes_cause_lockout() {
         enroll(&li, "", &text, &secret.code(period)).await.status(),
         200
     );
+
     let mut attacker = Browser::at(console);
     // A missing code is audited but does not count toward the lockout.
     for _ in 0..6 {
@@ -152,14 +154,17 @@ async fn wrong_codes_cause_lockout() {
             Code::CodeRequired
         );
     }
+
     let actual = server
         .get("/v1/audit?user=li&result=session.code_required")
         .await;
     assert_eq!(actual["items"].as_array().unwrap().len(), 6, "{actual}");
+
     for _ in 0..5 {
         let invalid = problem(attacker.sign_in_with("li", PASSWORD, "no code").await).await;
         assert_eq!(invalid.code, Code::CodeInvalid);
     }
+
     let right = attacker
         .sign_in_with("li", PASSWORD, &secret.code(period + 1))
         .await;

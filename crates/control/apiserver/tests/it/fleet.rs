@@ -58,12 +58,15 @@ impl Fleet {
         else {
             return;
         };
+
         if let Ok(unit) = response.json::<Unit>().await {
             self.seen = Some(unit);
         }
+
         let Some(unit) = self.seen.clone() else {
             return;
         };
+
         self.sequence += 1;
         for dc in self.alive.clone() {
             let report = self.report(&dc, &unit);
@@ -73,6 +76,7 @@ impl Fleet {
                 .json(&report)
                 .send()
                 .await;
+
             if let Ok(response) = sent
                 && let Ok(reply) = response.json::<AgentReply>().await
             {
@@ -84,6 +88,7 @@ impl Fleet {
                     None => drop(self.leases.remove(&dc)),
                 }
             }
+
             self.gateway(server, &dc).await;
         }
     }
@@ -95,6 +100,7 @@ impl Fleet {
         let Ok(table) = response.json::<dujiang_routing::RoutingTable>().await else {
             return;
         };
+
         let in_flight = BTreeMap::from([(UnitId::new(UNIT).unwrap(), self.in_flight)]);
         let report = GatewayReport {
             canaries: BTreeMap::new(),
@@ -104,6 +110,7 @@ impl Fleet {
             cutovers: BTreeMap::new(),
             requests: BTreeMap::new(),
         };
+
         let path = format!("/v1/gateways/{dc}/report");
         drop(
             server
@@ -129,6 +136,7 @@ impl Fleet {
             self.primary_epoch.insert(dc.clone(), *epoch);
             renew.insert(id.clone(), *epoch);
         }
+
         let report = ReplicaReport {
             revision: unit.metadata.revision,
             epoch_seen: unit.status.epoch,
@@ -148,6 +156,7 @@ impl Fleet {
             drift: Vec::new(),
             unverified: None,
         };
+
         AgentReport {
             dc: dc.clone(),
             session: format!("session-{}", self.session),
@@ -212,11 +221,13 @@ impl Fleet {
             if let Some(unit) = self.seen.as_ref().filter(|unit| condition(unit)) {
                 return unit.clone();
             }
+
             assert!(
                 started.elapsed() < DEADLINE,
                 "never {what}; last seen: {:#?}",
                 self.seen
             );
+
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -240,6 +251,7 @@ pub(crate) async fn serving(server: &TestServer) -> Fleet {
             &unit("0-16383", 5401, "synchronous"),
         )
         .await;
+
     let mut fleet = Fleet::new();
     fleet.until_served(server).await;
     fleet
@@ -255,6 +267,7 @@ pub(crate) async fn request_move(server: &TestServer, to: &str) -> String {
         .await
         .unwrap();
     assert_eq!(response.status(), 201, "{}", response.text().await.unwrap());
+
     response.json::<Operation>().await.unwrap().metadata.name
 }
 

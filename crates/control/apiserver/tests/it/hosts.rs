@@ -169,7 +169,8 @@ async fn drain_needs_capacity_and_excludes_uncordon() {
 
     // The primary moves first, and the replica leaves its host only when no claim names it.
     let released = |unit: &Unit| {
-        let (status, a) = (&unit.status, dc("a"));
+        let status = &unit.status;
+        let a = dc("a");
         let has_left = status.host_in(&a).is_none_or(|host| host.as_str() != "a");
         assert!(!has_left || status.home != a);
         assert!(status.host_in(&a).is_some() || !status.is_claimed(&a));
@@ -245,12 +246,14 @@ async fn agent_watch_omits_the_status_of_other_hosts_units() {
     let server = TestServer::with_platform().await;
     let mut fleet = serving(&server).await;
     add_second_host(&server).await;
+
     let watch =
         |host: &str| server.request_as(SECOND, Method::GET, &format!("/v1/agents/{host}/watch"));
     assert_eq!(
         problem(watch("a").send().await.unwrap()).await.code,
         Code::Forbidden
     );
+
     let mut other = Reader::open(watch("a2")).await;
     let mut own =
         Reader::open(server.request_as("dc/b/agent", Method::GET, "/v1/agents/b/watch")).await;
@@ -264,15 +267,18 @@ async fn agent_watch_omits_the_status_of_other_hosts_units() {
                 .any(|item| item["kind"] == "Unit")
         );
     }
+
     fleet.tick(&server).await;
     request_move(&server, "b").await;
     fleet
         .until(&server, "moved", |unit| unit.status.home == dc("b"))
         .await;
+
     // Every agent receives the new host, which therefore ends the comparison.
     server
         .put("/v1/hosts/a3", &host("a", "127.0.11.3", false))
         .await;
+
     let unit_phases = async |mut reader: Reader| {
         let mut phases = Vec::new();
         loop {
@@ -285,6 +291,7 @@ async fn agent_watch_omits_the_status_of_other_hosts_units() {
             );
         }
     };
+
     assert!(
         unit_phases(own)
             .await
@@ -297,10 +304,9 @@ async fn agent_watch_omits_the_status_of_other_hosts_units() {
 async fn database_credentials_are_for_operators_and_open_no_api() {
     let mut server = TestServer::with_platform().await;
     serving(&server).await;
-    let (path, key) = (
-        "/v1/applications/shop/database-credentials",
-        SigningRequest::new().unwrap(),
-    );
+
+    let path = "/v1/applications/shop/database-credentials";
+    let key = SigningRequest::new().unwrap();
     let body = json!({"request": key.pem()});
     let console = server.open_console().await;
     let team = signed_in(&server, console, "wu", &["application-team"]).await;
@@ -315,6 +321,7 @@ async fn database_credentials_are_for_operators_and_open_no_api() {
             Code::Forbidden
         );
     }
+
     let response = server
         .request(Method::POST, path)
         .json(&body)
@@ -350,6 +357,7 @@ async fn database_credentials_are_for_operators_and_open_no_api() {
 async fn fault_needs_a_running_drill_and_is_injected_once() {
     let server = TestServer::with_platform().await;
     serving(&server).await;
+
     let drill =
         json!({"type": "drill", "params": {"kind": "units", "object": "unit-1", "attended": true}});
     let response = server
@@ -362,6 +370,7 @@ async fn fault_needs_a_running_drill_and_is_injected_once() {
         "/v1/operations/{}",
         response.json::<Operation>().await.unwrap().name()
     );
+
     let inject = async || {
         problem(
             server
@@ -373,6 +382,7 @@ async fn fault_needs_a_running_drill_and_is_injected_once() {
         .await
     };
     assert!(inject().await.detail.contains("not a running drill"));
+
     server
         .put(
             &format!("{path}/status"),

@@ -39,11 +39,13 @@ fn with_cluster(scenario: impl AsyncFnOnce(Cloud) + Send) {
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
     run(Command::new(SCRIPT).arg("image").arg(dir.join("image.tar")));
+
     let mut command = Command::new(SCRIPT);
     command
         .args(["isolated", "--members", "2"])
         .arg(dir)
         .args(["sh", "-c", "echo ready; cat"]);
+
     let mut host = PrivateHost(
         command
             .stdin(Stdio::piped())
@@ -59,6 +61,7 @@ fn with_cluster(scenario: impl AsyncFnOnce(Cloud) + Send) {
             .unwrap(),
         "ready"
     );
+
     let pid = std::fs::read_to_string(dir.join("pid")).unwrap();
     // The runtime's threads inherit this thread's namespace.
     let thread = || {
@@ -71,6 +74,7 @@ fn with_cluster(scenario: impl AsyncFnOnce(Cloud) + Send) {
             .unwrap()
             .block_on(Box::pin(async { scenario(Cloud::start(dir).await).await }));
     };
+
     std::thread::scope(|scope| drop(scope.spawn(thread)));
 }
 
@@ -86,6 +90,7 @@ impl Cloud {
             dir: dir.to_owned(),
         };
         make_cloud(&cloud.server).await;
+
         let certificate = cloud
             .server
             .request(Method::GET, "/v1/engine-certificate")
@@ -99,10 +104,12 @@ impl Cloud {
             "add-certificate",
             dir.join("client.crt").to_str().unwrap(),
         ]);
+
         let fingerprint = cloud.query("/1.0")["environment"]["certificate_fingerprint"].take();
         for (index, zone) in ["dev-test", "internal"].into_iter().enumerate() {
             let incus = json!({"url": URL, "fingerprint": fingerprint, "storage_pool": "dujiang", "vxlan_interface": "eth0"});
-            let (range, share) = (format!("10.{}.0.0/16", 201 + index), [80, 20][index]);
+            let range = format!("10.{}.0.0/16", 201 + index);
+            let share = [80, 20][index];
             let pool = json!({"zone": zone, "data_center": "a", "address_range": range, "share_percent": share, "cpu_overcommit": 16, "incus": incus});
             cloud.apply(&format!("pools/{zone}"), pool).await;
             assert_eq!(
@@ -112,6 +119,7 @@ impl Cloud {
                 204
             );
         }
+
         cloud
     }
 
@@ -150,8 +158,10 @@ impl Cloud {
 
     async fn wait(&self, key: &str, pointer: &str, expected: &str) -> Value {
         self.server
-            .wait_for(&format!("/v1/{key}"), |it| {
-                it.pointer(pointer).is_some_and(|value| value == expected)
+            .wait_for(&format!("/v1/{key}"), |document| {
+                document
+                    .pointer(pointer)
+                    .is_some_and(|value| value == expected)
             })
             .await
     }
@@ -195,6 +205,7 @@ impl Cloud {
             .json()
             .await
             .unwrap();
+
         (result["exit_code"]
             .as_i64()
             .unwrap_or_else(|| panic!("{result}"))
@@ -406,11 +417,9 @@ fn incus_machine_lifecycle() {
 #[ignore = "engines: needs root to run Incus"]
 fn incus_enforces_flow_rules() {
     with_cluster(async |cloud| {
-        let (sibling, other, prod) = (
-            "emei-web-dev-db",
-            "emeishan-web-dev-web",
-            "emei-web-prod-web",
-        );
+        let sibling = "emei-web-dev-db";
+        let other = "emeishan-web-dev-web";
+        let prod = "emei-web-prod-web";
         cloud
             .server
             .put(
@@ -452,10 +461,8 @@ fn incus_enforces_flow_rules() {
 
         // Neither the host nor a forged source address is a way around the rules.
         let listener = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
-        let (gateway, port) = (
-            format!("{}.1", web_ip.rsplit_once('.').unwrap().0),
-            listener.local_addr().unwrap().port(),
-        );
+        let gateway = format!("{}.1", web_ip.rsplit_once('.').unwrap().0);
+        let port = listener.local_addr().unwrap().port();
         assert!(
             !cloud.connects(WEB, &gateway, port).await
                 && !cloud.connects(WEB, "10.200.0.1", 8443).await
@@ -517,17 +524,17 @@ fn incus_cluster_grows_and_drains() {
 
         // Of three parallel members of an anti-affinity group, two fit.
         let grouped = json!({"spec": {"flavor": "small", "image": "linux", "anti_affinity": "db"}});
-        let create = async |n| {
+        let create = async |index| {
             cloud
                 .server
-                .try_put(&format!("/v1/machines/emei-web-dev-db{n}"), &grouped)
+                .try_put(&format!("/v1/machines/emei-web-dev-db{index}"), &grouped)
                 .await
         };
         let mut by_member = std::collections::BTreeMap::new();
         for response in futures_util::future::join_all((1..=3).map(create))
             .await
             .into_iter()
-            .filter(|it| it.status() != 409)
+            .filter(|response| response.status() != 409)
         {
             let name = response.json::<Value>().await.unwrap()["metadata"]["name"]
                 .as_str()
@@ -536,13 +543,15 @@ fn incus_cluster_grows_and_drains() {
             cloud
                 .wait(&format!("machines/{name}"), "/status/state", "running")
                 .await;
+
             let member = cloud.query(&format!("/1.0/instances/{name}"))["location"]
                 .as_str()
                 .unwrap()
                 .to_owned();
             assert_eq!(by_member.insert(member, name), None);
         }
-        let (pinned, remote) = (&by_member["node1"], &by_member["node2"]);
+        let pinned = &by_member["node1"];
+        let remote = &by_member["node2"];
 
         // A network and a volume follow machines to the new member.
         cloud.wait_for_address(remote).await;

@@ -26,13 +26,16 @@ pub(crate) async fn token(server: &TestServer, host: &str, ttl_s: u32) -> (Store
         .await
         .unwrap();
     assert_eq!(response.status(), StatusCode::CREATED);
+
     let text = response.text().await.unwrap();
     assert!(
         !text.contains("PRIVATE KEY"),
         "the private key stays with the client"
     );
+
     let reply: JoinTokenResponse = serde_json::from_str(&text).unwrap();
     assert_eq!(reply.control, [server.url("")]);
+
     let bundle = Bundle::from_response(
         &key,
         reply.certificate.certificate,
@@ -261,12 +264,14 @@ async fn token_permits_only_joining() {
             .await
             .unwrap();
         assert_eq!(problem(response).await.code, Code::Forbidden, "{caller}");
+
         let response = server
             .request_as(caller, Method::GET, "/v1/tokens")
             .send()
             .await
             .unwrap();
         assert_eq!(problem(response).await.code, Code::Forbidden, "{caller}");
+
         let response = server
             .request_as(caller, Method::POST, "/v1/join")
             .json(&json!({"request": key.pem()}))
@@ -278,6 +283,7 @@ async fn token_permits_only_joining() {
             "{caller}"
         );
     }
+
     let joiner = client_of(&secret);
     for (method, path) in [
         (Method::GET, "/healthz"),
@@ -297,6 +303,7 @@ async fn token_permits_only_joining() {
             .unwrap();
         assert_eq!(problem(response).await.code, Code::Forbidden, "{path}");
     }
+
     let invalid: [(Value, Code); 4] = [
         (
             json!({"host": "a", "ttl_s": 0, "request": key.pem()}),
@@ -315,6 +322,7 @@ async fn token_permits_only_joining() {
             Code::NotFound,
         ),
     ];
+
     for (body, code) in invalid {
         let response = server
             .request(Method::POST, "/v1/tokens")
@@ -336,9 +344,11 @@ async fn token_awaits_approval() {
         created.pending_approval, None,
         "a scoped approver does not enable approval"
     );
+
     signed_in(&server, console, "wang", &["approver"]).await;
     let (created, secret) = token(&server, "a", TTL_S).await;
     assert_denied(&server, &secret, "awaits approval").await;
+
     let path = format!(
         "/v1/operations/{}/approve",
         created.pending_approval.unwrap()
@@ -350,6 +360,7 @@ async fn token_awaits_approval() {
         .await
         .unwrap();
     assert_eq!(problem(own).await.code, Code::Rejected);
+
     let approved = li
         .request(Method::POST, &path)
         .json(&json!({}))
@@ -378,11 +389,13 @@ async fn cannot_replace_running_agent() {
         .await
         .unwrap();
     assert_eq!(actual.status(), 200, "{}", actual.text().await.unwrap());
+
     let response = join(&server, &secret, &SigningRequest::new().unwrap())
         .await
         .unwrap();
     let rejected = problem(response).await;
     assert_eq!(rejected.code, Code::Rejected, "{rejected}");
+
     // Joining succeeds once the agent's report is stale.
     let joined = async {
         while join(&server, &secret, &SigningRequest::new().unwrap())

@@ -41,6 +41,7 @@ fn bodies() -> Vec<Vec<u8>> {
     ]
     .map(|text| text.as_bytes().to_vec())
     .into();
+
     bodies.push(vec![0xFF, 0xFE, 0x00]);
     bodies.push(vec![b'['; 100_000]);
     bodies.push("{\"spec\":".repeat(50_000).into_bytes());
@@ -59,6 +60,7 @@ async fn rejects_invalid_bodies() {
         (Method::POST, "/v1/agents/a/report"),
         (Method::POST, "/v1/gateways/a/report"),
     ];
+
     for (method, path) in &targets {
         for body in bodies() {
             let excerpt = String::from_utf8_lossy(&body[..body.len().min(80)]).into_owned();
@@ -73,6 +75,7 @@ async fn rejects_invalid_bodies() {
             assert!(problem.detail.len() < 2_000, "{path} {excerpt}");
         }
     }
+
     assert_eq!(server.get("/v1/units").await["items"], json!([]));
 }
 
@@ -121,6 +124,7 @@ async fn validates_agent_reports() {
         for sequence in 2.. {
             let mut body = report("a", "s");
             body["sequence"] = json!(sequence);
+
             let reply: Value = post("/v1/agents/a/report", &body)
                 .await
                 .json()
@@ -153,6 +157,7 @@ async fn bodies_are_bounded_and_typed() {
     let json = |body: Vec<u8>| put().header("content-type", "application/json").body(body);
     let large = problem(json(vec![b' '; 1024 * 1024 + 1]).send().await.unwrap()).await;
     assert_eq!(large.code, Code::RequestTooLarge);
+
     let untyped = problem(
         put()
             .body(data_center(11).to_string())
@@ -162,6 +167,7 @@ async fn bodies_are_bounded_and_typed() {
     )
     .await;
     assert!(untyped.detail.contains("application/json"), "{untyped}");
+
     let mut padded = data_center(11).to_string().into_bytes();
     padded.resize(1024 * 1024, b' ');
     assert_eq!(
@@ -176,6 +182,7 @@ async fn raw(server: &TestServer, bytes: &[u8]) -> String {
     let mut stream = server.connect().await;
     // The server may respond and close before reading everything.
     drop(stream.write_all(bytes).await);
+
     let mut response = Vec::new();
     drop(
         tokio::time::timeout(
@@ -184,6 +191,7 @@ async fn raw(server: &TestServer, bytes: &[u8]) -> String {
         )
         .await,
     );
+
     String::from_utf8_lossy(&response).into_owned()
 }
 
@@ -198,6 +206,7 @@ async fn rejects_malformed_http() {
         "GET /healthz HTTP/1.1\r\nHost: x\r\n{}\r\n",
         "a: b\r\n".repeat(500)
     );
+
     let long_path = format!("GET /{} HTTP/1.1\r\nHost: x\r\n\r\n", "a".repeat(100_000));
     let corpus: Vec<&[u8]> = vec![
         b"\0\0\0\0\r\n\r\n",
@@ -213,6 +222,7 @@ async fn rejects_malformed_http() {
         many_headers.as_bytes(),
         long_path.as_bytes(),
     ];
+
     for bytes in corpus {
         let response = raw(&server, bytes).await;
         let excerpt = String::from_utf8_lossy(&bytes[..bytes.len().min(60)]).into_owned();
@@ -238,16 +248,24 @@ async fn rejects_malformed_http() {
 async fn disconnects_stalled_watcher() {
     let server = TestServer::start().await;
     let mut body = data_center(11);
+
     // Large enough that a few changes fill the buffers of the connection.
     body["metadata"]["labels"] = (0..60)
-        .map(|n| (format!("{n}{}", "k".repeat(200)), json!("v".repeat(250))))
+        .map(|index| {
+            (
+                format!("{index}{}", "k".repeat(200)),
+                json!("v".repeat(250)),
+            )
+        })
         .collect();
     server.put("/v1/datacenters/a", &body).await;
+
     let mut stalled = server.connect().await;
     stalled
         .write_all(b"GET /v1/watch HTTP/1.1\r\nHost: x\r\n\r\n")
         .await
         .unwrap();
+
     let metric = async |name: &str| -> u64 {
         let text = server
             .request(Method::GET, "/metrics")
@@ -262,8 +280,10 @@ async fn disconnects_stalled_watcher() {
             .find(|line| line.starts_with(name))
             .unwrap()
             .to_owned();
+
         line.rsplit(' ').next().unwrap().parse().unwrap()
     };
+
     let cut = async {
         while metric("dujiang_control_watches").await == 0 {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -276,6 +296,7 @@ async fn disconnects_stalled_watcher() {
             }
         }
     };
+
     tokio::time::timeout(DEADLINE, cut)
         .await
         .expect("cut before the deadline");

@@ -96,6 +96,7 @@ async fn machines_only_report_for_own_data_center() {
             "{caller} {path}: {rejected}"
         );
     };
+
     let report = json!({"dc": "a", "session": "s", "sequence": 1, "units": {}, "instances": {}, "renew": []});
     for caller in [
         "dc/b/agent",
@@ -106,9 +107,11 @@ async fn machines_only_report_for_own_data_center() {
     ] {
         forbidden(caller, Method::POST, "/v1/agents/a/report", report.clone()).await;
     }
+
     for caller in ["dc/b/gateway", "dc/a/agent"] {
         forbidden(caller, Method::POST, "/v1/gateways/a/report", json!({})).await;
     }
+
     for caller in [
         "dc/a/agent",
         "dc/a/gateway",
@@ -146,16 +149,19 @@ async fn issues_certificates_for_own_data_center() {
                 .unwrap(),
         )
     };
+
     for name in ["agent", "gateway", "postgres", "store", "application/shop"] {
         let name = format!("spiffe://test/dc/a/{name}");
         let (key, response) = send("dc/a/agent", &name).await;
         assert_eq!(response.status(), 200, "{name}");
+
         let reply: Value = response.json().await.unwrap();
         let issued = &reply["certificates"][0];
         let text = |field: &str| issued[field].as_str().unwrap().to_owned();
         let bundle =
             Bundle::from_response(&key, text("certificate"), text("ca_certificate")).unwrap();
         assert_eq!(bundle.name().unwrap().to_string(), name);
+
         let of_store = text("ca_certificate") != server.ca.ca().certificate();
         assert_eq!(
             of_store,
@@ -163,6 +169,7 @@ async fn issues_certificates_for_own_data_center() {
             "the store has its own CA"
         );
     }
+
     for name in [
         "spiffe://test/dc/b/gateway",
         "spiffe://other/dc/a/gateway",
@@ -174,6 +181,7 @@ async fn issues_certificates_for_own_data_center() {
         let rejected = problem(send("dc/a/agent", name).await.1).await;
         assert_eq!(rejected.code, Code::Forbidden, "{name}");
     }
+
     let rejected = problem(
         send("operator/tester", "spiffe://test/dc/a/gateway")
             .await
@@ -181,6 +189,7 @@ async fn issues_certificates_for_own_data_center() {
     )
     .await;
     assert_eq!(rejected.code, Code::Forbidden);
+
     let body = json!({"requests": [{"name": "spiffe://test/dc/a/gateway", "request": "nonsense"}]});
     let response = server
         .request_as("dc/a/agent", Method::POST, "/v1/identities")
@@ -202,6 +211,7 @@ async fn closes_connection_on_certificate_expiry() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("identity.pem");
     short.write(&path).unwrap();
+
     let identity = dujiang_pki::Identity::from_file(&path).unwrap();
     let client = http_client(&identity, AllowedPeers::roles(&[Role::Control]))
         .unwrap()
@@ -212,6 +222,7 @@ async fn closes_connection_on_certificate_expiry() {
         .send()
         .await
         .unwrap();
+
     let ended = async { while let Ok(Some(_)) = watch.chunk().await {} };
     tokio::time::timeout(DEADLINE, ended)
         .await

@@ -32,6 +32,7 @@ impl Provider {
         process
             .args(["browser/support/oidc-provider.mjs", console, SECRET])
             .current_dir(console_dir());
+
         let mut process = process
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -45,6 +46,7 @@ impl Provider {
             .await
             .unwrap()
             .expect("scripts/build-console installs it");
+
         Self {
             issuer,
             _process: process,

@@ -24,6 +24,7 @@ async fn serves_every_documented_route() {
             if name == "PUT" || name == "POST" {
                 request = request.json(&json!({}));
             }
+
             let response = request.send().await.unwrap();
             let status = response.status().as_u16();
             operations += 1;
@@ -48,6 +49,7 @@ async fn serves_every_documented_route() {
             }
         }
     }
+
     assert_eq!(operations, 98);
 }
 
@@ -95,6 +97,7 @@ async fn health_and_metrics_are_served() {
             "{path}"
         );
     }
+
     // The cache lags slightly behind the last write.
     let text = async {
         loop {
@@ -106,14 +109,17 @@ async fn health_and_metrics_are_served() {
                 .text()
                 .await
                 .unwrap();
+
             if text.contains("dujiang_control_datacenters 3")
                 && text.contains("dujiang_control_applications 1")
             {
                 return text;
             }
+
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
+
     let text = tokio::time::timeout(crate::server::DEADLINE, text)
         .await
         .unwrap();
@@ -145,15 +151,18 @@ async fn document_is_self_contained() {
         "{}",
         document["openapi"]
     );
+
     let mut targets = Vec::new();
     references(&document, &mut targets);
     assert!(targets.len() > 20);
+
     targets.retain(|reference| {
         document
             .pointer(reference.strip_prefix('#').unwrap())
             .is_none()
     });
     assert_eq!(targets, Vec::<String>::new(), "dangling references");
+
     for (path, item) in document["paths"].as_object().unwrap() {
         let names: Vec<&str> = path.split(['{', '}']).skip(1).step_by(2).collect();
         for (method, operation) in item.as_object().unwrap() {
@@ -168,10 +177,12 @@ async fn document_is_self_contained() {
                     .all(|response| response["description"].is_string()),
                 "{method} {path}"
             );
+
             for name in &names {
                 let parameters = operation["parameters"].as_array().unwrap();
-                let is =
-                    |p: &&Value| p["in"] == "path" && p["name"] == **name && p["required"] == true;
+                let is = |value: &&Value| {
+                    value["in"] == "path" && value["name"] == **name && value["required"] == true
+                };
                 assert_eq!(
                     parameters.iter().filter(is).count(),
                     1,
@@ -193,6 +204,7 @@ async fn openapi_reference_is_current() {
         .text()
         .await
         .unwrap();
+
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../../docs/reference/openapi.json"
@@ -200,6 +212,7 @@ async fn openapi_reference_is_current() {
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, &actual).unwrap();
     }
+
     assert!(
         std::fs::read_to_string(path).is_ok_and(|text| text == actual),
         "{path} is stale; rerun with UPDATE=1"

@@ -58,6 +58,7 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
         server
             .put(&format!("/v1/datacenters/{name}"), &dc_spec)
             .await;
+
         let address = dc_spec["spec"]["network"]
             .as_str()
             .unwrap()
@@ -66,8 +67,10 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
             .put(&format!("/v1/hosts/{name}"), &host(name, &address, false))
             .await;
     }
+
     let mut spare = application();
     spare["spec"]["port"] = 9_100.into();
+
     let mut shop = application();
     shop["spec"]["reports"] =
         json!({"token": {}, "items": [{"name": "sales", "title": "Sales", "path": "/sales"}]});
@@ -77,6 +80,7 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
     server
         .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
         .await;
+
     let drill = json!({"format": "dujiang-evidence/1", "id": "drill-1", "platform": "mine", "kind": "drill", "subject": "loss of a",
         "outcome": "succeeded", "conclusion": "", "started_at": "2026-01-01T00:00:00Z", "ended_at": "2026-01-01T00:01:00Z",
         "created_at": "2026-01-01T00:01:00Z", "units": [], "versions": {}});
@@ -90,10 +94,12 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
             )
             .await;
     }
+
     let token = post(server, "/v1/users/li/tokens", &json!({"ttl_s": 600})).await;
     // With an approver, creating a user yields an operation.
     let console = server.open_console().await;
     signed_in(server, console, "zhou", &["approver"]).await;
+
     let requested = server
         .put("/v1/users/wang", &json!({"roles": ["operator"]}))
         .await;
@@ -105,6 +111,7 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
         ("@preflight", check["id"].clone()),
     ];
     assert!(names.iter().all(|(_, name)| name.is_string()), "{names:?}");
+
     names
 }
 
@@ -121,8 +128,10 @@ async fn fake_gateway(host_spec: &HostSpec) {
 async fn collector_options(server: &TestServer, data: &Path, host_spec: &HostSpec) -> Options {
     let dir = data.join("dc/a");
     std::fs::create_dir_all(&dir).unwrap();
+
     let cache = json!({"data_centers": [server.get("/v1/datacenters/a").await], "hosts": [server.get("/v1/hosts/a").await], "applications": [], "units": []});
     std::fs::write(dir.join("resource-cache.json"), cache.to_string()).unwrap();
+
     let identity_file = data.join("telemetry.pem");
     let name = server.ca.name("dc/a/telemetry");
     server
@@ -132,6 +141,7 @@ async fn collector_options(server: &TestServer, data: &Path, host_spec: &HostSpe
         .unwrap()
         .write(&identity_file)
         .unwrap();
+
     Options {
         dc: name.dc().unwrap().clone(),
         data: data.to_owned(),
@@ -160,8 +170,10 @@ async fn silence(server: &TestServer) -> Option<Value> {
         if metrics.status().is_success() && created["silenceID"].is_string() {
             return Some(created["silenceID"].clone());
         }
+
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+
     None
 }
 
@@ -173,6 +185,7 @@ async fn fuzz(server: &TestServer, dir: &Path, names: &[(&str, Value)]) -> std::
         dir.join("schemathesis.toml"),
         names.iter().fold(SETTINGS.to_owned(), name),
     )?;
+
     let mut command = Command::new(schemathesis());
     command.current_dir(dir).args([
         "run",
@@ -188,6 +201,7 @@ async fn fuzz(server: &TestServer, dir: &Path, names: &[(&str, Value)]) -> std::
         "--seed",
         "1",
     ]);
+
     // One worker: Python 3.11 fails when two threads parse source code concurrently.
     command.args(["--no-shrink", "--workers", "1", "--checks", CHECKS]);
     command
@@ -206,18 +220,22 @@ async fn responses_conform_to_openapi() {
         let identity = server.ca.ca().issue(&server.ca.name(caller), &[]).unwrap();
         identity.write(&dir.path().join(file)).unwrap();
     }
+
     let mut names = populate(&mut server).await;
     let host_spec = server.get("/v1/hosts/a").await["spec"].take();
     let host_spec: HostSpec = serde_json::from_value(host_spec).unwrap();
     fake_gateway(&host_spec).await;
+
     let options = collector_options(&server, dir.path(), &host_spec).await;
     let mut run = None;
+
     // The collector shuts down when this future completes.
     let fuzzing = async {
         names.extend(silence(&server).await.map(|id| ("@silence", id)));
         run = Some(fuzz(&server, dir.path(), &names).await);
     };
     dujiang_telemetry::run(options, fuzzing).await.unwrap();
+
     let run = run
         .unwrap()
         .expect("schemathesis is installed by scripts/install-deps test");

@@ -61,6 +61,7 @@ async fn preflight_check_round_trips() {
     let report = |examined: Option<PreflightStatus>, fleet: &mut crate::fleet::Fleet| {
         let mut report = fleet.report_of(&dc("b"));
         report.preflight = examined;
+
         let sent = server
             .request(Method::POST, "/v1/agents/b/report")
             .json(&report)

@@ -136,19 +136,24 @@ async fn one_concurrent_update_wins() {
             .json(&body);
         tokio::spawn(async move { request.send().await.unwrap().status() })
     });
+
     let mut statuses = Vec::new();
     for write in writes.collect::<Vec<_>>() {
         statuses.push(write.await.unwrap());
     }
+
     assert_eq!(
-        statuses.iter().filter(|s| **s == StatusCode::OK).count(),
+        statuses
+            .iter()
+            .filter(|status| **status == StatusCode::OK)
+            .count(),
         1,
         "{statuses:?}"
     );
     assert_eq!(
         statuses
             .iter()
-            .filter(|s| **s == StatusCode::PRECONDITION_FAILED)
+            .filter(|status| **status == StatusCode::PRECONDITION_FAILED)
             .count(),
         15,
         "{statuses:?}"
@@ -158,18 +163,20 @@ async fn one_concurrent_update_wins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_concurrent_slot_claim_wins() {
     let server = TestServer::with_platform().await;
-    let puts = (0..12_u16).map(|n| {
-        let path = format!("/v1/units/unit-{n}");
+    let puts = (0..12_u16).map(|index| {
+        let path = format!("/v1/units/unit-{index}");
         let request =
             server
                 .request(Method::PUT, &path)
-                .json(&unit("100-200", 5400 + n, "synchronous"));
+                .json(&unit("100-200", 5400 + index, "synchronous"));
         tokio::spawn(async move { request.send().await.unwrap().status() })
     });
+
     let mut created = 0;
     for put in puts.collect::<Vec<_>>() {
         created += u32::from(put.await.unwrap() == StatusCode::CREATED);
     }
+
     assert_eq!(created, 1);
     assert_eq!(
         server.get("/v1/units").await["items"]
@@ -196,9 +203,11 @@ async fn new_unit_has_initial_status() {
             (&json!(1), &json!("a"))
         );
         assert_eq!(status["phase"], json!({"name": "initializing"}));
+
         let claims = json!([{"epoch": 1, "primary": "a", "set": {"members": [], "required_acks": required_acks}}]);
         assert_eq!(status["claims"], claims);
     }
+
     // A client cannot overwrite the status.
     let mut body = unit("0-9", 5401, "synchronous");
     body["metadata"]["labels"] = json!({"a": "b"});
@@ -262,6 +271,7 @@ async fn protects_referenced_resources() {
     server
         .put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous"))
         .await;
+
     let delete = async |path: &str| server.request(Method::DELETE, path).send().await.unwrap();
     for path in ["/v1/datacenters/a", "/v1/applications/shop"] {
         let problem = problem(delete(path).await).await;
@@ -270,6 +280,7 @@ async fn protects_referenced_resources() {
             "{path}: {problem}"
         );
     }
+
     for path in [
         "/v1/units/unit-1",
         "/v1/applications/shop",
@@ -282,6 +293,7 @@ async fn protects_referenced_resources() {
             "{path}"
         );
     }
+
     assert_eq!(
         problem(delete("/v1/datacenters/a").await).await.code,
         Code::NotFound
@@ -299,21 +311,27 @@ async fn pages_lists() {
             )
             .await;
     }
+
     let mut names = Vec::new();
     let mut path = "/v1/datacenters?limit=3".to_owned();
     let mut pages = 0;
     loop {
         let page = server.get(&path).await;
         pages += 1;
+
         let items = page["items"].as_array().unwrap().iter();
         names.extend(items.map(|item| item["metadata"]["name"].as_str().unwrap().to_owned()));
+
         let Some(next) = page["next"].as_str() else {
             break;
         };
+
         path = format!("/v1/datacenters?limit=3&after={next}");
     }
+
     let expected: Vec<String> = (20..27).map(|number| format!("dc-{number}")).collect();
     assert_eq!((names, pages), (expected, 3));
+
     for limit in ["0", "501", "-1", "x"] {
         let response = server
             .request(Method::GET, &format!("/v1/units?limit={limit}"))
@@ -326,6 +344,7 @@ async fn pages_lists() {
             "{limit}"
         );
     }
+
     let unknown = server
         .request(Method::GET, "/v1/things")
         .send()
@@ -340,18 +359,21 @@ async fn resources_survive_crash() {
     server
         .put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous"))
         .await;
+
     let before = (
         server.get("/v1/units/unit-1").await["spec"].clone(),
         server.get("/v1/datacenters").await,
     );
     server.kill();
     server.restart().await;
+
     let after = (
         server.get("/v1/units/unit-1").await["spec"].clone(),
         server.get("/v1/datacenters").await,
     );
     assert_eq!(before.0, after.0);
     assert_eq!(before.1["items"], after.1["items"]);
+
     server.put("/v1/applications/shop", &application()).await;
 }
 
@@ -365,6 +387,7 @@ async fn isolates_corrupt_records() {
         .put("/v1/units/unit-2", &unit("10-19", 5402, "synchronous"))
         .await;
     server.kill();
+
     let store = server.open_store().await;
     for (key, value) in [
         (
@@ -376,12 +399,15 @@ async fn isolates_corrupt_records() {
         let txn = dujiang_store::Txn::new().put(key, value);
         assert!(store.transact(txn).await.unwrap().committed().is_some());
     }
+
     drop(store);
     server.restart().await;
+
     let status = server.get("/v1/status").await;
     let unreadable: Vec<&String> = status["unreadable"].as_object().unwrap().keys().collect();
     assert_eq!(unreadable, ["units/unit-1", "units/x"]);
     assert!(status["units"]["unit-2"].is_object() && status["units"].get("unit-1").is_none());
+
     let mut watch =
         crate::sse::Reader::open(server.request(Method::GET, "/v1/watch?kinds=units")).await;
     assert_eq!(
@@ -392,12 +418,14 @@ async fn isolates_corrupt_records() {
         2,
         "invalid JSON is skipped"
     );
+
     let read = server
         .request(Method::GET, "/v1/units/x")
         .send()
         .await
         .unwrap();
     assert_eq!(problem(read).await.code, Code::Internal);
+
     let delete = async |path: &str| {
         server
             .request(Method::DELETE, path)

@@ -81,7 +81,9 @@ impl TestServer {
                 .map(|dir| dir.path().join(name))
                 .unwrap_or_default()
         };
-        let (oidc_file, access_file) = (file("oidc.json"), file("access.json"));
+        let oidc_file = file("oidc.json");
+        let access_file = file("access.json");
+
         let mut server = Self {
             control: None,
             store,
@@ -95,6 +97,7 @@ impl TestServer {
             extend: |_| (),
             listed_prefixes: Arc::default(),
         };
+
         server.restart().await;
         server
     }
@@ -129,6 +132,7 @@ impl TestServer {
             )
             .await;
         }
+
         self.put("/v1/applications/shop", &application()).await;
         self.wait_for_application().await;
     }
@@ -185,13 +189,16 @@ impl TestServer {
         dujiang_databases::register(&mut extensions);
         dujiang_billing::register(&mut extensions);
         dujiang_waves::register(&mut extensions);
+
         let artifacts = self.oidc_file.with_file_name("artifacts");
         dujiang_delivery::register(
             &mut extensions,
             ArtifactStore::new(artifacts, ReleaseKey::generate().unwrap()),
         );
         (self.extend)(&mut extensions);
-        let (ca, store_ca) = (self.ca.ca(), self.store_ca.ca());
+
+        let ca = self.ca.ca();
+        let store_ca = self.store_ca.ca();
         let secret = Secret("a secret".to_owned());
         let trust = Trust {
             identity: self.ca.identity("control"),
@@ -205,6 +212,7 @@ impl TestServer {
             oidc_file: self.oidc_file.clone(),
             access_file: self.access_file.clone(),
         };
+
         let started = Server::start(
             store.clone(),
             store,
@@ -223,9 +231,13 @@ impl TestServer {
     }
 
     pub(crate) async fn another_at(&self, name: &str, listen: &str) -> Self {
-        let (store, ca, client) = (self.store.clone(), self.ca.clone(), self.client.clone());
-        let (clients, store_ca) = (Arc::clone(&self.clients), self.store_ca.clone());
-        let (oidc_file, access_file) = (self.oidc_file.clone(), self.access_file.clone());
+        let store = self.store.clone();
+        let ca = self.ca.clone();
+        let client = self.client.clone();
+        let clients = Arc::clone(&self.clients);
+        let store_ca = self.store_ca.clone();
+        let oidc_file = self.oidc_file.clone();
+        let access_file = self.access_file.clone();
         let mut server = Self {
             control: None,
             store,
@@ -239,6 +251,7 @@ impl TestServer {
             extend: |_| (),
             listed_prefixes: Arc::default(),
         };
+
         server.start_as(name, listen).await;
         server
     }
@@ -405,15 +418,17 @@ pub(crate) async fn problem(response: Response) -> Problem {
     let kind = response
         .headers()
         .get("content-type")
-        .map(|v| v.to_str().unwrap().to_owned());
+        .map(|value| value.to_str().unwrap().to_owned());
     let body = response.text().await.unwrap();
     assert_eq!(
         kind.as_deref(),
         Some("application/problem+json"),
         "{status} {body}"
     );
+
     let problem: Problem = serde_json::from_str(&body).unwrap();
     assert_eq!(problem.status, status.as_u16(), "{body}");
+
     problem
 }
 

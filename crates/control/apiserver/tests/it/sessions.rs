@@ -85,6 +85,7 @@ async fn lockout_does_not_reveal_users() {
     let mut server = TestServer::start().await;
     let console = server.open_console().await;
     signed_in(&server, console, "li", &["member"]).await;
+
     let mut attacker = Browser::at(console);
     // Existing and unknown users get identical responses.
     for user in ["li", "wang"] {
@@ -97,6 +98,7 @@ async fn lockout_does_not_reveal_users() {
                 (Code::InvalidCredentials, "check the user name and password")
             );
         }
+
         let locked = problem(attacker.sign_in(user, PASSWORD).await).await;
         assert_eq!(
             locked.code,
@@ -110,6 +112,7 @@ async fn lockout_does_not_reveal_users() {
             "{locked:?}"
         );
     }
+
     // A reset clears the lockout.
     let reset = server
         .request(Method::POST, "/v1/users/li/reset")
@@ -139,7 +142,8 @@ async fn password_spraying_spares_known_devices() {
             Code::InvalidCredentials
         );
     }
-    let (mut attempts, started) = (5, Instant::now());
+    let mut attempts = 5;
+    let started = Instant::now();
     let throttled = loop {
         let rejected = problem(
             attacker
@@ -150,6 +154,7 @@ async fn password_spraying_spares_known_devices() {
         if rejected.code == Code::SessionLocked {
             break rejected;
         }
+
         attempts += 1;
         assert!(started.elapsed() < DEADLINE, "{attempts} names were tried");
     };
@@ -186,6 +191,7 @@ async fn requires_csrf_token() {
     let path = "/v1/operations";
     let forged = problem(browser.forged(Method::POST, path).send().await.unwrap()).await;
     assert_eq!(forged.code, Code::CsrfMissing);
+
     let guessed = browser
         .forged(Method::POST, path)
         .header("x-csrf-token", "00")
@@ -193,6 +199,7 @@ async fn requires_csrf_token() {
         .await
         .unwrap();
     assert_eq!(problem(guessed).await.code, Code::CsrfMissing);
+
     let drained = browser
         .request(Method::POST, path)
         .json(&drain_of("a"))
@@ -219,6 +226,7 @@ async fn disabling_ends_sessions_and_watches() {
             ("status", &json!("control"))
         );
     }
+
     server
         .put(
             "/v1/users/li",
@@ -226,15 +234,18 @@ async fn disabling_ends_sessions_and_watches() {
         )
         .await;
     assert_eq!(browser.get("/v1/status").await, 401);
+
     let mut again = Browser::at(console);
     assert_eq!(
         problem(again.sign_in("li", PASSWORD).await).await.code,
         Code::InvalidCredentials
     );
+
     let started = Instant::now();
     while status.next().await.is_some() {
         assert!(started.elapsed() < DEADLINE, "the stream was not closed");
     }
+
     // A re-enabled user must sign in again.
     server
         .put("/v1/users/li", &json!({"roles": ["auditor"]}))
@@ -256,6 +267,7 @@ async fn age_sessions(server: &mut TestServer, minutes: i64) -> SocketAddr {
         let txn = Txn::new().put_leased(&*entry.key, session.to_string(), entry.lease.unwrap());
         assert!(store.transact(txn).await.unwrap().committed().is_some());
     }
+
     drop(store);
     server.restart().await;
     server.open_console().await
@@ -267,11 +279,13 @@ async fn background_requests_do_not_extend_session() {
     let console = server.open_console().await;
     let mut li = signed_in(&server, console, "li", &["auditor"]).await;
     let background = [("dujiang-unattended", "1"), ("accept", "text/event-stream")];
+
     // Each gap is below the idle timeout, but their sum exceeds it.
     for _ in 0..2 {
         li = li.on_server(age_sessions(&mut server, 20).await);
         assert_eq!(li.get("/v1/status").await, 200);
     }
+
     li = li.on_server(age_sessions(&mut server, 20).await);
     for (name, value) in background {
         let requested = li
@@ -282,6 +296,7 @@ async fn background_requests_do_not_extend_session() {
             .unwrap();
         assert_eq!(requested.status(), 200, "{name}");
     }
+
     li = li.on_server(age_sessions(&mut server, 20).await);
     assert_eq!(li.get("/v1/status").await, 401, "the session was idle");
 }
@@ -301,12 +316,15 @@ async fn stale_user_update_conflicts() {
             .await
             .unwrap()
     };
+
     let disabled = json!({"roles": ["member"], "disabled": true});
     assert_eq!(put("operator/zhao", disabled).await.status(), 200);
+
     // A later change of another user must not be blamed.
     server
         .put("/v1/users/wang", &json!({"roles": ["member"]}))
         .await;
+
     let rejected = problem(put("operator/zhang", json!({"roles": ["member"]})).await).await;
     assert_eq!(rejected.code, Code::RevisionConflict);
     assert!(
@@ -332,6 +350,7 @@ async fn console_sends_security_headers() {
             ),
             (200, "DENY")
         );
+
         let policy = page.headers()["content-security-policy"]
             .to_str()
             .unwrap()
@@ -340,9 +359,11 @@ async fn console_sends_security_headers() {
             policy.contains("script-src 'self';") && !policy.contains("unsafe"),
             "{policy}"
         );
+
         let text = page.text().await.unwrap();
         assert!(text.starts_with("<!doctype html>"), "{path}: {text}");
     }
+
     for path in [
         "/assets/gone.js",
         "/assets/..%2f..%2fCargo.toml",
@@ -350,6 +371,7 @@ async fn console_sends_security_headers() {
     ] {
         assert_eq!(browser.get(path).await, 404, "{path}");
     }
+
     let unknown = problem(
         browser
             .request(Method::GET, "/v1/nothing/at/all")
@@ -359,8 +381,10 @@ async fn console_sends_security_headers() {
     )
     .await;
     assert_eq!(unknown.code, Code::RouteUnknown);
+
     let exposed = server.try_console("0.0.0.0:0").await.unwrap_err();
     assert!(exposed.to_string().contains("without TLS"), "{exposed}");
+
     tokio::time::timeout(Duration::from_secs(5), server.shutdown())
         .await
         .expect("graceful shutdown");

@@ -23,6 +23,7 @@ impl Reader {
         let response = request.send().await.unwrap();
         assert_eq!(response.status(), 200, "{}", response.text().await.unwrap());
         assert_eq!(response.headers()["content-type"], "text/event-stream");
+
         let events = SseStream::new(reqwest::Body::from(response)).filter_map(|sse| async {
             let Sse {
                 event, id, data, ..
@@ -33,6 +34,7 @@ impl Reader {
                 data: data?.parse().unwrap(),
             })
         });
+
         Self(events.boxed())
     }
 

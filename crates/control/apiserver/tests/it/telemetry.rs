@@ -36,6 +36,7 @@ async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bo
         if hangs {
             std::future::pending::<()>().await;
         }
+
         let requested = format!("{} {}", request.method(), request.uri());
         let form = request
             .headers()
@@ -44,8 +45,10 @@ async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bo
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let echoed =
             json!({"request": requested, "is_form": form, "body": String::from_utf8_lossy(&body)});
+
         Ok::<_, Infallible>(Response::new(echoed.to_string()))
     };
+
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
@@ -77,15 +80,18 @@ async fn proxies_authorized_queries() {
             )
             .await;
     }
+
     server
         .wait_for("/v1/routing", |table| !table["mesh"]["b"].is_null())
         .await;
+
     let unavailable = server
         .request(Method::GET, "/api/v1/labels")
         .send()
         .await
         .unwrap();
     assert_eq!(problem(unavailable).await.code, Code::MetricsUnavailable);
+
     collector(
         &server,
         "b",
@@ -93,11 +99,13 @@ async fn proxies_authorized_queries() {
         false,
     )
     .await;
+
     let response = server.get("/api/v1/query?query=up%7Bdc%3D%22a%22%7D").await;
     assert_eq!(
         response["request"],
         "GET /api/v1/query?query=up%7Bdc%3D%22a%22%7D"
     );
+
     // Sessions work too, and a silence is attributed to the caller.
     let console = server.open_console().await;
     let operator = signed_in(&server, console, "li", &["operator"]).await;
@@ -107,6 +115,7 @@ async fn proxies_authorized_queries() {
         json!({"matchers": [matcher], "startsAt": "2026-01-01T00:00:00Z", "endsAt": ends, "comment": "known",
             "createdBy": "mallory"})
     };
+
     let send = async |silence: &Value| {
         operator
             .request(Method::POST, "/api/v2/silences")
@@ -122,6 +131,7 @@ async fn proxies_authorized_queries() {
         (&sent["createdBy"], &sent["matchers"]),
         (&json!("li"), &week["matchers"])
     );
+
     for all in [
         silence("alertname", false, 8),
         silence("alertname", true, 1),
@@ -133,10 +143,12 @@ async fn proxies_authorized_queries() {
             "{all}"
         );
     }
+
     assert_eq!(
         server.get("/api/v2/silences").await["request"],
         "GET /api/v2/silences"
     );
+
     // A dashboard uses a token and form-encoded queries.
     server
         .put(
@@ -144,6 +156,7 @@ async fn proxies_authorized_queries() {
             &json!({"roles": ["auditor"], "service": true}),
         )
         .await;
+
     let request = server
         .request(Method::POST, "/v1/users/grafana/tokens")
         .json(&json!({"ttl_s": 600}));
@@ -167,11 +180,13 @@ async fn proxies_authorized_queries() {
             .json()
             .await
             .unwrap();
+
         assert_eq!(
             body,
             json!({"request": format!("POST {path}"), "is_form": true, "body": "query=up&start=0"})
         );
     }
+
     for call in [
         "query?query=up",
         "label/dc/values",
@@ -190,6 +205,7 @@ async fn proxies_authorized_queries() {
             format!("GET {path}")
         );
     }
+
     // A hung collector is skipped.
     collector(
         &server,
@@ -202,6 +218,7 @@ async fn proxies_authorized_queries() {
         server.get("/api/v1/labels").await["request"],
         "GET /api/v1/labels"
     );
+
     let member = signed_in(&server, console, "zhang", &["member"]).await;
     assert_eq!(member.get("/api/v1/labels").await, 403);
 }

@@ -39,6 +39,7 @@ pub(crate) async fn make_cloud(server: &TestServer) {
             .put(&format!("/v1/{key}"), &json!({"spec": spec}))
             .await;
     }
+
     for tenant in ["emei", "emeishan"] {
         server
             .put(
@@ -161,7 +162,7 @@ async fn tenant_sees_nothing_of_another() {
     assert!(
         ["units", "agents", "gateways"]
             .iter()
-            .all(|it| status.contains(&format!("\"{it}\":{{}}"))),
+            .all(|field| status.contains(&format!("\"{field}\":{{}}"))),
         "{status}"
     );
     for path in [
@@ -192,6 +193,7 @@ async fn tenant_sees_nothing_of_another() {
                 "{method} {name}"
             );
         }
+
         let rule = json!({"from": name, "to": "emei-web-dev", "ports": [80], "reason": "test"});
         assert_eq!(put(&li, "flowrules/emei-web-dev-in", rule).await.0, 403);
     }
@@ -230,6 +232,7 @@ async fn administrator_cannot_change_own_scope() {
     ] {
         assert_eq!(put(user, key, spec).await.0, status, "{key}");
     }
+
     assert_eq!(
         (
             member.get("/v1/flavors").await.as_u16(),
@@ -251,14 +254,18 @@ async fn approval_applies_the_request_unless_it_is_stale() {
         )
         .await;
         assert_eq!(status, 202);
+
         format!(
             "/v1/operations/{}/approve",
             operation["metadata"]["name"].as_str().unwrap()
         )
     };
-    let (first, second) = (approval(1).await, approval(2).await);
+
+    let first = approval(1).await;
+    let second = approval(2).await;
     assert_eq!(li.get("/v1/environments/emei-web-prod").await, 404);
     assert_eq!(send(&li, Method::POST, &first, &json!({})).await.0, 403);
+
     for (path, status) in [(&first, 200), (&second, 409)] {
         assert_eq!(
             server
@@ -270,6 +277,7 @@ async fn approval_applies_the_request_unless_it_is_stale() {
             status
         );
     }
+
     assert_eq!(
         server.get("/v1/environments/emei-web-prod").await["spec"]["quota"]["cpu"],
         1
@@ -296,17 +304,19 @@ async fn one_of_five_parallel_requests_gets_the_last_unit_of_quota() {
             &json!({"spec": {"shares": {"shop": 40}, "quota": {"databases": 1}}}),
         )
         .await;
-    let create = async |n: u16| {
+
+    let create = async |index: u16| {
         server
             .try_put(
-                &format!("/v1/units/unit-{n}"),
-                &unit(&format!("{n}-{n}"), 5400 + n, "synchronous"),
+                &format!("/v1/units/unit-{index}"),
+                &unit(&format!("{index}-{index}"), 5400 + index, "synchronous"),
             )
             .await
     };
     let mut responses = futures_util::future::join_all((1..=5).map(create)).await;
     responses.retain(|response| response.status() != 201);
     assert_eq!(responses.len(), 4);
+
     for response in responses {
         assert_eq!(problem(response).await.code, Code::QuotaExceeded);
     }
@@ -320,13 +330,14 @@ async fn expired_environment_takes_its_resources() {
     server
         .put("/v1/environments/emei-web-trial", &environment(None))
         .await;
+
     let system = json!({"spec": {"address": "127.0.0.1", "health_port": server.address().port()}});
     server
         .put("/v1/externalsystems/emei-web-trial-host", &system)
         .await;
     server
-        .wait_for("/v1/externalsystems/emei-web-trial-host", |it| {
-            it["status"]["conditions"][0]["status"] == "True"
+        .wait_for("/v1/externalsystems/emei-web-trial-host", |document| {
+            document["status"]["conditions"][0]["status"] == "True"
         })
         .await;
     server
@@ -372,12 +383,11 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     drop(store);
     server.restart().await;
 
-    let (start, name) = (last.seconds().start, format!("emei-{last}"));
-    let (payer, resource, scope) = (
-        "emei".to_owned(),
-        "machines/emei-web-dev-web".to_owned(),
-        "emei-web-dev".to_owned(),
-    );
+    let start = last.seconds().start;
+    let name = format!("emei-{last}");
+    let payer = "emei".to_owned();
+    let resource = "machines/emei-web-dev-web".to_owned();
+    let scope = "emei-web-dev".to_owned();
     let interval = Interval {
         payer,
         resource,
@@ -398,6 +408,7 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
                 .committed()
                 .is_some()
         );
+
         server.restart().await;
     };
     restart_with(Txn::new().put(interval.key(), json!(interval).to_string())).await;
@@ -443,8 +454,8 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     );
     server.restart().await;
     server
-        .wait_for(&format!("/v1/adjustments/{name}-outage"), |it| {
-            it["status"]["billed_in"] == format!("emei-{next}")
+        .wait_for(&format!("/v1/adjustments/{name}-outage"), |document| {
+            document["status"]["billed_in"] == format!("emei-{next}")
         })
         .await;
     assert_eq!(server.get(&path).await, invoice);

@@ -17,6 +17,7 @@ async fn read(user: &Browser, path: &str) -> String {
             break;
         }
     }
+
     text
 }
 

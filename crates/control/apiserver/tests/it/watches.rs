@@ -59,11 +59,13 @@ async fn filters_by_kind() {
         .map(|item| item["kind"].as_str().unwrap())
         .collect();
     assert_eq!(kinds, BTreeSet::from(["Application"]));
+
     server.put("/v1/datacenters/d", &data_center(14)).await;
     server
         .put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous"))
         .await;
     assert_eq!(watch.next().await.unwrap().data["kind"], "Unit");
+
     let unknown = server
         .request(Method::GET, "/v1/watch?kinds=units,things")
         .send()
@@ -81,6 +83,7 @@ async fn rejects_unavailable_revision() {
         .await
         .unwrap();
     assert_eq!(problem(future).await.code, Code::Compacted);
+
     for query in ["from=x", "from=-1", "from=99999999999999999999"] {
         let invalid = server
             .request(Method::GET, &format!("/v1/watch?{query}"))
@@ -89,6 +92,7 @@ async fn rejects_unavailable_revision() {
             .unwrap();
         assert_eq!(problem(invalid).await.code, Code::RequestInvalid, "{query}");
     }
+
     let header = server
         .request(Method::GET, "/v1/watch")
         .header("last-event-id", "x")
@@ -149,6 +153,7 @@ async fn follow(
                 count += 1;
             }
         }
+
         if count == break_after {
             count = 0;
             watch = Reader::open(request().header("last-event-id", last.to_string())).await;
@@ -166,10 +171,12 @@ async fn resumes_without_gaps() {
             .await;
     }
     let stop = Arc::new(AtomicBool::new(false));
-    let (client, url) = (server.client.clone(), server.url("/v1/watch"));
+    let client = server.client.clone();
+    let url = server.url("/v1/watch");
     let mut watchers = Vec::new();
     for break_after in [1000, 7, 2] {
-        let (client, url) = (client.clone(), url.clone());
+        let client = client.clone();
+        let url = url.clone();
         watchers.push(tokio::spawn(follow(
             move || client.get(&url),
             Arc::clone(&stop),
@@ -177,20 +184,19 @@ async fn resumes_without_gaps() {
         )));
     }
     let writers: Vec<_> = (0..4_u8)
-        .map(|n| {
-            let (client, url) = (
-                client.clone(),
-                server.url(&format!("/v1/datacenters/dc-{n}")),
-            );
+        .map(|index| {
+            let client = client.clone();
+            let url = server.url(&format!("/v1/datacenters/dc-{index}"));
             tokio::spawn(async move {
                 let mut written = BTreeMap::new();
                 for round in 0..40 {
-                    let mut body = data_center(20 + n);
+                    let mut body = data_center(20 + index);
                     body["metadata"]["labels"] = json!({"round": round.to_string()});
                     let response = client.put(&url).json(&body).send().await.unwrap();
                     let body: serde_json::Value = response.json().await.unwrap();
                     written.insert(body["metadata"]["revision"].as_u64().unwrap(), round);
                 }
+
                 written
             })
         })
@@ -214,7 +220,7 @@ async fn resumes_without_gaps() {
         let (start, seen) = watcher.await.unwrap();
         let missed: Vec<&u64> = written
             .iter()
-            .filter(|r| **r > start && !seen.contains(r))
+            .filter(|revision| **revision > start && !seen.contains(revision))
             .collect();
         assert_eq!(missed, Vec::<&u64>::new());
     }
@@ -252,14 +258,17 @@ async fn limits_concurrent_watches() {
         if response.status() != 200 {
             break response;
         }
+
         watches.push(response);
         assert!(watches.len() < 1000);
     };
+
     let rejected = problem(rejected).await;
     assert_eq!(
         (rejected.platform_code().unwrap(), rejected.retry_after),
         (Code::Overloaded, Some(1))
     );
+
     drop(watches);
     let again = async {
         while server
@@ -273,6 +282,7 @@ async fn limits_concurrent_watches() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
+
     tokio::time::timeout(crate::server::DEADLINE, again)
         .await
         .unwrap();

@@ -71,7 +71,9 @@ impl Case {
             "failover" | "force-promote" | "suspend-sync" => TestServer::with_fast_platform().await,
             _ => TestServer::with_platform().await,
         };
-        let (mut fleet, app, now) = (serving(&server).await, server.app(), Timestamp::now());
+        let mut fleet = serving(&server).await;
+        let app = server.app();
+        let now = Timestamp::now();
         let home = (UNIT_KEY, "/status/home");
         let (params, effect) = match kind {
             "move" => (json!({"unit": UNIT, "to": "b"}), home),
@@ -91,6 +93,7 @@ impl Case {
                 fleet
                     .until(&server, "unreachable", |_| is_stale("a") && is_stale("c"))
                     .await;
+
                 (json!({"unit": UNIT, "to": "b"}), home)
             }
             "suspend-sync" => {
@@ -105,6 +108,7 @@ impl Case {
                     consecutive: 1,
                 });
                 app.save(unit).await.unwrap();
+
                 (json!({"unit": UNIT}), (UNIT_KEY, "/status/last_failover"))
             }
             "request-rebuild" => (
@@ -127,6 +131,7 @@ impl Case {
                 server
                     .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
                     .await;
+
                 let cordon = json!({"type": "cordon-host", "params": {"host": "a2"}});
                 server
                     .request(Method::POST, "/v1/operations")
@@ -134,6 +139,7 @@ impl Case {
                     .send()
                     .await
                     .unwrap();
+
                 (json!({"host": "a2"}), ("hosts/a2", "/status/phase"))
             }
             "delete" => {
@@ -155,10 +161,12 @@ impl Case {
                         &json!({"spec": {"zone": "internal"}}),
                     )
                     .await;
+
                 let system = json!({"spec": {"address": "127.0.0.1", "health_port": 1}});
                 server
                     .put("/v1/externalsystems/emei-web-prod-host", &system)
                     .await;
+
                 let mut environment = app
                     .require::<EnvironmentSpec>("emei-web-prod")
                     .await
@@ -192,6 +200,7 @@ impl Case {
             }
             _ => panic!("add a test case for the workflow {kind}"),
         };
+
         let spec: OperationSpec =
             serde_json::from_value(json!({"type": kind, "params": params})).unwrap();
         let started = operations(&server)
@@ -207,6 +216,7 @@ impl Case {
             effect,
             before: None,
         };
+
         case.before = case.observe().await;
         (case, operation)
     }
@@ -241,12 +251,14 @@ impl Driver for Case {
     ) -> Result<Progress, String> {
         self.fleet.tick(&self.server).await;
         let progress = self.driver.run(step, current).await?;
+
         // The unit controller completes a cutover step.
         let stored = operation(&self.server, current.name()).await;
         if stored.status.state.is_finished() {
             *current = stored;
             return Ok(Progress::Done);
         }
+
         Ok(progress)
     }
 
@@ -274,6 +286,7 @@ async fn every_step_survives_failure_and_repetition() {
                 .iter()
                 .all(|workflow| workflow.schema["properties"].is_object())
     );
+
     let excluded = [
         &ENGINE_WORKFLOWS[..],
         &DATABASE_WORKFLOWS,
@@ -281,9 +294,10 @@ async fn every_step_survives_failure_and_repetition() {
         &WAVE_WORKFLOWS,
     ]
     .concat();
+
     for WorkflowInfo { kind, .. } in workflows
         .into_iter()
-        .filter(|it| !excluded.contains(&&*it.kind))
+        .filter(|workflow| !excluded.contains(&&*workflow.kind))
     {
         let (_, steps) = ServerDriver::new(server.app(), &kind).unwrap();
         let verify = async |case: Case, operation: Operation| {
@@ -293,12 +307,14 @@ async fn every_step_survives_failure_and_repetition() {
                 succeeded,
                 "{operation:?}"
             );
+
             let events = &operation.status.events;
             assert!(
                 events.windows(2).all(|pair| pair[0].name != pair[1].name),
                 "{events:?}"
             );
         };
+
         Box::pin(check_every_step(
             &steps,
             async || Case::new(&kind).await,
@@ -430,6 +446,7 @@ async fn custom_workflow_has_full_lifecycle() {
     server.extend = |extensions| extensions.workflows.register::<Reserve>();
     server.kill();
     server.restart().await;
+
     let spec = OperationSpec::new(&Reserve {
         key: "reserved".to_owned(),
     });
@@ -442,6 +459,7 @@ async fn custom_workflow_has_full_lifecycle() {
         .json()
         .await
         .unwrap();
+
     let name = created.name();
     wait_for(
         &server,
@@ -451,6 +469,7 @@ async fn custom_workflow_has_full_lifecycle() {
     )
     .await;
     assert_eq!(transition(&server, name, "pause").await.status(), 200);
+
     server.kill();
     server.restart().await;
     assert!(
@@ -462,11 +481,14 @@ async fn custom_workflow_has_full_lifecycle() {
             .unwrap()
             .is_some()
     );
+
     for verb in ["resume", "cancel"] {
         assert_eq!(transition(&server, name, verb).await.status(), 200);
     }
+
     wait_for(&server, "/v1/evidence", "/items/0/subject", "reserve of a").await;
     assert_eq!(server.app().store().get("reserved").await.unwrap(), None);
+
     let events = operation(&server, name).await.status.events;
     assert!(events.iter().map(|event| &event.name).eq([
         "requested",

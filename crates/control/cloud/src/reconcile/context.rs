@@ -100,10 +100,12 @@ impl Context {
             if new == current {
                 return Ok(());
             }
+
             match self.app.save(new).await {
                 Err(error) if error.0.code == Code::RevisionConflict => {}
                 result => return result.map(drop),
             }
+
             match self.app.resources.get::<K>(object.name()).await? {
                 Some(stored) if stored.metadata.uid == object.metadata.uid => current = stored,
                 _ => return Ok(()),
@@ -121,6 +123,7 @@ impl Context {
             Err(error) if error.0.code == Code::RevisionConflict => return Ok(Outcome::Waiting),
             Err(error) => return Err(error),
         }
+
         Ok(Outcome::Settled)
     }
 
@@ -165,18 +168,25 @@ impl Context {
                 Outcome::Failed,
             ),
         };
+
         let change = |stored: &mut Object<K>| {
-            let (status, now) = (&mut stored.status, Timestamp::now());
+            let status = &mut stored.status;
+            let now = Timestamp::now();
             if status.provisioned != observed.provisioned {
-                (status.provisioned, status.provisioned_at) = (observed.provisioned, Some(now));
+                status.provisioned = observed.provisioned;
+                status.provisioned_at = Some(now);
             }
-            (status.state, status.member, status.acl) =
-                (state, observed.member.clone(), observed.acl.clone());
+
+            status.state = state;
+            status.member = observed.member.clone();
+            status.acl = observed.acl.clone();
+
             // A newer spec has not been applied yet.
             if stored.metadata.generation == object.metadata.generation {
                 set_ready(&mut status.conditions, ready, &reason, now);
             }
         };
+
         self.update(object, change).await.map(|()| outcome)
     }
 }

@@ -26,8 +26,9 @@ pub(super) fn mounts(
     machine: &Object<MachineSpec>,
 ) -> BTreeMap<String, String> {
     let volumes = inventory.attached_volumes(machine.name());
-    let local = volumes
-        .filter(|it| it.status.provisioned.is_some() && it.status.member == machine.status.member);
+    let local = volumes.filter(|volume| {
+        volume.status.provisioned.is_some() && volume.status.member == machine.status.member
+    });
     local
         .filter_map(|volume| {
             Some((
@@ -49,10 +50,8 @@ async fn converge(
     machine: &Object<MachineSpec>,
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
-    let (incus, path) = (
-        ctx.engine(&status.pool)?,
-        format!("/instances/{}", machine.name()),
-    );
+    let incus = ctx.engine(&status.pool)?;
+    let path = format!("/instances/{}", machine.name());
     let found = find_owned(&incus, &path, &machine.metadata).await?;
     if ctx.is_purgeable(&machine.metadata, status) {
         if found
@@ -61,10 +60,12 @@ async fn converge(
         {
             set_state(&incus, &path, "stop", true).await?;
         }
+
         incus.delete(&path).await?;
         delete_imported_image(&incus, status).await?;
         return Ok(Progress::Purged);
     }
+
     let is_live = ctx.inventory.is_live(&machine.metadata);
     let network = ctx
         .inventory
@@ -77,9 +78,11 @@ async fn converge(
             reason.to_owned(),
         ))
     };
+
     let Some(network) = network else {
         return waiting("waiting for its network");
     };
+
     let (config, devices) = desired(ctx, &incus, machine, &bridge_name(&network.metadata));
     let mut instance = if let Some(instance) = found {
         instance
@@ -93,9 +96,11 @@ async fn converge(
                 .pools
                 .get(&status.pool)
         });
+
         let Some(fingerprint) = image.or(status.imported_image.as_ref()).filter(|_| is_live) else {
             return waiting("waiting for its image; upload a disk with `dujiang machine import`");
         };
+
         let member = status
             .member
             .as_deref()
@@ -109,11 +114,14 @@ async fn converge(
                 &body,
             )
             .await?;
+
         incus.get(&path).await?
     };
+
     if status.provisioned.is_none() {
         delete_imported_image(&incus, status).await?;
     }
+
     // An instance of an offline member has this status. Whether it still runs is unknown.
     if instance["status"] == "Error" {
         return Err(Error::Unreachable(format!(
@@ -121,12 +129,14 @@ async fn converge(
             instance["location"]
         )));
     }
+
     observe(ctx, &instance, status);
     let differs = config
         .as_object()
         .into_iter()
         .flatten()
         .any(|(key, value)| instance["config"][key] != *value);
+
     if is_live && (differs || instance["devices"] != devices) {
         for (key, value) in config.as_object().into_iter().flatten() {
             instance["config"][key] = value.clone();
@@ -135,6 +145,7 @@ async fn converge(
         incus.run(Method::PUT, &path, &instance).await?;
         observe(ctx, &instance, status);
     }
+
     let should_run = is_live && machine.spec.power == Power::Running;
     if should_run != (instance["status"] == "Running") {
         let member = status.member.as_ref().and_then(|member| {
@@ -145,20 +156,24 @@ async fn converge(
                 .members
                 .get(member)
         });
+
         if should_run && member.is_some_and(|state| *state != MemberState::Online) {
             return Ok(Progress::Waiting(
                 ProvisionState::Stopped,
                 "its host is drained".to_owned(),
             ));
         }
+
         if should_run {
             set_state(&incus, &path, "start", false).await?;
         } else if set_state(&incus, &path, "stop", false).await.is_err() {
             set_state(&incus, &path, "stop", true).await?;
         }
+
         instance = incus.get(&path).await?;
         observe(ctx, &instance, status);
     }
+
     match (should_run, instance["status"] == "Running") {
         (true, true) => Ok(Progress::Ready(ProvisionState::Running)),
         (false, false) => Ok(Progress::Ready(ProvisionState::Stopped)),
@@ -179,6 +194,7 @@ fn observe(ctx: &Context, instance: &Value, status: &mut ProvisionStatus) {
         provisioned.cpu = size(&instance["config"]["limits.cpu"], "");
         provisioned.memory_mib = size(&instance["config"]["limits.memory"], "MiB");
     }
+
     (status.provisioned, status.member) = (Some(provisioned), ctx.location(&status.pool, instance));
 }
 
@@ -189,17 +205,17 @@ fn desired(
     machine: &Object<MachineSpec>,
     bridge: &str,
 ) -> (Value, Value) {
-    let (
-        MachineSpec {
-            kind,
-            ssh_keys,
-            user_data,
-            anti_affinity,
-            ..
-        },
-        size,
-    ) = (&machine.spec, machine.status.requested);
-    let (pool, mounts) = (&incus.spec.storage_pool, mounts(&ctx.inventory, machine));
+    let MachineSpec {
+        kind,
+        ssh_keys,
+        user_data,
+        anti_affinity,
+        ..
+    } = &machine.spec;
+    let size = machine.status.requested;
+    let pool = &incus.spec.storage_pool;
+    let mounts = mounts(&ctx.inventory, machine);
+
     // Evacuation would leave a local volume behind, or could break an anti-affinity group.
     let is_pinned = anti_affinity.is_some()
         || ctx
@@ -213,15 +229,16 @@ fn desired(
         "limits.memory": format!("{}MiB", size.memory_mib),
         "cluster.evacuate": if is_pinned { "stop" } else { "migrate" },
     });
+
     if *kind == MachineType::Container {
-        (
-            config["limits.processes"],
-            config["security.idmap.isolated"],
-        ) = (json!(PROCESSES_MAX), json!("true"));
+        config["limits.processes"] = json!(PROCESSES_MAX);
+        config["security.idmap.isolated"] = json!("true");
     }
+
     if !user_data.is_empty() {
         config["cloud-init.user-data"] = json!(user_data);
     }
+
     if !ssh_keys.is_empty() {
         // JSON is valid YAML, and needs no further quoting.
         config["cloud-init.vendor-data"] = json!(format!(
@@ -229,6 +246,7 @@ fn desired(
             json!({"ssh_authorized_keys": ssh_keys})
         ));
     }
+
     let mut devices = json!({
         "root": {"type": "disk", "path": "/", "pool": pool, "size": format!("{}GiB", size.storage_gib)},
         "eth0": {"type": "nic", "name": "eth0", "network": bridge, "ipv4.address": machine.status.address,
@@ -237,6 +255,7 @@ fn desired(
     for (volume, path) in mounts {
         devices[&volume] = json!({"type": "disk", "pool": pool, "source": volume, "path": path});
     }
+
     (config, devices)
 }
 

@@ -36,7 +36,8 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
             inputs: impl Fn(&Object<K>) -> (String, String),
         ) {
             for (name, object) in table {
-                let (metadata, (pool, inputs)) = (&object.metadata, inputs(object));
+                let metadata = &object.metadata;
+                let (pool, inputs) = inputs(object);
                 let deleted_at = metadata.deleted_at.or(self.0.deleted_at(metadata));
                 let inputs = format!(
                     "{} {} {deleted_at:?} {inputs}",
@@ -46,6 +47,7 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
             }
         }
     }
+
     let in_pool = |status: &ProvisionStatus, inputs: String| {
         let pool = inventory
             .pools
@@ -103,6 +105,7 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
     all.add(&inventory.environments, |environment| {
         used(environment.name())
     });
+
     all.1
 }
 
@@ -120,6 +123,7 @@ pub(crate) async fn run(app: App, inventory: Arc<Inventory>, (plural, name): Key
             }
         };
     }
+
     let result = dispatch! {
         PoolSpec, pools => pool::reconcile;
         ImageSpec, images => pool::reconcile_image;
@@ -132,6 +136,7 @@ pub(crate) async fn run(app: App, inventory: Arc<Inventory>, (plural, name): Key
         ProjectSpec, projects => scope::update_usage;
         EnvironmentSpec, environments => scope::reconcile_environment;
     };
+
     result.unwrap_or_else(|error| {
         tracing::warn!(
             kind = plural,

@@ -46,18 +46,22 @@ async fn converge(
     network: &Object<NetworkSpec>,
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
-    let (incus, name) = (ctx.engine(&status.pool)?, bridge_name(&network.metadata));
-    let (path, acl_path) = (format!("/networks/{name}"), format!("/network-acls/{name}"));
+    let incus = ctx.engine(&status.pool)?;
+    let name = bridge_name(&network.metadata);
+    let path = format!("/networks/{name}");
+    let acl_path = format!("/network-acls/{name}");
     let is_removable = network.metadata.deleted_at.is_some() || ctx.is_expired(&network.metadata);
     let mut machines = within(
         &ctx.inventory.machines,
         tenancy::environment(network.name()).unwrap_or_default(),
     );
+
     if is_removable && !machines.any(|machine| network_of(machine) == network.name()) {
         incus.delete(&path).await?;
         incus.delete(&acl_path).await?;
         return Ok(Progress::Purged);
     }
+
     let rules = flow::acl(&ctx.inventory, network);
     let mut acl = acl_body(&rules);
     match incus.find(&acl_path).await? {
@@ -71,6 +75,7 @@ async fn converge(
             incus.run(Method::POST, "/network-acls", &acl).await?;
         }
     }
+
     let config = bridge_config(&incus, network)?;
     match incus.find(&path).await? {
         Some(actual) if actual["status"] == "Created" => {
@@ -103,6 +108,7 @@ async fn converge(
                 .pools
                 .get(&status.pool)
                 .filter(|pool| pool.status.clustered);
+
             for member in pool
                 .iter()
                 .flat_map(|pool| pool.status.members.keys())
@@ -120,14 +126,14 @@ async fn converge(
                         .await?;
                 }
             }
+
             let body = json!({"name": name, "type": "bridge", "description": network.name(), "config": config});
             incus.run(Method::POST, "/networks", &body).await?;
         }
     }
-    (status.provisioned, status.acl) = (
-        Some(Allocation::default()),
-        rules.iter().map(ToString::to_string).collect(),
-    );
+
+    status.provisioned = Some(Allocation::default());
+    status.acl = rules.iter().map(ToString::to_string).collect();
     Ok(Progress::Ready(ProvisionState::Available))
 }
 
@@ -146,12 +152,14 @@ fn bridge_config(incus: &Incus, network: &Object<NetworkSpec>) -> incus::Result<
         "security.acls.default.ingress.action": "reject",
         "security.acls.default.egress.action": "reject",
     });
+
     if let Some(interface) = &incus.spec.vxlan_interface {
         config["tunnel.t.protocol"] = json!("vxlan");
         config["tunnel.t.interface"] = json!(interface);
         // The 24 bits that identify the subnet.
         config["tunnel.t.id"] = json!((u32::from(subnet.network()) >> 8).to_string());
     }
+
     Ok(config)
 }
 
@@ -161,11 +169,13 @@ fn acl_body(rules: &BTreeSet<AclRule>) -> Value {
         rules.map(|AclRule { source, destination, service, .. }| {
             let mut rule = json!({"action": "allow", "state": "enabled", "source": source.to_string(), "destination": destination.to_string()});
             if let Some((protocol, ports)) = service {
-                (rule["protocol"], rule["destination_port"]) = (json!(protocol), json!(join(ports).replace(' ', "")));
+                rule["protocol"] = json!(protocol);
+                rule["destination_port"] = json!(join(ports).replace(' ', ""));
             }
             rule
         })
     };
+
     // A subnet's gateway address is the host itself. Incus evaluates reject rules first, after allowing DHCP and DNS.
     let subnets = rules
         .iter()
@@ -176,6 +186,7 @@ fn acl_body(rules: &BTreeSet<AclRule>) -> Value {
         |gateway| json!({"action": "reject", "state": "enabled", "destination": format!("{gateway}/32")}),
     );
     let egress: Vec<Value> = reject.chain(allow(Direction::Egress)).collect();
+
     json!({"config": {}, "ingress": allow(Direction::Ingress).collect::<Vec<_>>(), "egress": egress})
 }
 
@@ -201,6 +212,7 @@ pub(super) async fn check_health(
             "the connection timed out".to_owned(),
         ),
     };
+
     let reason = format!("{address}:{health_port}: {result}");
     ctx.update(system, |stored| {
         set_ready(
@@ -211,5 +223,6 @@ pub(super) async fn check_health(
         )
     })
     .await?;
+
     Ok(Outcome::Settled)
 }

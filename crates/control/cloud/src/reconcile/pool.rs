@@ -28,9 +28,11 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
             Err(error @ Error::Unreachable(_)) => (ConditionStatus::Unknown, error.to_string()),
             Err(error) => (ConditionStatus::False, error.to_string()),
         };
+
         status.allocated = ctx.inventory.allocated(pool.name());
         set_ready(&mut status.conditions, ready, reason, Timestamp::now());
     };
+
     ctx.update(pool, change).await?;
     let is_steady = observed.is_ok_and(|status| {
         !status
@@ -38,6 +40,7 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
             .values()
             .any(|state| *state == MemberState::Draining)
     });
+
     Ok(if is_steady {
         Outcome::Settled
     } else {
@@ -53,17 +56,17 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
             "Incus does not trust the platform; {remedy}"
         )));
     }
+
     let storage = format!("/storage-pools/{}", spec.incus.storage_pool);
-    let (environment, driver) = (
-        &server["environment"],
-        incus.get(&storage).await?["driver"].take(),
-    );
+    let environment = &server["environment"];
+    let driver = incus.get(&storage).await?["driver"].take();
     let mut status = PoolStatus {
         clustered: environment["server_clustered"] == true,
         virtual_machines: text(&environment["driver"]).contains("qemu"),
         disk_limits_enforced: driver != "dir",
         ..PoolStatus::default()
     };
+
     if status.clustered {
         for member in incus
             .get("/cluster/members?recursion=1")
@@ -83,9 +86,9 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
             MemberState::Online,
         );
     }
-    let (mut total, number) = (Allocation::default(), |value: &Value| {
-        value.as_u64().unwrap_or_default()
-    });
+
+    let mut total = Allocation::default();
+    let number = |value: &Value| value.as_u64().unwrap_or_default();
     for (name, _) in status
         .members
         .iter()
@@ -101,6 +104,7 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
             ) >> 30;
         }
     }
+
     let [cpu, memory_mib, storage_gib] = [total.cpu, total.memory_mib, total.storage_gib]
         .map(|amount| amount * u64::from(spec.share_percent) / 100);
     Ok(PoolStatus {
@@ -125,6 +129,7 @@ async fn member_state(incus: &Incus, member: &Value) -> incus::Result<MemberStat
                     && (instance["status"] != "Stopped"
                         || instance["config"]["cluster.evacuate"] == "migrate")
             };
+
             if instances.as_array().into_iter().flatten().any(must_leave) {
                 MemberState::Draining
             } else {
@@ -142,6 +147,7 @@ pub(super) async fn reconcile_image(
     if image.metadata.deleted_at.is_none() {
         return Ok(Outcome::Settled);
     }
+
     for (pool, fingerprint) in image
         .status
         .pools
@@ -152,5 +158,6 @@ pub(super) async fn reconcile_image(
             .delete(&format!("/images/{fingerprint}"))
             .await?;
     }
+
     ctx.remove(image).await
 }

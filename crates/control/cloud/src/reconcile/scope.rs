@@ -23,7 +23,8 @@ pub(super) async fn reconcile_environment(
     ctx: &Context,
     environment: &Object<EnvironmentSpec>,
 ) -> ApiResult<Outcome> {
-    let (name, now) = (environment.name(), Timestamp::now());
+    let name = environment.name();
+    let now = Timestamp::now();
     let expire = |stored: &mut Object<EnvironmentSpec>| {
         if stored.spec.expires_at.is_some_and(|expiry| expiry <= now) {
             stored.metadata.deleted_at.get_or_insert(now);
@@ -34,6 +35,7 @@ pub(super) async fn reconcile_environment(
     if environment.metadata.deleted_at.is_none() {
         return Ok(Outcome::Settled);
     }
+
     // The lock orders this after a creation that was admitted just before the environment expired.
     if ctx.inventory.contents(name).is_empty() {
         let _lock = ctx.app.write_lock.lock().await;
@@ -45,9 +47,11 @@ pub(super) async fn reconcile_environment(
             return ctx.remove(environment).await;
         }
     }
+
     if !ctx.is_expired(&environment.metadata) {
         return Ok(Outcome::Settled);
     }
+
     // The other kinds have engine objects, and their reconcilers remove them.
     for rule in within(&ctx.inventory.flow_rules, name)
         .cloned()
@@ -55,11 +59,13 @@ pub(super) async fn reconcile_environment(
     {
         ctx.remove(&rule).await?;
     }
+
     for system in within(&ctx.inventory.external_systems, name)
         .cloned()
         .collect::<Vec<_>>()
     {
         ctx.remove(&system).await?;
     }
+
     Ok(Outcome::Waiting)
 }

@@ -25,12 +25,12 @@ async fn converge_volume(
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
     let incus = ctx.engine(&status.pool)?;
-    let (path, size) = (
-        format!("{}/{}", incus.volumes(), volume.name()),
-        format!("{}GiB", volume.spec.size_gib),
-    );
+    let path = format!("{}/{}", incus.volumes(), volume.name());
+    let size = format!("{}GiB", volume.spec.size_gib);
+
     // Without `security.shifted`, a snapshot is unreadable in a container with another ID map.
     let config = json!({UID_KEY: volume.metadata.uid, "size": size, "security.shifted": "true"});
+
     // A move between members drops the volume's configuration, including its UID.
     if status.provisioned.is_some()
         && ctx.is_clustered(&status.pool)
@@ -43,6 +43,7 @@ async fn converge_volume(
             .run(Method::PATCH, &path, &json!({"config": config}))
             .await?;
     }
+
     let found = find_owned(&incus, &path, &volume.metadata).await?;
     let waiting = |state, reason: &str| Ok(Progress::Waiting(state, reason.to_owned()));
     if ctx.is_purgeable(&volume.metadata, status) {
@@ -55,6 +56,7 @@ async fn converge_volume(
         }
         return incus.delete(&path).await.map(|()| Progress::Purged);
     }
+
     let machine = volume
         .spec
         .machine()
@@ -75,13 +77,16 @@ async fn converge_volume(
                 &body,
             )
             .await?;
+
         incus.get(&path).await?
     };
+
     if actual["config"]["size"] != size {
         incus
             .run(Method::PATCH, &path, &json!({"config": {"size": size}}))
             .await?;
     }
+
     status.provisioned = Some(Allocation::storage(volume.spec.size_gib));
     let is_unused = actual["used_by"].as_array().is_none_or(Vec::is_empty);
     let location = text(&actual["location"]).to_owned();
@@ -97,11 +102,13 @@ async fn converge_volume(
             .await?;
         return waiting(ProvisionState::Available, "moving to the machine's host");
     }
+
     // A volume in remote storage has no location, and is local to every member.
     status.member = ctx
         .location(&status.pool, &actual)
         .filter(|name| !name.is_empty())
         .or(member.map(str::to_owned));
+
     let users = actual["used_by"].as_array().into_iter().flatten();
     let users = users.filter_map(|user| {
         text(user)
@@ -112,6 +119,7 @@ async fn converge_volume(
     if users.eq(machine.map(|machine| machine.name())) {
         return Ok(Progress::Ready(ProvisionState::Available));
     }
+
     waiting(
         ProvisionState::Available,
         "waiting for the machine's mounts to change",
@@ -147,18 +155,21 @@ async fn converge_snapshot(
     snapshot: &Object<SnapshotSpec>,
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
-    let (incus, name) = (ctx.engine(&status.pool)?, snapshot_name(snapshot));
+    let incus = ctx.engine(&status.pool)?;
+    let name = snapshot_name(snapshot);
     let collection = format!("{}/snapshots", source_path(&incus, &snapshot.spec));
     let path = format!("{collection}/{name}");
     if ctx.is_purgeable(&snapshot.metadata, status) {
         return incus.delete(&path).await.map(|()| Progress::Purged);
     }
+
     if incus.find(&path).await?.is_none() {
         require_new(status)?;
         incus
             .run(Method::POST, &collection, &json!({"name": name}))
             .await?;
     }
+
     status.provisioned = Some(status.requested);
     Ok(Progress::Ready(ProvisionState::Available))
 }

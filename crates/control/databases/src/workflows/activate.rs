@@ -66,17 +66,16 @@ impl Workflow for ActivateWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &ActivateCopy) -> ApiResult<Admission> {
-        let (
-            app,
-            ActivateCopy {
-                database,
-                copy,
-                dc,
-                as_of,
-            },
-        ) = (&ctx.app, params);
+        let app = &ctx.app;
+        let ActivateCopy {
+            database,
+            copy,
+            dc,
+            as_of,
+        } = params;
         let unit = app.require::<UnitSpec>(database.as_str()).await?;
         preflight(app, &unit, params).await?;
+
         let report = discard::report(
             app,
             &unit,
@@ -89,6 +88,7 @@ impl Workflow for ActivateWorkflow {
             Ok(Err(error)) => format!("they cannot be counted: {}", error.0.detail),
             Err(_) => "counting them timed out".to_owned(),
         };
+
         let summary = format!(
             "replace the database of {database} by the copy {copy} in {dc}, which discards all commits that the copy of {as_of:.0} lacks; {discarded}"
         );
@@ -130,7 +130,7 @@ impl Workflow for ActivateWorkflow {
             ActivateStep::Promote => {
                 let error = ObservedState::of(&ctx.app, &unit)
                     .fresh_report(&params.dc)
-                    .and_then(|it| it.error.clone());
+                    .and_then(|report| report.error.clone());
                 Ok(wait(
                     operation,
                     error.unwrap_or_else(|| {
@@ -163,17 +163,19 @@ async fn preflight(
         .collect();
     check_exclusive(app, database, &conflicts, None)?;
     check_unlinked(unit)?;
+
     if let Some(at) = unit
         .status
         .ownership
         .as_ref()
-        .and_then(|it| it.changed_at)
+        .and_then(|ownership| ownership.changed_at)
         .filter(|at| as_of < at)
     {
         return Err(rejected(format!(
             "the slots of {database} changed at {at}, so the copy holds other slots; restore a later time"
         )));
     }
+
     check_activation(&ObservedState::of(app, unit).view(unit, None), dc).map_err(rejected)?;
     let view = agents::view(app, unit).await?;
     let found = view
@@ -184,6 +186,7 @@ async fn preflight(
             "{database} has no copy {copy} as of {as_of} in {dc}; see `dujiang db copies`"
         ))
     };
+
     found.map(|(_, it)| it.clone()).ok_or_else(missing)
 }
 
@@ -193,7 +196,8 @@ async fn switch(
     copy: &DatabaseCopy,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (mut unit, now) = (ctx.lock_unit(&params.database).await?, Timestamp::now());
+    let mut unit = ctx.lock_unit(&params.database).await?;
+    let now = Timestamp::now();
     if let Some(id) = &unit.status.operation
         && let Some(mut cutover) = ctx.app.resources.get::<OperationSpec>(id.as_str()).await?
     {
@@ -202,9 +206,11 @@ async fn switch(
             .fail("failed", format!("superseded by {}", operation.name()), now);
         ctx.txn.save(&cutover)?;
     }
+
     let replaced_in = unit.status.home.clone();
     unit.status = activate(&unit, &copy.name, &params.dc, copy.timeline, now);
     ctx.txn.save(&unit)?;
+
     let epoch = unit.status.epoch;
     operation.status.log(
         "switched",
@@ -216,6 +222,7 @@ async fn switch(
         replaced_in,
         discarded: None
     }));
+
     Ok(Progress::Done)
 }
 
@@ -227,14 +234,10 @@ async fn report(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let mut result: ActivationResult = stored(operation)?;
-    let (name, now) = (
-        format!("{REPLACED_COPY_PREFIX}{}", result.epoch),
-        Timestamp::now(),
-    );
-    let (replaced, kept) = (
-        (&result.replaced_in, Some(name.as_str())),
-        (&unit.status.home, None),
-    );
+    let name = format!("{REPLACED_COPY_PREFIX}{}", result.epoch);
+    let now = Timestamp::now();
+    let replaced = (&result.replaced_in, Some(name.as_str()));
+    let kept = (&unit.status.home, None);
     match discard::report(app, unit, replaced, kept, as_of).await {
         Ok(report) => {
             let reason = format!(
@@ -260,5 +263,6 @@ async fn report(
                 .log("discarded", format!("unknown: {}", error.0.detail), now)
         }
     }
+
     Ok(Progress::Done)
 }

@@ -42,28 +42,32 @@ impl Workflow for BackupWorkflow {
         if unit.status.phase != Phase::Serving {
             return Ok(wait(operation, format!("{} is not serving", params.database)).await);
         }
+
         let command = Command::Backup { full: params.full };
-        let backup: Backup =
-            match run_job(&ctx.app, operation, (&unit, &unit.status.home), command).await {
-                Ok(Some(backup)) => backup,
-                Err(error)
-                    if ctx
-                        .app
-                        .cache()
-                        .units
-                        .get(&params.database)
-                        .is_none_or(|it| it.metadata.revision <= unit.metadata.revision) =>
-                {
-                    return Err(error);
-                }
-                _ => return Ok(Progress::Waiting),
-            };
+        let backup: Backup = match run_job(&ctx.app, operation, (&unit, &unit.status.home), command)
+            .await
+        {
+            Ok(Some(backup)) => backup,
+            Err(error)
+                if ctx
+                    .app
+                    .cache()
+                    .units
+                    .get(&params.database)
+                    .is_none_or(|cached| cached.metadata.revision <= unit.metadata.revision) =>
+            {
+                return Err(error);
+            }
+            _ => return Ok(Progress::Waiting),
+        };
+
         if backup.has_checksum_errors {
             return Err(rejected(format!(
                 "backup {} contains damaged pages",
                 backup.label
             )));
         }
+
         let reason = format!("backup {} and its WAL are in the repository", backup.label);
         operation.status.log("completed", reason, Timestamp::now());
         operation.status.result = Some(json!(backup));

@@ -31,6 +31,7 @@ impl Workflow for CancelSessionWorkflow {
             terminate,
         } = params;
         ctx.app.require::<UnitSpec>(database.as_str()).await?;
+
         let action = if *terminate {
             "terminate"
         } else {
@@ -47,12 +48,11 @@ impl Workflow for CancelSessionWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (unit, pid) = (
-            ctx.app
-                .require::<UnitSpec>(params.database.as_str())
-                .await?,
-            params.pid,
-        );
+        let unit = ctx
+            .app
+            .require::<UnitSpec>(params.database.as_str())
+            .await?;
+        let pid = params.pid;
         let command = Command::CancelSession {
             pid,
             terminate: params.terminate,
@@ -63,6 +63,7 @@ impl Workflow for CancelSessionWorkflow {
             format!("session {pid} in {} was signalled", unit.status.home),
             Timestamp::now(),
         );
+
         Ok(Progress::Done)
     }
 }

@@ -38,6 +38,7 @@ impl Workflow for DeleteCopyWorkflow {
             .find_copy(copy)
             .ok_or_else(|| ApiError::not_found("Copy", copy))?;
         check_exclusive(&ctx.app, database, &[ActivateCopy::TYPE], None)?;
+
         // Replaced data may hold the only record of the commits that an activation discarded.
         let approval = copy
             .starts_with(REPLACED_COPY_PREFIX)
@@ -58,6 +59,7 @@ impl Workflow for DeleteCopyWorkflow {
                 join(unreachable)
             )));
         }
+
         operation.status.log(
             "deleted",
             format!("{database} has no copy {copy} any more"),

@@ -62,6 +62,7 @@ impl Workflow for FinalizeWorkflow {
             let owner: UnitId = stored(operation)?;
             return retry_on_primary(&ctx.app, operation, &owner, TransferCommand::Confirm).await;
         }
+
         let (mut owner, retired) = units(&ctx.app, params, Some(operation)).await?;
         handover::unlink(&mut owner.status);
         ctx.txn.save(&owner)?;
@@ -70,6 +71,7 @@ impl Workflow for FinalizeWorkflow {
             revision: retired.metadata.revision,
         });
         ctx.txn = std::mem::take(&mut ctx.txn).delete(retired.key());
+
         let reason = format!(
             "{} is deleted; its hosts keep its files, and its backups remain",
             retired.name()
@@ -96,5 +98,6 @@ async fn units(
             own,
         )?;
     }
+
     Ok((owner, retired))
 }

@@ -61,6 +61,7 @@ impl Workflow for FleetWorkflow {
                 "params.wave_size: must be between 1 and {WAVE_SIZE_MAX}"
             )));
         }
+
         let count = select(&ctx.app, params)?.len();
         let summary = match &params.job {
             FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify | FleetJob::Rotate => {
@@ -83,6 +84,7 @@ impl Workflow for FleetWorkflow {
                 );
             }
         };
+
         Ok(Admission::new(format!("{count} units: {summary}")).approval(change_approval(&ctx.app)))
     }
 
@@ -104,6 +106,7 @@ impl Workflow for FleetWorkflow {
             FleetStep::Waves => advance(ctx, &params.job, &mut progress, operation).await?,
         };
         operation.status.result = Some(json!(progress));
+
         Ok(outcome)
     }
 }
@@ -122,6 +125,7 @@ fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
         FleetJob::Migrate(plan) => unit.spec.application == plan.application,
         _ => true,
     };
+
     let units = cache
         .units
         .iter()
@@ -133,6 +137,7 @@ fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
             units.len()
         )));
     }
+
     Ok(units)
 }
 
@@ -145,7 +150,9 @@ async fn check_next(
     else {
         return Ok(Progress::Done);
     };
-    let (database, record) = (unit.clone(), app.require::<UnitSpec>(unit.as_str()).await?);
+
+    let database = unit.clone();
+    let record = app.require::<UnitSpec>(unit.as_str()).await?;
     match resolve(app, job, unit).await? {
         FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify => {
             drop(require_repository(app, unit).await?);
@@ -168,6 +175,7 @@ async fn check_next(
         FleetJob::Migrate(plan) => drop(migrate::pending(app, &record, &plan).await?),
         FleetJob::Finalize | FleetJob::Rotate => {}
     }
+
     progress.checked += 1;
     Ok(Progress::Waiting)
 }
@@ -189,36 +197,42 @@ async fn advance(
     progress: &mut FleetProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (total, now) = (progress.waves.len(), Timestamp::now());
+    let total = progress.waves.len();
+    let now = Timestamp::now();
     let is_open = |(_, wave): &(usize, &mut Vec<WaveMember>)| {
-        wave.iter().any(|it| it.state != OperationState::Succeeded)
+        wave.iter()
+            .any(|member| member.state != OperationState::Succeeded)
     };
+
     let Some((number, wave)) = (1..).zip(&mut progress.waves).find(is_open) else {
         operation
             .status
             .log("completed", format!("all {total} waves succeeded"), now);
         return Ok(Progress::Done);
     };
+
     if wave.iter().all(|member| member.state.is_finished()) {
         let failed = wave
             .iter()
-            .filter(|it| it.state == OperationState::Failed)
-            .map(|it| &it.unit);
+            .filter(|member| member.state == OperationState::Failed)
+            .map(|member| &member.unit);
         return Err(rejected(format!(
             "wave {number} of {total} failed for {}; no later wave was started",
             join(failed)
         )));
     }
+
     if wave.iter().all(|member| member.operation.is_none()) {
         operation.status.log(
             "wave",
             format!(
                 "wave {number} of {total}: {}",
-                join(wave.iter().map(|it| &it.unit))
+                join(wave.iter().map(|member| &member.unit))
             ),
             now,
         );
     }
+
     for member in wave.iter_mut().filter(|member| !member.state.is_finished()) {
         let Some(name) = &member.operation else {
             let child = child_operation(
@@ -229,10 +243,11 @@ async fn advance(
                 &format!("{} {}", job.name(), member.unit),
             );
             ctx.txn.save(&child)?;
-            (member.operation, member.state) =
-                (Some(child.name().to_owned()), OperationState::Running);
+            member.operation = Some(child.name().to_owned());
+            member.state = OperationState::Running;
             continue;
         };
+
         if ctx
             .app
             .cache()
@@ -242,23 +257,23 @@ async fn advance(
         {
             continue;
         }
+
         let child = ctx.app.require::<OperationSpec>(name).await?.status;
         if child.state.is_finished() {
             member.state = child.state;
-            let (event, last) = (
-                if child.state == OperationState::Failed {
-                    "error"
-                } else {
-                    "done"
-                },
-                child.events.last(),
-            );
+            let event = if child.state == OperationState::Failed {
+                "error"
+            } else {
+                "done"
+            };
+            let last = child.events.last();
             operation.status.log(
                 event,
-                format!("{}: {}", member.unit, join(last.map(|it| &it.reason))),
+                format!("{}: {}", member.unit, join(last.map(|event| &event.reason))),
                 now,
             );
         }
     }
+
     Ok(Progress::Waiting)
 }

@@ -67,30 +67,32 @@ impl Workflow for MigrateWorkflow {
         step: MigrateStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (app, unit) = (
-            &ctx.app,
-            ctx.app.require::<UnitSpec>(database.as_str()).await?,
-        );
+        let app = &ctx.app;
+        let unit = ctx.app.require::<UnitSpec>(database.as_str()).await?;
         if let MigrateStep::Preflight = step {
             check_exclusive(app, database, EXCLUSIVE, Some(operation))?;
             operation.status.result = Some(json!(pending(app, &unit, plan).await?));
             return Ok(Progress::Done);
         }
+
         let mut remaining: Vec<i32> = stored(operation)?;
         let next = migrations(app, plan)
             .await?
             .into_iter()
-            .find(|it| remaining.contains(&it.version));
+            .find(|migration| remaining.contains(&migration.version));
         let Some(migration) = next else {
             operation
                 .status
                 .log("migrated", "no migration is pending", Timestamp::now());
             return Ok(Progress::Done);
         };
+
         if unit.status.phase != Phase::Serving {
             return Ok(wait(operation, format!("{database} is {}", unit.status.phase)).await);
         }
-        let (version, sum) = (migration.version, checksum(&migration));
+
+        let version = migration.version;
+        let sum = checksum(&migration);
         let excerpt: String = migration
             .sql
             .split_whitespace()
@@ -101,13 +103,14 @@ impl Workflow for MigrateWorkflow {
             migration,
             lock_timeout_ms: plan.lock_timeout_ms,
         };
+
         let request = JobRequest {
             id: format!("{}/{version}", operation.name()),
             command,
         };
         match agents::poll::<()>(app, &unit, &unit.status.home, &request).await? {
             Poll::Done(()) => {
-                remaining.retain(|it| *it != version);
+                remaining.retain(|pending| *pending != version);
                 operation.status.result = Some(json!(remaining));
                 operation.status.log(
                     "applied",
@@ -118,6 +121,7 @@ impl Workflow for MigrateWorkflow {
             Poll::Running => {}
             Poll::Unreachable(cause) => drop(wait(operation, cause).await),
         }
+
         Ok(Progress::Waiting)
     }
 }
@@ -140,6 +144,7 @@ async fn migrations(app: &App, plan: &MigrationPlan) -> ApiResult<Vec<Migration>
             plan.application
         )));
     }
+
     Ok(set.spec.migrations)
 }
 
@@ -150,13 +155,12 @@ pub(super) async fn describe(app: &App, plan: &MigrationPlan) -> ApiResult<Strin
             "lock_timeout_ms: must be between 1 and {LOCK_TIMEOUT_MS_MAX}"
         )));
     }
-    let (last, name) = (
-        migrations(app, plan)
-            .await?
-            .last()
-            .map_or(0, |it| it.version),
-        &plan.application,
-    );
+
+    let last = migrations(app, plan)
+        .await?
+        .last()
+        .map_or(0, |migration| migration.version);
+    let name = &plan.application;
     Ok(format!(
         "migrate to version {last}; `dujiang get migrationset {name} -o yaml` shows the SQL"
     ))
@@ -172,6 +176,7 @@ pub(super) async fn pending(app: &App, unit: &Unit, plan: &MigrationPlan) -> Api
             unit.spec.application
         )));
     }
+
     let state = agents::call(app, unit, &unit.status.home, Command::InspectSchema).await?;
     let SchemaDrift {
         version,
@@ -179,12 +184,14 @@ pub(super) async fn pending(app: &App, unit: &Unit, plan: &MigrationPlan) -> Api
         edited,
         ..
     } = SchemaDrift::of(&state, &migrations(app, plan).await?);
+
     if !edited.is_empty() {
         let edited = join(edited);
         return Err(rejected(format!(
             "migration {edited} was edited after {name} applied it; restore its text, and put the change in a new migration"
         )));
     }
+
     match (pending.first(), version) {
         (Some(first), Some(last)) if *first < last => Err(rejected(format!(
             "{name} has applied migration {last}, so {first} is out of order; renumber it"

@@ -53,33 +53,39 @@ impl Workflow for RestoreWorkflow {
             ..
         } = params;
         check_name(copy).map_err(|error| ApiError::invalid(format!("params.copy: {error}")))?;
+
         if copy == VERIFICATION_COPY || copy.starts_with(REPLACED_COPY_PREFIX) {
             return Err(ApiError::invalid(format!(
                 "params.copy: the name {copy} is reserved"
             )));
         }
+
         let unit = require_repository(&ctx.app, database).await?;
         check_exclusive(&ctx.app, database, &[RestoreDatabase::TYPE], None)?;
+
         let view = agents::view(&ctx.app, &unit).await?;
         if let Some((dc, _)) = view.find_copy(copy) {
             return Err(rejected(format!(
                 "{database} already has a copy {copy} in {dc}"
             )));
         }
+
         if let Some(dc) = dc.as_ref().filter(|dc| !view.replicas.contains_key(dc)) {
             return Err(rejected(format!(
                 "{database} has no reachable replica in {dc}"
             )));
         }
+
         if matches!(to, RecoveryTarget::Time(time) if *time > Timestamp::now()) {
             let windows = view
                 .backups()
-                .map(|it| format!("; {}", describe_windows(&it.windows)));
+                .map(|backups| format!("; {}", describe_windows(&backups.windows)));
             return Err(rejected(format!(
                 "{to} is in the future{}",
                 windows.unwrap_or_default()
             )));
         }
+
         Ok(Admission::new(format!(
             "restore {database} to {to}, into the copy {copy}"
         )))
@@ -99,6 +105,7 @@ impl Workflow for RestoreWorkflow {
             dc,
         } = params;
         let unit = require_repository(&ctx.app, database).await?;
+
         if step == RestoreStep::Preflight {
             check_exclusive(
                 &ctx.app,
@@ -115,6 +122,7 @@ impl Workflow for RestoreWorkflow {
             )
             .await;
         }
+
         let RestorePlan { dc, series } = stored(operation)?;
         let command = Command::Restore {
             copy: copy.clone(),
@@ -122,11 +130,13 @@ impl Workflow for RestoreWorkflow {
             target: to.clone(),
             operation: operation.name().to_owned(),
         };
+
         let Some(restored) =
             run_job::<DatabaseCopy>(&ctx.app, operation, (&unit, &dc), command).await?
         else {
             return Ok(Progress::Waiting);
         };
+
         let reason = format!(
             "the copy {copy} in {dc} holds {database} as of {:.0}",
             restored.recovered_until.unwrap_or_default()

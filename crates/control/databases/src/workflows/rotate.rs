@@ -57,6 +57,7 @@ impl Workflow for RotateWorkflow {
             ctx.txn.save(&unit)?;
             return Ok(Progress::Done);
         }
+
         let progress =
             retry_on_primary(&ctx.app, operation, database, TransferCommand::Confirm).await?;
         if progress == Progress::Done {
@@ -66,6 +67,7 @@ impl Workflow for RotateWorkflow {
                 Timestamp::now(),
             );
         }
+
         Ok(progress)
     }
 }

@@ -54,6 +54,7 @@ pub(super) fn check_unlinked(unit: &Unit) -> ApiResult<()> {
     let (name, Some(link)) = (unit.name(), unit.status.link()) else {
         return Ok(());
     };
+
     let remedy = if link.is_upgrade {
         format!("run `dujiang db upgrade finalize {name}`")
     } else {
@@ -122,6 +123,7 @@ pub(super) async fn run_job<T: DeserializeOwned>(
         Poll::Running => {}
         Poll::Unreachable(cause) => drop(wait(operation, cause).await),
     }
+
     Ok(None)
 }
 
@@ -145,6 +147,7 @@ pub(super) async fn require_repository(app: &App, id: &UnitId) -> ApiResult<Unit
             "{id} has no backups: create the BackupRepository {name}"
         )));
     }
+
     Ok(unit)
 }
 
@@ -177,6 +180,7 @@ pub(super) async fn delete_everywhere(
     let Some(unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else {
         return Ok(Vec::new());
     };
+
     let view = agents::view(app, &unit).await?;
     for dc in view.replicas.keys() {
         agents::call::<()>(
@@ -190,6 +194,7 @@ pub(super) async fn delete_everywhere(
         )
         .await?;
     }
+
     Ok(unit
         .spec
         .replicas
@@ -228,33 +233,39 @@ pub(super) async fn plan_restore(
         }
         ref phase => return Ok(wait(operation, format!("{} is {phase}", unit.name())).await),
     };
+
     let written = status
         .as_ref()
         .and_then(|status| Some(status.series.as_ref()?.name.as_str()));
     let all: Vec<Series> = agents::call(app, unit, &dc, Command::ListSeries).await?;
+
     // A series name ends with the time of the activation that began it.
     let suffix = format!(
         "-{}",
         unit.status
             .activation
             .as_ref()
-            .map_or(0, |it| it.at.as_second())
+            .map_or(0, |activation| activation.at.as_second())
     );
-    let is_selected = |it: &&Series| {
+    let is_selected = |candidate: &&Series| {
         series
             .or(written)
-            .map_or(it.name.ends_with(&suffix), |name| it.name == name)
+            .map_or(candidate.name.ends_with(&suffix), |name| {
+                candidate.name == name
+            })
     };
+
     let selected = all
         .iter()
         .filter(is_selected)
-        .max_by_key(|it| it.backups.last().map(|backup| backup.finished_at));
+        .max_by_key(|series| series.backups.last().map(|backup| backup.finished_at));
     let selected = selected.ok_or_else(|| {
         rejected(format!(
             "no such series; see `dujiang db backups {}`",
             unit.name()
         ))
     })?;
+
     match &status {
         None => {
             operation.status.log(
@@ -279,16 +290,18 @@ pub(super) async fn plan_restore(
                         || status
                             .windows
                             .iter()
-                            .any(|it| (it.from..=it.until).contains(time))
+                            .any(|window| (window.from..=window.until).contains(time))
                 }
                 RecoveryTarget::Backup(_) => true,
             };
+
             if !is_reachable {
                 return Err(rejected(format!("{target} cannot be reached; {windows}")));
             }
         }
         Some(_) => {}
     }
+
     let backup = selected.base_backup(target).map_err(rejected)?;
     operation.status.log(
         "restoring",
@@ -299,5 +312,6 @@ pub(super) async fn plan_restore(
         dc,
         series: selected.name.clone()
     }));
+
     Ok(Progress::Done)
 }

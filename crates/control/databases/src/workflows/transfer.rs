@@ -131,6 +131,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
                     .app
                     .require::<UnitSpec>(transfer.target.as_str())
                     .await?;
+
                 Box::pin(
                     Attempt {
                         ctx,
@@ -144,6 +145,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
                 .await?
             }
         };
+
         operation.status.result = Some(json!(transfer));
         Ok(progress)
     }
@@ -152,11 +154,13 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         if matches!(step, TransferStep::Preflight | TransferStep::Create) {
             return Ok(());
         }
+
         // The first undo reopens the source, and leaves nothing for the others.
         let mut source = slot_owner(&ctx.app, params.unit()).await?;
         let Some(link) = source.status.link().cloned() else {
             return Ok(());
         };
+
         if link.is_upgrade {
             handover::cancel(&mut source.status);
         } else {
@@ -165,6 +169,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
             handover::unlink(&mut target.status);
             ctx.txn.save(&target)?;
         }
+
         Ok(ctx.txn.save(&source)?)
     }
 }
@@ -181,15 +186,18 @@ async fn create_target(
     transfer: &Transfer,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (name, now) = (transfer.target.as_str(), Timestamp::now());
+    let name = transfer.target.as_str();
+    let now = Timestamp::now();
     if ctx.app.resources.get::<UnitSpec>(name).await?.is_some() {
         return Ok(Progress::Done);
     }
+
     let source = ctx
         .app
         .require::<UnitSpec>(transfer.source.as_str())
         .await?;
-    let (home, version) = (transfer.home.clone(), transfer.version.clone());
+    let home = transfer.home.clone();
+    let version = transfer.version.clone();
     let spec = UnitSpec {
         slots: Vec::new(),
         port: None,
@@ -197,15 +205,17 @@ async fn create_target(
         version,
         ..source.spec
     };
+
     let mut target = Unit::new(name, spec.clone(), spec.initial_status(now));
     target.status.ownership = Some(Ownership::default());
-    (target.metadata.uid, target.metadata.created_at) =
-        (uuid::Uuid::new_v4().to_string(), Some(now));
+    target.metadata.uid = uuid::Uuid::new_v4().to_string();
+    target.metadata.created_at = Some(now);
     target.metadata.labels = source.metadata.labels;
     ctx.txn.save(&target)?;
     for name in [&transfer.source, &transfer.target] {
         ctx.txn = std::mem::take(&mut ctx.txn).put(format!("{USED_NAMES}{name}"), "{}");
     }
+
     operation
         .status
         .log("created", format!("{name} starts without slots"), now);
@@ -226,11 +236,10 @@ async fn finish(
         (TransferStep::FinishSource, false) => (source, TransferCommand::Follow),
         _ => (target, TransferCommand::Confirm),
     };
+
     if command == TransferCommand::Follow {
-        let (old, new) = (
-            app.require::<UnitSpec>(source.as_str()).await?,
-            app.require::<UnitSpec>(target.as_str()).await?,
-        );
+        let old = app.require::<UnitSpec>(source.as_str()).await?;
+        let new = app.require::<UnitSpec>(target.as_str()).await?;
         if let Err(reason) = handover::check_link(&new, &old) {
             operation.status.log(
                 "warning",
@@ -240,6 +249,7 @@ async fn finish(
             return Ok(Progress::Done);
         }
     }
+
     let progress = retry_on_primary(app, operation, unit, command).await?;
     if progress == Progress::Done && step == TransferStep::FinishTarget {
         let reason = if transfer.is_split() {
@@ -255,6 +265,7 @@ async fn finish(
         };
         operation.status.log("completed", reason, Timestamp::now());
     }
+
     Ok(progress)
 }
 
@@ -278,6 +289,7 @@ impl Attempt<'_> {
         if step == TransferStep::Link {
             return self.link().await;
         }
+
         let retry = |reason| {
             rejected(format!(
                 "{reason}; {} keeps its slots, so run the operation again",
@@ -285,6 +297,7 @@ impl Attempt<'_> {
             ))
         };
         handover::check_link(&self.source, &self.target).map_err(retry)?;
+
         let (side, command) = match step {
             TransferStep::Publish | TransferStep::Subscribe if !self.transfer.needs_copy => {
                 return Ok(Progress::Done);
@@ -320,10 +333,9 @@ impl Attempt<'_> {
                     .transfer
                     .is_split()
                     .then(|| [slots.clone(), kept.clone()]);
-                let (source, token) = (
-                    self.publisher(Side::Source).await?,
-                    self.operation.name().to_owned(),
-                );
+                let source = self.publisher(Side::Source).await?;
+                let token = self.operation.name().to_owned();
+
                 (
                     Side::Target,
                     TransferCommand::TakeOver {
@@ -335,6 +347,7 @@ impl Attempt<'_> {
             }
             _ => return self.switch(),
         };
+
         Ok(self
             .job::<()>(side, command)
             .await?
@@ -369,12 +382,12 @@ impl Attempt<'_> {
             Side::Source => (&self.transfer.source, &self.source.status),
             Side::Target => (&self.transfer.target, &self.target.status),
         };
-        let (app, placement) = (&self.ctx.app, status.placement.get(&status.home));
+        let app = &self.ctx.app;
+        let placement = status.placement.get(&status.home);
         let placement = placement.ok_or_else(|| rejected(format!("{id} has no primary")))?;
-        let (host, keyring) = (
-            app.require::<HostSpec>(placement.host.as_str()).await?,
-            Keyring::new(app.trust.secret.0.as_bytes()),
-        );
+        let host = app.require::<HostSpec>(placement.host.as_str()).await?;
+        let keyring = Keyring::new(app.trust.secret.0.as_bytes());
+
         Ok(Publisher {
             dc: status.home.clone(),
             address: host.spec.socket(placement.port),
@@ -385,7 +398,8 @@ impl Attempt<'_> {
 
     /// Why the target cannot take over yet: its commits must be as safe as the source's.
     fn unready_target(&self) -> Option<String> {
-        let (name, Unit { spec, status, .. }) = (self.target.name(), &self.target);
+        let name = self.target.name();
+        let Unit { spec, status, .. } = &self.target;
         let (replication, reason) = durability(spec, status);
         let is_source_safe =
             durability(&self.source.spec, &self.source.status).0 == ConditionStatus::True;
@@ -402,13 +416,14 @@ impl Attempt<'_> {
             Some(format!(
                 "{name} is {}{}",
                 status.phase,
-                error.map(|it| format!(": {it}")).unwrap_or_default()
+                error.map(|error| format!(": {error}")).unwrap_or_default()
             ))
         }
     }
 
     async fn link(&mut self) -> ApiResult<Progress> {
-        let (app, name) = (&self.ctx.app, &self.transfer.target);
+        let app = &self.ctx.app;
+        let name = &self.transfer.target;
         let version = match (
             self.unready_target(),
             agents::running_version(app, &self.target).await,
@@ -422,6 +437,7 @@ impl Attempt<'_> {
                 .await);
             }
         };
+
         if self.transfer.version.is_none() {
             let running = agents::running_version(app, &self.source).await?;
             if major_version(&running) != major_version(&version) {
@@ -431,6 +447,7 @@ impl Attempt<'_> {
                 )));
             }
         }
+
         if self
             .target
             .status
@@ -439,10 +456,12 @@ impl Attempt<'_> {
         {
             return Err(rejected(format!("another operation has taken {name}")));
         }
+
         self.transfer.needs_copy = handover::check_link(&self.source, &self.target).is_err();
         handover::link(&mut self.source.status, &self.transfer.target);
         handover::link(&mut self.target.status, &self.transfer.source);
         self.save_both()?;
+
         let action = if self.transfer.needs_copy {
             "copies the data of"
         } else {
@@ -483,6 +502,7 @@ impl Attempt<'_> {
         let Some(rows) = self.job::<u64>(Side::Target, command).await? else {
             return Ok(Progress::Waiting);
         };
+
         self.transfer.rows_compared = Some(rows);
         Ok(self.log(
             "compared",
@@ -492,7 +512,8 @@ impl Attempt<'_> {
 
     /// The target is restorable from its first own commit on.
     async fn back_up(&mut self) -> ApiResult<Progress> {
-        let (app, unit) = (&self.ctx.app, &self.target);
+        let app = &self.ctx.app;
+        let unit = &self.target;
         if !self.transfer.needs_copy
             || app
                 .resources
@@ -502,6 +523,7 @@ impl Attempt<'_> {
         {
             return Ok(Progress::Done);
         }
+
         Ok(
             match run_job(
                 app,
@@ -524,6 +546,7 @@ impl Attempt<'_> {
         if let Some(reason) = self.unready_target() {
             return Err(rejected(reason));
         }
+
         handover::hold(&mut self.source.status, Timestamp::now());
         self.ctx.txn.save(&self.source)?;
         Ok(self.log(
@@ -546,8 +569,10 @@ impl Attempt<'_> {
                     join(waiting)
                 )));
             }
+
             sleep(DRAIN_POLL).await;
         }
+
         handover::fence(&mut self.source.status);
         self.ctx.txn.save(&self.source)?;
         Ok(self.log("sealing", "no request is in flight".to_owned()))
@@ -559,7 +584,7 @@ impl Attempt<'_> {
             .source
             .status
             .handover()
-            .map(|it| now.as_millisecond() - it.since.as_millisecond());
+            .map(|handover| now.as_millisecond() - handover.since.as_millisecond());
         handover::commit(
             &mut self.source,
             &mut self.target,
@@ -568,11 +593,10 @@ impl Attempt<'_> {
         )
         .map_err(rejected)?;
         self.save_both()?;
-        let (slots, target, source) = (
-            join(&self.transfer.slots),
-            self.target.name(),
-            self.source.name(),
-        );
+
+        let slots = join(&self.transfer.slots);
+        let target = self.target.name();
+        let source = self.source.name();
         Ok(self.log(
             "switched",
             format!("{target} has the last commit of {source}, and owns slots {slots}"),

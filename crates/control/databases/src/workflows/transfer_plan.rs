@@ -64,7 +64,7 @@ impl Transfer {
         let version = self
             .version
             .as_ref()
-            .map(|it| format!(" on PostgreSQL {it}"))
+            .map(|version| format!(" on PostgreSQL {version}"))
             .unwrap_or_default();
         format!(
             "transfer slots {} from {} to {}{version}",
@@ -105,6 +105,7 @@ pub(super) async fn upgrade_peer(app: &App, unit: &Unit) -> ApiResult<Unit> {
             unit.name()
         ))
     })?;
+
     app.require::<UnitSpec>(link.peer.as_str()).await
 }
 
@@ -119,6 +120,7 @@ pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiR
             source.status.phase
         )));
     }
+
     if let Some(version) = transfer
         .version
         .as_ref()
@@ -126,6 +128,7 @@ pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiR
     {
         check_installed(app, &source, version).await?;
     }
+
     agents::call::<()>(app, &source, &source.status.home, Command::CheckReplicable).await?;
     Ok(transfer)
 }
@@ -151,13 +154,15 @@ async fn free_name(
                 .await?
                 .is_none(),
             Some(unit) => {
-                let (spec, wanted) = (&unit.spec, &source.spec);
+                let spec = &unit.spec;
+                let wanted = &source.spec;
                 spec.slots.is_empty()
                     && unit.status.link().is_none()
                     && (&spec.application, &spec.replicas, unit.version())
                         == (&wanted.application, &wanted.replicas, version)
             }
         };
+
         if is_free {
             return Ok(id);
         }
@@ -197,10 +202,8 @@ impl TransferRequest for UpgradeDatabase {
     async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
         let major = major_version(&self.version)
             .map_err(|error| ApiError::invalid(format!("params.version: {error}")))?;
-        let (running, version) = (
-            running_major(app, source).await?,
-            Some(self.version.as_str()),
-        );
+        let running = running_major(app, source).await?;
+        let version = Some(self.version.as_str());
         if running >= major {
             let remedy = if running > major {
                 "; only `dujiang db upgrade rollback` leads to an earlier one"
@@ -212,6 +215,7 @@ impl TransferRequest for UpgradeDatabase {
                 source.name()
             )));
         }
+
         let target = match upgrade_peer(app, source).await {
             // The upgrade was rolled back, and its unit still follows.
             Ok(peer) if peer.version() == version => {
@@ -227,6 +231,7 @@ impl TransferRequest for UpgradeDatabase {
                         format!("{first}-{number}")
                     }
                 };
+
                 free_name(
                     app,
                     source,
@@ -236,6 +241,7 @@ impl TransferRequest for UpgradeDatabase {
                 .await?
             }
         };
+
         Transfer::of_all_slots(source, target, Some(self.version.clone()))
     }
 }
@@ -254,6 +260,7 @@ impl TransferRequest for RollBackUpgrade {
                 source.name()
             )));
         }
+
         Transfer::of_all_slots(
             source,
             UnitId::new(peer.name()).map_err(ApiError::internal)?,
@@ -268,8 +275,10 @@ impl TransferRequest for SplitUnit {
     }
 
     async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
-        let (name, spec) = (source.name(), &source.spec);
+        let name = source.name();
+        let spec = &source.spec;
         check_unlinked(source)?;
+
         let application = app
             .require::<ApplicationSpec>(spec.application.as_str())
             .await?;
@@ -283,6 +292,7 @@ impl TransferRequest for SplitUnit {
                 spec.application
             )));
         }
+
         let (slots, kept) = divide(&spec.slots, &self.slots).ok_or_else(|| {
             ApiError::invalid(format!(
                 "params.slots: must be some, but not all, of the slots of {name} ({})",
@@ -293,14 +303,16 @@ impl TransferRequest for SplitUnit {
             .home
             .clone()
             .unwrap_or_else(|| source.status.home.clone());
+
         if !spec.replicas.contains(&home) {
             return Err(ApiError::invalid(format!(
                 "params.home: must be one of {}",
                 join(&spec.replicas)
             )));
         }
+
         let prefix = base_name(name)
-            .trim_end_matches(|it: char| it.is_ascii_digit())
+            .trim_end_matches(|character: char| character.is_ascii_digit())
             .trim_end_matches('-');
         let is_upgraded = |name: &String| {
             app.cache()
@@ -308,20 +320,23 @@ impl TransferRequest for SplitUnit {
                 .keys()
                 .any(|id| id.as_str() != name && base_name(id.as_str()) == name)
         };
+
         let mut names = candidates(self.into.as_ref(), |number| format!("{prefix}-{number}"));
         names.retain(|name| self.into.is_some() || !is_upgraded(name));
+
         let target = free_name(app, source, source.version(), names).await?;
         if let Some(leftover) = app
             .cache()
             .units
             .get(&target)
-            .filter(|it| self.home.is_some() && it.status.home != home)
+            .filter(|unit| self.home.is_some() && unit.status.home != home)
         {
             let at = &leftover.status.home;
             return Err(rejected(format!(
                 "{target} remains from an earlier attempt, in {at}; move or delete it first"
             )));
         }
+
         Ok(Transfer {
             slots,
             kept,
@@ -337,15 +352,14 @@ fn divide(
     requested: &[SlotRange],
 ) -> Option<(Vec<SlotRange>, Vec<SlotRange>)> {
     let mut kept = expand(owned);
-    let (total, moved) = (
-        kept.len(),
-        if requested.is_empty() {
-            kept[kept.len().div_ceil(2)..].to_vec()
-        } else {
-            expand(requested)
-        },
-    );
+    let total = kept.len();
+    let moved = if requested.is_empty() {
+        kept[kept.len().div_ceil(2)..].to_vec()
+    } else {
+        expand(requested)
+    };
     kept.retain(|slot| moved.binary_search(slot).is_err());
+
     (!kept.is_empty() && !moved.is_empty() && kept.len() + moved.len() == total)
         .then(|| (compress(&moved), compress(&kept)))
 }
@@ -358,7 +372,7 @@ mod tests {
     fn divides_slots() {
         let ranges = |text: &str| {
             text.split_whitespace()
-                .map(|it| it.parse().unwrap())
+                .map(|range| range.parse().unwrap())
                 .collect::<Vec<SlotRange>>()
         };
         for (owned, requested, expected) in [

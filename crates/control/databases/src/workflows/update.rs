@@ -126,6 +126,7 @@ pub(super) fn validate(change: &DatabaseChange) -> ApiResult<()> {
     if let Some(version) = &change.version {
         errors.check("version", parameters::major_version(version).map(drop));
     }
+
     if errors.0.is_empty() {
         Ok(())
     } else {
@@ -135,7 +136,8 @@ pub(super) fn validate(change: &DatabaseChange) -> ApiResult<()> {
 
 /// Checks that every replica's agent is reachable and has the requested version.
 pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -> ApiResult<()> {
-    let (name, view) = (unit.name(), agents::view(app, unit).await?);
+    let name = unit.name();
+    let view = agents::view(app, unit).await?;
     if let Some(dc) = unit
         .spec
         .replicas
@@ -146,23 +148,28 @@ pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -
             "the replica of {name} in {dc} is unreachable; see `dujiang status`"
         )));
     }
+
     let Some(version) = &change.version else {
         return Ok(());
     };
+
     let running = view
         .replicas
         .get(&view.home)
         .and_then(|report| report.version.as_deref());
     let running =
         running.ok_or_else(|| rejected(format!("the primary of {name} does not respond")))?;
+
     if parameters::major_version(running) != parameters::major_version(version) {
         return Err(rejected(format!(
             "{name} runs PostgreSQL {running}, so this needs the workflow upgrade-database"
         )));
     }
+
     if unit.spec.replicas.len() == 1 {
         return Err(rejected(no_standby(unit)));
     }
+
     check_installed(app, unit, version).await
 }
 
@@ -171,13 +178,14 @@ pub(super) async fn check_installed(app: &App, unit: &Unit, version: &str) -> Ap
     let name = unit.name();
     for dc in &unit.spec.replicas {
         let installed: Vec<String> = agents::call(app, unit, dc, Command::ListVersions).await?;
-        if !installed.iter().any(|it| it == version) {
+        if !installed.iter().any(|candidate| candidate == version) {
             let found = join(installed);
             return Err(rejected(format!(
                 "the host of {name} in {dc} lacks PostgreSQL {version}; it has {found}"
             )));
         }
     }
+
     Ok(())
 }
 
@@ -189,7 +197,8 @@ fn no_standby(unit: &Unit) -> String {
 }
 
 async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
-    let (mut progress, app): (UpdateProgress, _) = (stored(operation)?, &ctx.app);
+    let mut progress: UpdateProgress = stored(operation)?;
+    let app = &ctx.app;
     if app
         .cache()
         .operations
@@ -198,6 +207,7 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
     {
         return Ok(Progress::Waiting);
     }
+
     let unit = app.require::<UnitSpec>(id.as_str()).await?;
     let view = agents::view(app, &unit).await?;
     match next_action(app, &unit, &view, &progress.home)? {
@@ -207,6 +217,7 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
                 "the standby in {dc} restarts for {}",
                 join(&view.replicas[&dc].pending_restart)
             );
+
             // The replica is briefly unavailable if it is restarting already.
             let request = JobRequest {
                 id: operation.name().to_owned(),
@@ -233,6 +244,7 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
             progress.moves.push(child.name().to_owned());
             operation.status.result = Some(json!(progress));
             operation.status.log("moving", reason, Timestamp::now());
+
             Ok(Progress::Waiting)
         }
         RollingAction::Finish => {
@@ -253,22 +265,23 @@ fn next_action(
     view: &DatabaseView,
     original_home: &DcId,
 ) -> ApiResult<RollingAction> {
-    let (observed, home) = (ObservedState::of(app, unit), &unit.status.home);
-    let (state, wait) = (observed.view(unit, None), |reason| {
-        Ok(RollingAction::Wait(reason))
-    });
+    let observed = ObservedState::of(app, unit);
+    let home = &unit.status.home;
+    let state = observed.view(unit, None);
+    let wait = |reason| Ok(RollingAction::Wait(reason));
     let is_current = |dc: &DcId| {
         view.replicas
             .get(dc)
-            .is_some_and(|it| it.revision >= unit.metadata.revision)
+            .is_some_and(|report| report.revision >= unit.metadata.revision)
     };
     if unit.status.phase != Phase::Serving || !unit.spec.replicas.iter().all(is_current) {
         return wait("every replica must report its settings".to_owned());
     }
+
     let is_pending = |dc: &DcId| {
         view.replicas
             .get(dc)
-            .is_some_and(|it| !it.pending_restart.is_empty())
+            .is_some_and(|report| !report.pending_restart.is_empty())
     };
     let is_running = |dc: &DcId| {
         let state = observed.fresh_report(dc).map(|report| &report.state);
@@ -281,6 +294,7 @@ fn next_action(
                 })
             )
     };
+
     let mut standbys: Vec<&DcId> = unit.spec.replicas.iter().filter(|dc| *dc != home).collect();
     let region = |dc: &DcId| {
         unit.status
@@ -289,6 +303,7 @@ fn next_action(
             .map(|placement| &placement.region)
     };
     standbys.sort_by_key(|dc| (is_running(dc), region(dc) != region(home)));
+
     // A standby that is down comes first: the change may be its remedy, and the others must not stop meanwhile.
     if let Some(&dc) = standbys.iter().find(|dc| is_pending(dc) || !is_running(dc)) {
         if !is_pending(dc) {
@@ -297,18 +312,20 @@ fn next_action(
                 .and_then(|report| report.error.as_ref());
             return wait(format!(
                 "the standby in {dc} must stream again{}",
-                error.map(|it| format!(": {it}")).unwrap_or_default()
+                error.map(|error| format!(": {error}")).unwrap_or_default()
             ));
         }
         return check_standby_restart(&state, dc)
             .map_or_else(wait, |()| Ok(RollingAction::Restart(dc.clone())));
     }
+
     if !is_pending(home) {
         standbys.retain(|dc| *dc == original_home);
         if standbys.is_empty() {
             return Ok(RollingAction::Finish);
         }
     }
+
     let first = standbys.first().ok_or_else(|| rejected(no_standby(unit)))?;
     match standbys
         .iter()
@@ -317,7 +334,7 @@ fn next_action(
         Some(&to) => Ok(RollingAction::Move(to.clone())),
         None => wait(format!(
             "a move to {first} fails the rule {}",
-            join(move_rejection(&state, first).map(|it| it.rule))
+            join(move_rejection(&state, first).map(|rejection| rejection.rule))
         )),
     }
 }

@@ -56,7 +56,8 @@ impl Workflow for VerifyWorkflow {
         step: VerifyStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (app, unit) = (&ctx.app, require_repository(&ctx.app, database).await?);
+        let app = &ctx.app;
+        let unit = require_repository(&ctx.app, database).await?;
         match step {
             VerifyStep::Preflight => {
                 check_exclusive(app, database, &[VerifyBackup::TYPE], Some(operation))?;
@@ -74,16 +75,20 @@ impl Workflow for VerifyWorkflow {
                 else {
                     return Ok(Progress::Waiting);
                 };
+
                 let cache = app.cache();
-                let has_check = cache
-                    .applications
-                    .get(&unit.spec.application)
-                    .is_some_and(|it| {
-                        it.spec
-                            .hooks
-                            .iter()
-                            .any(|hooks| hooks.restore_check.is_some())
-                    });
+                let has_check =
+                    cache
+                        .applications
+                        .get(&unit.spec.application)
+                        .is_some_and(|application| {
+                            application
+                                .spec
+                                .hooks
+                                .iter()
+                                .any(|hooks| hooks.restore_check.is_some())
+                        });
+
                 let check = if has_check {
                     "the application's check passed"
                 } else {
@@ -98,6 +103,7 @@ impl Workflow for VerifyWorkflow {
                     Timestamp::now(),
                 );
                 operation.status.result = Some(json!(copy));
+
                 Ok(Progress::Done)
             }
             VerifyStep::Record => {
@@ -108,6 +114,7 @@ impl Workflow for VerifyWorkflow {
                 };
                 let done =
                     run_job::<()>(app, operation, (&unit, &unit.status.home), command).await?;
+
                 Ok(done.map_or(Progress::Waiting, |()| Progress::Done))
             }
         }

@@ -43,6 +43,7 @@ impl Workflow for WriteAccessWorkflow {
                 "params.reason: must be one line of 1 to {REASON_CHARS_MAX} characters"
             )));
         }
+
         Ok(Admission::new(format!(
             "write to {database} with psql for one hour: {reason}"
         ))
@@ -55,13 +56,15 @@ impl Workflow for WriteAccessWorkflow {
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (now, user) = (Timestamp::now(), &operation.spec.requested_by);
+        let now = Timestamp::now();
+        let user = &operation.spec.requested_by;
         let reason = format!(
             "{user} can run `dujiang db psql {} --write` until {:.0}",
             params.database,
             now + DURATION
         );
         operation.status.log("granted", reason, now);
+
         Ok(Progress::Done)
     }
 }
@@ -75,6 +78,7 @@ pub(crate) async fn remaining(app: &App, caller: &Caller, unit: &str) -> ApiResu
             .spec
             .parse::<GrantWriteAccess>()
             .filter(|grant| is_own && grant.database.as_str() == unit)?;
+
         let granted = operation
             .status
             .events

@@ -39,23 +39,24 @@ pub(super) fn condition(application: &Application) -> Option<&Condition> {
 
 pub(super) fn failure(application: &Application) -> Option<String> {
     condition(application)
-        .filter(|it| it.status == ConditionStatus::False)
-        .map(|it| it.reason.clone())
+        .filter(|condition| condition.status == ConditionStatus::False)
+        .map(|condition| condition.reason.clone())
 }
 
 /// Whether the spec's revision is ready and alone in every data center that reports.
 pub(super) fn is_updated(application: &Application) -> bool {
-    condition(application)
-        .is_some_and(|it| it.status == ConditionStatus::True || it.reason.starts_with("no host in"))
+    condition(application).is_some_and(|condition| {
+        condition.status == ConditionStatus::True || condition.reason.starts_with("no host in")
+    })
 }
 
 /// Whether every gateway that is alive routes by the current table.
 pub(super) fn has_current_routes(app: &App) -> bool {
-    let (version, observed) = (app.routing_version(), app.observed());
-    observed
-        .gateways
-        .values()
-        .all(|it| it.report.table >= version || app.age_ms(it.at) > app.timing().gateway_alive_ms())
+    let version = app.routing_version();
+    let observed = app.observed();
+    observed.gateways.values().all(|gateway| {
+        gateway.report.table >= version || app.age_ms(gateway.at) > app.timing().gateway_alive_ms()
+    })
 }
 
 /// The application's canary, if it runs this release.
@@ -64,8 +65,8 @@ pub(super) fn canary_of<'a>(application: &'a Application, release: &str) -> Opti
         application
             .status
             .template(canary.revision)
-            .and_then(|it| it.release.as_ref())
-            .is_some_and(|it| it.name == release)
+            .and_then(|template| template.release.as_ref())
+            .is_some_and(|running| running.name == release)
     };
     application.status.canary.as_ref().filter(runs_release)
 }
@@ -83,6 +84,7 @@ pub(super) fn route(
         .as_mut()
         .ok_or_else(|| rejected("the canary was removed"))?
         .traffic = traffic;
+
     Ok(ctx.txn.save(&application)?)
 }
 
@@ -118,19 +120,18 @@ pub(super) async fn start(
 ) -> ApiResult<Progress> {
     let application = records.application()?;
     let canary = canary_of(application, records.release.name())
-        .filter(|it| it.traffic.cohorts == preview(operation).cohorts);
+        .filter(|canary| canary.traffic.cohorts == preview(operation).cohorts);
     if canary.is_none() && !is_first {
-        let (template, mut next) = (
-            Plan::new(&ctx.app, records).await?.spec.template(),
-            application.clone(),
-        );
+        let template = Plan::new(&ctx.app, records).await?.spec.template();
+        let mut next = application.clone();
         next.metadata.generation += 1;
+
         let revision = next
             .status
             .revisions
             .iter()
-            .find(|it| it.template == template)
-            .map_or(next.metadata.generation, |it| it.number);
+            .find(|revision| revision.template == template)
+            .map_or(next.metadata.generation, |revision| revision.number);
         next.status
             .revisions
             .extend(
@@ -163,8 +164,9 @@ pub(super) async fn start(
     if let Some(reason) = failure(application).filter(|_| !is_first || is_late) {
         return Err(rejected(reason));
     }
-    let is_initializing = ctx.app.cache().units.values().any(|it| {
-        it.spec.application == records.stage.application && it.status.phase == Phase::Initializing
+    let is_initializing = ctx.app.cache().units.values().any(|unit| {
+        unit.spec.application == records.stage.application
+            && unit.status.phase == Phase::Initializing
     });
     let is_ready = canary.map_or_else(|| is_updated(application), |canary| canary.is_ready);
     if is_ready && !is_initializing {
@@ -182,11 +184,9 @@ pub(super) async fn probe(
     records: &Records,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (spec, paths, cache) = (
-        &records.application()?.spec,
-        &records.stage.verify,
-        app.cache(),
-    );
+    let spec = &records.application()?.spec;
+    let paths = &records.stage.verify;
+    let cache = app.cache();
     if !paths.is_empty() {
         if spec.hostnames.is_empty() && !spec.sdk {
             return Err(rejected(format!(
@@ -194,6 +194,7 @@ pub(super) async fn probe(
                 records.stage.application
             )));
         }
+
         let host = app
             .hosts_nearest_first()
             .into_iter()
@@ -204,10 +205,12 @@ pub(super) async fn probe(
                     .gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway),
             )
         });
+
         // A gateway with an older table would send the requests to the stable version.
         let Some(gateway) = gateway.filter(|_| has_current_routes(app)) else {
             return Ok(wait(operation, "").await);
         };
+
         let client = anonymous_http_client(app.trust.ca.certificate())
             .map_err(ApiError::internal)?
             .https_only(false);
@@ -216,6 +219,7 @@ pub(super) async fn probe(
             .timeout(PROBE_TIMEOUT)
             .build()
             .map_err(ApiError::internal)?;
+
         for path in paths {
             let request = client
                 .get(format!("{gateway}{path}"))
@@ -226,6 +230,7 @@ pub(super) async fn probe(
                 .filter(|name| *name != ANY_HOST)
                 .take(1)
                 .fold(request, |it, name| it.header(header::HOST, name));
+
             match request.send().await {
                 Ok(response) if response.status().is_success() => {}
                 Ok(response) => {
@@ -238,6 +243,7 @@ pub(super) async fn probe(
             }
         }
     }
+
     operation.status.log(
         "verified",
         format!(
@@ -246,6 +252,7 @@ pub(super) async fn probe(
         ),
         Timestamp::now(),
     );
+
     Ok(Progress::Done)
 }
 
@@ -270,6 +277,7 @@ pub(super) fn traffic(
                 .cloned(),
         );
     }
+
     traffic
 }
 
@@ -279,21 +287,24 @@ async fn observe(
     revision: u64,
     window: u64,
 ) -> ApiResult<Observation> {
-    let (application, id) = (records.application()?, &records.stage.application);
+    let application = records.application()?;
+    let id = &records.stage.application;
     let mut seen = Observation {
         crash: failure(application),
         ..Observation::default()
     };
+
     for sample in app
         .observed()
         .gateways
         .values()
-        .filter_map(|it| it.report.canaries.get(id))
-        .filter(|it| it.window == window)
+        .filter_map(|gateway| gateway.report.canaries.get(id))
+        .filter(|report| report.window == window)
     {
         seen.stable.add(&sample.stable);
         seen.canary.add(&sample.canary);
     }
+
     for check in &records.stage.analysis.checks {
         let mut values = [None; 2];
         for (value, operator) in values.iter_mut().zip(["=", "!="]) {
@@ -306,8 +317,10 @@ async fn observe(
                 .filter(|all| all.len() == 1)
                 .map(|all| all[0]);
         }
+
         seen.checks.push(values);
     }
+
     Ok(seen)
 }
 
@@ -319,19 +332,19 @@ pub(super) async fn analyze(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (app, application, steps) = (
-        &ctx.app.clone(),
-        records.application()?,
-        &records.stage.steps,
-    );
+    let app = &ctx.app.clone();
+    let application = records.application()?;
+    let steps = &records.stage.steps;
     let revision = canary_of(application, records.release.name())
         .ok_or_else(|| rejected("the canary was removed"))?
         .revision;
-    let (cache, count) = (app.cache(), progress.steps.len());
+    let cache = app.cache();
+    let count = progress.steps.len();
     let units = cache
         .units
         .values()
         .filter(|unit| unit.spec.application == records.stage.application);
+
     let epochs = units
         .map(|unit| {
             2 * unit.status.epoch.0
@@ -342,6 +355,7 @@ pub(super) async fn analyze(
         .checked_sub(2)
         .map(|index| progress.steps[index].stable.clone())
         .unwrap_or_default();
+
     if let Some((current, step)) = progress
         .steps
         .last_mut()
@@ -361,6 +375,7 @@ pub(super) async fn analyze(
             )
             .map(|()| Progress::Waiting);
         }
+
         tokio::time::sleep(ANALYSIS_INTERVAL).await;
         let seen = observe(app, records, revision, current.window()).await?;
         match current.evaluate(
@@ -387,12 +402,15 @@ pub(super) async fn analyze(
             Decision::Pass => {}
         }
     }
+
     if operation.status.paused {
         return Ok(wait(operation, "").await);
     }
+
     let Some(step) = steps.get(count) else {
         return Ok(Progress::Done);
     };
+
     let mut next = StepAnalysis::new(step.describe(), epochs, Timestamp::now());
     next.is_passed = !step.has_customers();
     operation.status.log(
@@ -412,6 +430,7 @@ pub(super) async fn analyze(
         traffic(records, count + 1, next.window(), operation),
     )?;
     progress.steps.push(next);
+
     Ok(Progress::Waiting)
 }
 
@@ -430,12 +449,12 @@ fn pause_if(is_gate: bool, operation: &mut Operation) {
 }
 
 fn log_verdict(operation: &mut Operation, number: usize, step: &StepAnalysis, holds: bool) {
-    let [canary, stable] = [&step.canary, &step.stable].map(|it| {
+    let [canary, stable] = [&step.canary, &step.stable].map(|sample| {
         format!(
             "{} requests, {} errors, p95 ≤ {} ms",
-            it.requests(),
-            it.errors,
-            it.p95_ms()
+            sample.requests(),
+            sample.errors,
+            sample.p95_ms()
         )
     });
     let detail = format!("canary: {canary}; stable: {stable}");
@@ -444,6 +463,7 @@ fn log_verdict(operation: &mut Operation, number: usize, step: &StepAnalysis, ho
         &detail,
         Timestamp::now(),
     );
+
     let verdict = Verdict {
         name: format!("step {number}: {}", step.description),
         holds: Some(holds),

@@ -34,12 +34,13 @@ impl Workflow for LiftHoldWorkflow {
             .status
             .stages
             .remove(stage)
-            .and_then(|it| it.held_by);
+            .and_then(|state| state.held_by);
         let holder = holder.ok_or_else(|| {
             rejected(format!(
                 "{stage} of {pipeline} has neither a paused rollout nor a hold"
             ))
         })?;
+
         Ok(Admission::new(format!(
             "resume automatic promotion to {stage}, which {holder} rolled back"
         )))
@@ -59,6 +60,7 @@ impl Workflow for LiftHoldWorkflow {
             .or_default()
             .held_by = None;
         ctx.txn.save(&pipeline)?;
+
         Ok(Progress::Done)
     }
 }

@@ -109,6 +109,7 @@ impl Records {
             .resources
             .get::<ApplicationSpec>(stage.application.as_str())
             .await?;
+
         Ok(Self {
             pipeline,
             stage,
@@ -145,17 +146,20 @@ impl Records {
 
     /// Checks the order of the stages and the freeze windows.
     async fn check_admissible(&self, app: &App, mode: Mode) -> ApiResult<()> {
-        let (name, stage, status) = (self.release.name(), &self.stage.name, &self.release.status);
+        let name = self.release.name();
+        let stage = &self.stage.name;
+        let status = &self.release.status;
         if self.running() == Some(name) && status.is_verified(stage) {
             return Err(rejected(format!("{stage} already runs {name}")));
         }
+
         if mode == Mode::Rollback {
             let is_previous = self
                 .pipeline
                 .status
                 .stages
                 .get(stage)
-                .is_some_and(|it| it.previous.as_deref() == Some(name));
+                .is_some_and(|state| state.previous.as_deref() == Some(name));
             return if is_previous {
                 Ok(())
             } else {
@@ -164,6 +168,7 @@ impl Records {
                 )))
             };
         }
+
         if let Some(previous) = self
             .pipeline
             .spec
@@ -177,6 +182,7 @@ impl Records {
                 previous.name
             )));
         }
+
         let windows = if self.approval(app, mode).await?.is_some() {
             app.resources.list::<FreezeWindowSpec>().await?
         } else {
@@ -267,11 +273,10 @@ impl Plan {
         mode: Mode,
     ) -> ApiResult<(Self, Vec<Finding>)> {
         records.check_admissible(app, mode).await?;
-        let (plan, name) = (
-            Self::new(app, records).await?,
-            records.stage.application.as_str(),
-        );
+        let plan = Self::new(app, records).await?;
+        let name = records.stage.application.as_str();
         put(app, name, &plan.spec).await?;
+
         let stored = app
             .resources
             .get::<MigrationSetSpec>(name)
@@ -283,6 +288,7 @@ impl Plan {
         if mode == Mode::Rollback {
             return Ok((plan, Vec::new()));
         }
+
         let environment = records.stage.environment.clone();
         let running = match records.running() {
             // A damaged release must not block its replacement.
@@ -293,6 +299,7 @@ impl Plan {
             }
             None => None,
         };
+
         let options = SourceOptions {
             name: Some(records.pipeline.name().to_owned()),
             zone: Some(
@@ -303,6 +310,7 @@ impl Plan {
             environment,
             previous_openapi: running.and_then(|running| running.openapi()),
         };
+
         let subjects = subjects_of_resource(
             app,
             admission::new_object(name, plan.spec.clone()).to_document(),
@@ -310,23 +318,23 @@ impl Plan {
         )
         .await?;
         let findings = artifacts::check_standards(app, &plan.metadata, options, subjects).await?;
+
         Ok((plan, findings))
     }
 
     /// The differences from what runs, for the approver.
     pub(super) async fn describe(&self, app: &App, records: &Records) -> ApiResult<String> {
-        let (
-            Records {
-                stage,
-                release,
-                application,
-                ..
-            },
-            name,
-        ) = (records, records.release.name());
+        let Records {
+            stage,
+            release,
+            application,
+            ..
+        } = records;
+        let name = records.release.name();
         let ReleaseSpec {
             provenance, tests, ..
         } = &release.spec;
+
         let mut parts = vec![format!(
             "roll {name} out to {} ({})",
             stage.name, stage.application
@@ -336,20 +344,26 @@ impl Plan {
             .get::<ReleaseSpec>(records.running().unwrap_or("none"))
             .await?;
         let before = running
-            .map(|it| format!("{:.12} ({}) → ", it.spec.provenance.commit, it.name()))
+            .map(|release| {
+                format!(
+                    "{:.12} ({}) → ",
+                    release.spec.provenance.commit,
+                    release.name()
+                )
+            })
             .unwrap_or_default();
+
         parts.push(format!(
             "commit {before}{:.12}, {} tests passed",
             provenance.commit, tests.passed
         ));
-        let (old, new) = (
-            json!(application.as_ref().map(|it| &it.spec)),
-            json!(self.spec),
-        );
+
+        let old = json!(application.as_ref().map(|application| &application.spec));
+        let new = json!(self.spec);
         let fields: std::collections::BTreeSet<_> = [&old, &new]
             .into_iter()
             .filter_map(Value::as_object)
-            .flat_map(|it| it.keys())
+            .flat_map(|object| object.keys())
             .collect();
         let changed = fields.into_iter().filter(|field| {
             application.is_some() && *field != "release" && old[field] != new[field]
@@ -361,18 +375,20 @@ impl Plan {
                 new[field].to_string()
             )
         }));
+
         let stored = app
             .resources
             .get::<MigrationSetSpec>(stage.application.as_str())
             .await?
             .map(|set| set.spec.migrations)
             .unwrap_or_default();
+
         for migration in self
             .metadata
             .migrations()
             .map_err(rejected)?
             .iter()
-            .filter(|it| !stored.contains(it))
+            .filter(|migration| !stored.contains(migration))
             .rev()
             .take(10)
             .collect::<Vec<_>>()
@@ -389,6 +405,7 @@ impl Plan {
                 migration.version
             ));
         }
+
         Ok(parts.join("; "))
     }
 }

@@ -80,19 +80,24 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
     const ACTION: Option<Action> = Some(P::ACTION);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &P) -> ApiResult<Admission> {
-        let (app, preamble) = (&ctx.app, params.preamble()?);
+        let app = &ctx.app;
+        let preamble = params.preamble()?;
         let records = Records::load(app, params.names()).await?;
+
         // An emergency replaces a request that awaits approval.
-        let is_same = |it: &&Operation| {
-            rollout_of(&it.spec).is_some_and(|it| (&*it.release, &*it.stage) == params.names())
-                && it.spec.is::<P>()
+        let is_same = |operation: &&Operation| {
+            rollout_of(&operation.spec)
+                .is_some_and(|rollout| (&*rollout.release, &*rollout.stage) == params.names())
+                && operation.spec.is::<P>()
         };
+
         if let Some(other) = ctx.active.iter().find(is_same) {
             return Err(rejected(format!(
                 "{} already rolls this release out",
                 other.name()
             )));
         }
+
         let (plan, findings) = Plan::checked(app, &records, P::MODE).await?;
         let mut summary = preamble + &plan.describe(app, &records).await?;
         summary.extend(
@@ -101,6 +106,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
                 .take(QUOTED_FINDINGS_MAX)
                 .flat_map(|finding| ["; warning: ".to_owned(), finding.to_string()]),
         );
+
         Ok(Admission::new(summary).approval(records.approval(app, P::MODE).await?))
     }
 
@@ -110,25 +116,26 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         step: RolloutStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let is_sibling = |it: &Operation| {
-            it.spec.target == operation.spec.target
-                && rollout_of(&it.spec).is_some_and(|it| it.stage == params.names().1)
+        let is_sibling = |other: &Operation| {
+            other.spec.target == operation.spec.target
+                && rollout_of(&other.spec).is_some_and(|rollout| rollout.stage == params.names().1)
         };
-        let ([older, newer], mut progress) = (
-            competitors(&ctx.app, operation, is_sibling),
-            result_of::<RolloutProgress>(operation),
-        );
+        let [older, newer] = competitors(&ctx.app, operation, is_sibling);
+        let mut progress = result_of::<RolloutProgress>(operation);
+
         if let Some(newer) =
             newer.filter(|_| step < RolloutStep::Finalize && progress.migration.is_none())
         {
             return Err(rejected(format!("{SUPERSEDED} {}", newer.name())));
         }
+
         if let Some(older) = older.filter(|_| step == RolloutStep::Queue) {
             return Ok(wait(operation, format!("queued behind {}", older.name())).await);
         }
         if operation.status.paused && step != RolloutStep::Analyze {
             return Ok(wait(operation, "").await);
         }
+
         match advance::<P>(ctx, params, step, &mut progress, operation).await {
             // The engine would retry the step until its timeout.
             Err(error) if step >= RolloutStep::Finalize && error.0.status < 500 => {
@@ -156,8 +163,8 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
 
         let applications = ctx.app.resources.list::<ApplicationSpec>().await?;
         // The canary is found by its preview token, because the stage may have been changed or deleted.
-        let is_own = |it: &Application| {
-            it.status.canary.as_ref().is_some_and(|canary| {
+        let is_own = |application: &Application| {
+            application.status.canary.as_ref().is_some_and(|canary| {
                 canary.traffic.cohorts.first() == Some(&canary::preview_cohort(&ctx.operation_uid))
             })
         };
@@ -184,16 +191,17 @@ fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
         .status
         .canary
         .as_ref()
-        .filter(|it| it.is_ready && it.traffic.window > 0)
+        .filter(|canary| canary.is_ready && canary.traffic.window > 0)
     else {
         return false;
     };
+
     let observed = app.observed();
     let mut instances = observed
         .agents
         .values()
-        .filter(|it| app.age_ms(it.at) <= app.timing().fresh_ms)
-        .flat_map(|it| &it.report.instances);
+        .filter(|agent| app.age_ms(agent.at) <= app.timing().fresh_ms)
+        .flat_map(|seen| &seen.report.instances);
     !instances.any(|(name, it)| {
         name.rsplit_once('-')
             .is_some_and(|(of, _)| of == application.name())
@@ -209,7 +217,8 @@ async fn advance<P: RolloutRequest>(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (app, is_rollback) = (&ctx.app.clone(), P::MODE == Mode::Rollback);
+    let app = &ctx.app.clone();
+    let is_rollback = P::MODE == Mode::Rollback;
     let mut records = Records::load(app, params.names()).await?;
     match step {
         RolloutStep::Queue if is_rollback => {
@@ -267,6 +276,7 @@ async fn advance<P: RolloutRequest>(
         }
         _ => {}
     }
+
     Ok(Progress::Done)
 }
 
@@ -278,13 +288,15 @@ async fn check(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<()> {
-    let (app, name) = (&ctx.app.clone(), records.stage.application.as_str());
+    let app = &ctx.app.clone();
+    let name = records.stage.application.as_str();
     if records.approval(app, mode).await?.is_some() && operation.status.approval.is_none() {
         return Err(rejected(format!(
             "{} is no longer in the dev/test zone; request the promotion again",
             records.stage.name
         )));
     }
+
     let (plan, findings) = Plan::checked(app, records, mode).await?;
     match records.active_application() {
         None => ctx.txn = put(app, name, &plan.spec).await?,
@@ -301,17 +313,17 @@ async fn check(
         }
         Some(_) => {}
     }
+
     progress.owns_application = records.active_application().is_none();
     progress.is_first = records
         .active_application()
-        .is_none_or(|it| it.spec.template() == plan.spec.template());
-    (progress.application, progress.previous) = (
-        name.to_owned(),
-        records
-            .running()
-            .filter(|it| *it != records.release.name())
-            .map(str::to_owned),
-    );
+        .is_none_or(|application| application.spec.template() == plan.spec.template());
+    progress.application = name.to_owned();
+    progress.previous = records
+        .running()
+        .filter(|running| *running != records.release.name())
+        .map(str::to_owned);
+
     let ReleaseSpec {
         digest,
         provenance,
@@ -324,6 +336,7 @@ async fn check(
         unknown: false,
         detail,
     };
+
     let mut rules = vec![verdict(
         "signature",
         format!(
@@ -351,6 +364,7 @@ async fn check(
         .last_mut()
         .into_iter()
         .for_each(|event| event.rules.clone_from(&rules));
+
     Ok(())
 }
 
@@ -365,6 +379,7 @@ async fn switch(
     if let Some(reason) = canary::failure(application) {
         return Err(rejected(reason));
     }
+
     if current.is_ready && current.traffic.percent < 100 {
         canary::route(
             ctx,
@@ -382,9 +397,11 @@ async fn switch(
         );
         return Ok(Progress::Waiting);
     }
+
     if !current.is_ready || !canary::has_current_routes(&ctx.app) {
         return Ok(wait(operation, "").await);
     }
+
     let spec = Plan::new(&ctx.app, records).await?.spec;
     if application.status.template(current.revision) != Some(&spec.template()) {
         return Err(rejected(format!(
@@ -392,6 +409,7 @@ async fn switch(
             records.stage.name
         )));
     }
+
     ctx.txn = put(&ctx.app, application.name(), &spec).await?;
     Ok(Progress::Done)
 }
@@ -403,15 +421,14 @@ async fn finalize(
     progress: &RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (mut application, now, stage) = (
-        records.application()?.clone(),
-        Timestamp::now(),
-        records.stage.name.clone(),
-    );
+    let mut application = records.application()?.clone();
+    let now = Timestamp::now();
+    let stage = records.stage.name.clone();
     let failure = canary::failure(&application);
     if failure.is_none() && !canary::is_updated(&application) {
         return Ok(wait(operation, "").await);
     }
+
     if failure.is_none() {
         // A data center that is down must not return with the old release, because the schema may be contracted by then.
         for dc in &application.spec.data_centers {
@@ -438,42 +455,43 @@ async fn finalize(
                 }));
         }
     }
+
     canary::remove(ctx, application)?;
-    let (is_last, status) = (
-        records
-            .pipeline
-            .spec
-            .stages
-            .last()
-            .is_some_and(|last| last.name == stage),
-        &mut records.pipeline.status,
-    );
+    let is_last = records
+        .pipeline
+        .spec
+        .stages
+        .last()
+        .is_some_and(|last| last.name == stage);
+    let status = &mut records.pipeline.status;
     let state = status.stages.entry(stage.clone()).or_default();
+
     let replaced = match &progress.previous {
         Some(previous) => ctx.app.resources.get::<ReleaseSpec>(previous).await?,
         None => None,
     };
     if is_rollback {
         state.previous = None;
-        let faulty = status
-            .deployments
-            .iter_mut()
-            .rev()
-            .find(|it| is_last && Some(&it.release) == progress.previous.as_ref());
+        let faulty =
+            status.deployments.iter_mut().rev().find(|deployment| {
+                is_last && Some(&deployment.release) == progress.previous.as_ref()
+            });
         if let Some(it) = faulty {
             it.recovery_s = Some(now.duration_since(it.at).as_secs());
         }
+
         replaced.into_iter().try_for_each(|replaced| {
             record(ctx, replaced, &stage, StageOutcome::RolledBack, operation)
         })?;
     } else {
         state.previous = replaced
-            .filter(|it| it.status.is_verified(&stage))
-            .map(|it| it.metadata.name)
+            .filter(|release| release.status.is_verified(&stage))
+            .map(|release| release.metadata.name)
             .or(state.previous.take());
         state
             .held_by
             .take_if(|_| operation.spec.requested_by != "controller");
+
         let lead_time_s = Some(
             now.duration_since(records.release.spec.provenance.committed_at)
                 .as_secs()
@@ -490,6 +508,7 @@ async fn finalize(
             .deployments
             .drain(..status.deployments.len().saturating_sub(DEPLOYMENTS_MAX));
     }
+
     ctx.txn.save(&records.pipeline)?;
     if let Some(reason) = failure {
         operation.status.fail(
@@ -499,6 +518,7 @@ async fn finalize(
         );
         return Ok(Progress::Waiting);
     }
+
     operation.status.log(
         "final",
         format!("only {} runs in {stage}", records.release.name()),

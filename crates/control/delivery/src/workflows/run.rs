@@ -55,6 +55,7 @@ impl Workflow for RunWorkflow {
                 "params.commit: a run always builds the head of the pipeline's branch",
             ));
         }
+
         let repository = source::repository(
             &ctx.app,
             &ctx.app.require::<PipelineSpec>(&params.pipeline).await?,
@@ -73,12 +74,12 @@ impl Workflow for RunWorkflow {
         step: RunStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let (app, mut progress) = (&ctx.app.clone(), result_of::<BuildProgress>(operation));
-        let (pipeline, path) = (
-            app.require::<PipelineSpec>(&params.pipeline).await?,
-            format!("{}/{}", params.pipeline, operation.name()),
-        );
-        let (host, commit) = (progress.host.clone(), progress.commit.clone());
+        let app = &ctx.app.clone();
+        let mut progress = result_of::<BuildProgress>(operation);
+        let pipeline = app.require::<PipelineSpec>(&params.pipeline).await?;
+        let path = format!("{}/{}", params.pipeline, operation.name());
+        let host = progress.host.clone();
+        let commit = progress.commit.clone();
         let outcome = match step {
             RunStep::Assign => {
                 let is_sibling = |other: &Operation| {
@@ -87,6 +88,7 @@ impl Workflow for RunWorkflow {
                 if let [Some(older), _] = competitors(app, operation, is_sibling) {
                     return Ok(wait(operation, format!("queued behind {}", older.name())).await);
                 }
+
                 progress.host = source::build_host(app, &params.pipeline)?.to_string();
                 progress.commit = if let Some(commit) = &params.commit {
                     commit.clone()
@@ -106,6 +108,7 @@ impl Workflow for RunWorkflow {
                     operation.name(),
                 )
                 .await;
+
                 Progress::Done
             }
             RunStep::Start => match source::call(
@@ -129,6 +132,7 @@ impl Workflow for RunWorkflow {
                                 .status
                                 .log("step", &started.name, Timestamp::now());
                         }
+
                         if operation
                             .status
                             .events
@@ -141,12 +145,14 @@ impl Workflow for RunWorkflow {
                                 Timestamp::now(),
                             );
                         }
+
                         progress = BuildProgress {
                             host,
                             commit,
                             ..reported
                         };
                         operation.status.abort.clone_from(&progress.error);
+
                         if progress.is_packaged {
                             Progress::Done
                         } else {
@@ -172,26 +178,29 @@ impl Workflow for RunWorkflow {
                     pipeline.spec.grants_privileges(),
                 )
                 .await?;
+
                 let digest = release.digest.clone();
                 let (name, txn) = artifacts::number(app, release).await?;
                 operation
                     .status
                     .log("released", format!("{name} is {digest}"), Timestamp::now());
-                (ctx.txn, progress.release) = (txn, Some(name));
+                ctx.txn = txn;
+                progress.release = Some(name);
+
                 Progress::Done
             }
         };
+
         operation.status.result = Some(json!(progress));
         Ok(outcome)
     }
 }
 
 async fn request(app: &App, mut pipeline: Pipeline, commit: String) -> ApiResult<BuildRequest> {
-    let (repository, mut secrets) = (
-        source::repository(app, &pipeline).await?,
-        source::secrets(app, pipeline.name()).await?,
-    );
+    let repository = source::repository(app, &pipeline).await?;
+    let mut secrets = source::secrets(app, pipeline.name()).await?;
     secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
+
     let environment = pipeline
         .spec
         .stages
@@ -216,5 +225,6 @@ async fn unreachable(operation: &mut Operation, host: &str, cause: &str) -> ApiR
     if is_lost {
         return Err(rejected(format!("{reason}: {cause}; start another run")));
     }
+
     Ok(wait(operation, reason).await)
 }

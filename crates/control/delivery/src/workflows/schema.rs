@@ -29,7 +29,8 @@ pub(super) async fn migrate(
     progress: &mut RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let (app, id) = (&ctx.app.clone(), &records.stage.application);
+    let app = &ctx.app.clone();
+    let id = &records.stage.application;
     if let Some(name) = progress.migration.clone() {
         let child = app.require::<OperationSpec>(&name).await?.status;
         if child.state == OperationState::Failed {
@@ -43,6 +44,7 @@ pub(super) async fn migrate(
                 cause.map_or("", |event| &event.reason)
             )));
         }
+
         progress.migration.take_if(|_| child.state.is_finished());
         return Ok(if child.state.is_finished() {
             Progress::Done
@@ -50,6 +52,7 @@ pub(super) async fn migrate(
             wait(operation, "").await
         });
     }
+
     let mut migrations = artifacts::metadata(app, &records.release.spec)
         .await?
         .migrations()
@@ -57,21 +60,25 @@ pub(super) async fn migrate(
     if migrations.is_empty() {
         return Ok(Progress::Done);
     }
+
     let phases: Vec<Phase> = app
         .cache()
         .units
         .values()
-        .filter(|it| it.spec.application == *id)
-        .map(|it| it.status.phase.clone())
+        .filter(|unit| unit.spec.application == *id)
+        .map(|unit| unit.status.phase.clone())
         .collect();
+
     if phases.is_empty() && !records.application()?.spec.database {
         return Err(rejected(format!(
             "the release has migrations, but {id} has no database; set `database: true`"
         )));
     }
+
     if phases.is_empty() || phases.contains(&Phase::Initializing) {
         return Ok(wait(operation, "creating the database").await);
     }
+
     let mut applied = i32::MAX;
     for state in dujiang_databases::schema_states(app, id.as_str())
         .await
@@ -82,13 +89,16 @@ pub(super) async fn migrate(
             Err(cause) => return Ok(wait(operation, cause).await),
         }
     }
+
     if !is_final && !progress.is_first {
         migrations.truncate(expand_count(&migrations, applied).map_err(rejected)?);
     }
+
     let stored = app.resources.get::<MigrationSetSpec>(id.as_str()).await?;
-    let Some(last) = migrations.last().map(|it| it.version) else {
+    let Some(last) = migrations.last().map(|migration| migration.version) else {
         return Ok(Progress::Done);
     };
+
     // An older release adds nothing, and admission rejects an edited or replaced migration.
     let is_known = stored
         .as_ref()
@@ -96,6 +106,7 @@ pub(super) async fn migrate(
     if is_known && last <= applied {
         return Ok(Progress::Done);
     }
+
     let Some(set) = stored.filter(|set| set.spec.migrations == migrations) else {
         ctx.txn = admission::prepare(
             app,
@@ -111,6 +122,7 @@ pub(super) async fn migrate(
         );
         return Ok(Progress::Waiting);
     };
+
     let plan = MigrationPlan {
         application: id.clone(),
         revision: set.metadata.revision,
@@ -121,6 +133,7 @@ pub(super) async fn migrate(
         job: FleetJob::Migrate(plan),
         wave_size: WAVE_SIZE,
     });
+
     let child = child_operation(operation, spec, &format!("migrate {id} to version {last}"));
     ctx.txn.save(&child)?;
     operation.status.log(
@@ -129,5 +142,6 @@ pub(super) async fn migrate(
         Timestamp::now(),
     );
     progress.migration = Some(child.metadata.name);
+
     Ok(Progress::Waiting)
 }

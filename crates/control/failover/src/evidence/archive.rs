@@ -48,10 +48,12 @@ pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope>
         "dujiang@control".to_owned(),
         env!("CARGO_PKG_VERSION").to_owned(),
     );
+
     let key = format!("{PREFIX}{}", report.id);
     for _ in 0..ATTEMPTS {
         let head = app.store().get(HEAD_KEY).await?;
         report.previous = head.as_ref().map(decode).transpose()?;
+
         let envelope = Envelope::sign(&report, &signing.key).map_err(internal)?;
         let link = Link {
             id: report.id.clone(),
@@ -62,6 +64,7 @@ pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope>
             .check(HEAD_KEY, head.map_or(Revision(0), |head| head.revision))
             .put(&key, json!(envelope).to_string())
             .put(HEAD_KEY, json!(link).to_string());
+
         match app
             .store()
             .transact(txn)
@@ -83,6 +86,7 @@ pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope>
             TxnOutcome::Conflict { .. } => {}
         }
     }
+
     Err(ApiError::new(
         Code::RevisionConflict,
         "too many concurrent reports; retry",
@@ -135,5 +139,6 @@ async fn prune(app: &App) -> dujiang_store::Result<()> {
         // Reports never change, so a conflict means that it is already deleted.
         let _ = app.store().delete_if(&entry.key, entry.revision).await?;
     }
+
     Ok(())
 }

@@ -52,6 +52,7 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
             format!("{} of {}", spec.kind, spec.target.name),
         )
     };
+
     // An outage starts at the home's last report, not at its detection.
     let started_at = observed.last_home_report.map_or(first, |at| at.min(first));
     let outcome = match operation.status.state {
@@ -64,10 +65,12 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
     let has_event = |name: &str| events.iter().any(|event| event.name == name);
     let rules = rules(kind, events);
     let mut remarks = remarks(kind, outcome, has_event("forced"), &rules, &observed);
+
     if has_event("suspended") {
         let remark = "Later commits had no second copy until a standby returned.";
         remarks.push(remark.to_owned());
     }
+
     Report {
         format: FORMAT.to_owned(),
         id: operation.name().to_owned(),
@@ -114,6 +117,7 @@ fn remarks(
                 .to_owned(),
         );
     }
+
     if let Some(rule) = rules.iter().find(|rule| rule.unknown) {
         remarks.push(format!(
             "It is unknown whether acknowledged commits were lost: {}.",
@@ -126,13 +130,16 @@ fn remarks(
         let remark = "Zero data loss follows from the safety rules above; only drills verify it against client journals.";
         remarks.push(remark.to_owned());
     }
+
     if outcome == Outcome::Succeeded && kind != Kind::Operation && observed.cutovers.is_empty() {
         remarks.push("No gateway reported cutover statistics.".to_owned());
     }
+
     if kind == Kind::Failover && observed.last_home_report.is_none() {
         let remark = "The home reported until the failover started, or the time of its last report is unknown.";
         remarks.push(remark.to_owned());
     }
+
     remarks
 }
 
@@ -141,6 +148,7 @@ fn rules(kind: Kind, events: &[OperationEvent]) -> Vec<Verdict> {
     if events.iter().all(|event| event.rules.is_empty()) {
         return Vec::new();
     }
+
     let before: &[Rule] = match kind {
         Kind::Move => &[
             Rule::TargetReady,
@@ -157,6 +165,7 @@ fn rules(kind: Kind, events: &[OperationEvent]) -> Vec<Verdict> {
                 .collect();
         }
     };
+
     let last_verdict = |rule: &Rule| {
         let name = rule.to_string();
         let last = events
@@ -167,6 +176,7 @@ fn rules(kind: Kind, events: &[OperationEvent]) -> Vec<Verdict> {
         last.cloned()
             .unwrap_or_else(|| rule.not_evaluated("no decision required it"))
     };
+
     before
         .iter()
         .chain(&[Rule::OneHome, Rule::NothingLost])
@@ -187,6 +197,7 @@ fn unit_report(
         .iter()
         .map(|event| control_entry(event, kind))
         .collect();
+
     if let Some(reported_at) = observed.last_home_report.filter(|_| kind == Kind::Failover) {
         timeline.push(entry(
             reported_at,
@@ -195,6 +206,7 @@ fn unit_report(
             "the home's last report".to_owned(),
         ));
     }
+
     timeline.extend(database_entries(events, &observed, epoch));
     for (dc, stats) in &observed.cutovers {
         let at = |at: Option<Timestamp>, layer, name: &str| {
@@ -207,10 +219,12 @@ fn unit_report(
             "first success",
         ));
     }
+
     timeline.sort_by_key(|entry| entry.at);
     for entry in &mut timeline {
         entry.after_ms = ms_between(started_at, entry.at);
     }
+
     let recovery_ms = recovery(kind, started_at, &timeline);
     Some(UnitReport {
         unit,
@@ -241,6 +255,7 @@ fn database_entries(
     let Some((first, last)) = events.first().zip(events.last()) else {
         return Vec::new();
     };
+
     let within = |at: Timestamp| {
         observed.last_home_report.unwrap_or(first.at).min(first.at) <= at && at <= last.at
     };
@@ -262,6 +277,7 @@ fn database_entries(
         } else {
             state
         };
+
         let epoch = of
             .map(|epoch| format!(" under epoch {epoch}"))
             .unwrap_or_default();
@@ -272,6 +288,7 @@ fn database_entries(
             format!("{dc}: {state}{epoch}"),
         ));
     }
+
     let decided = events
         .iter()
         .find(|event| event.name.starts_with("promoting"));
@@ -279,6 +296,7 @@ fn database_entries(
         let detail = "the old home's lease had expired by then at the latest".to_owned();
         timeline.push(entry(decided.at, Layer::Data, "fenced", detail));
     }
+
     timeline
 }
 
@@ -287,13 +305,14 @@ fn recovery(kind: Kind, started_at: Timestamp, timeline: &[TimelineEvent]) -> BT
     let since = match kind {
         Kind::Move => timeline
             .iter()
-            .find(|m| m.name.starts_with("holding"))
-            .map(|m| m.at),
+            .find(|milestone| milestone.name.starts_with("holding"))
+            .map(|milestone| milestone.at),
         _ => Some(started_at),
     };
     let Some(since) = since else {
         return BTreeMap::new();
     };
+
     let ends = [
         (Layer::Control, "decided"),
         (Layer::Data, "promoted"),
@@ -303,8 +322,9 @@ fn recovery(kind: Kind, started_at: Timestamp, timeline: &[TimelineEvent]) -> BT
     let first = |layer, name| {
         timeline
             .iter()
-            .find(|m: &&TimelineEvent| m.layer == layer && m.name == name)
+            .find(|event: &&TimelineEvent| event.layer == layer && event.name == name)
     };
+
     let ends = ends
         .into_iter()
         .filter_map(|(layer, name)| Some((layer, first(layer, name)?.at)));
@@ -368,6 +388,7 @@ mod tests {
             events: events.iter().map(event).collect(),
             ..OperationStatus::default()
         };
+
         Operation::new("op-1", OperationSpec::new(params).by("zhang"), status)
     }
 
@@ -392,6 +413,7 @@ mod tests {
             };
             ((&dc(dc_)).into(), stats)
         };
+
         Observations {
             last_home_report: None,
             transitions: timeline.iter().map(observed).collect(),
@@ -405,7 +427,7 @@ mod tests {
         report.units[0]
             .timeline
             .iter()
-            .map(|m| (m.after_ms, m.layer, m.name.as_str()))
+            .map(|milestone| (milestone.after_ms, milestone.layer, milestone.name.as_str()))
             .collect()
     }
 
@@ -420,6 +442,7 @@ mod tests {
             ("promoting (from a)", 2_700, 2),
             ("serving", 2_900, 2),
         ];
+
         let mut observed = observed(
             &[
                 (-900, "b", "following", Some(1)),
@@ -429,8 +452,10 @@ mod tests {
             &[("b", 2_910, 2_950), ("c", 2_920, 2_930)],
         );
         observed.last_home_report = Some(at(0));
+
         let report = report(&operation(&params, &events), observed, at(9_000));
         assert_eq!((report.started_at, report.ended_at), (at(0), at(2_900)));
+
         let expected = [
             (0.0, Control, "last report"),
             (2_600.0, Control, "detected"),
@@ -444,6 +469,7 @@ mod tests {
             (2_930.0, Application, "first success"),
             (2_950.0, Application, "first success"),
         ];
+
         assert_eq!(sequence(&report), expected);
         let unit_report = &report.units[0];
         let recovery: Vec<_> = unit_report
@@ -460,6 +486,7 @@ mod tests {
                 (Application, 2_930.0)
             ]
         );
+
         let requests = unit_report.requests.unwrap();
         assert_eq!(
             (requests.held, requests.failed, requests.gateways),
@@ -482,6 +509,7 @@ mod tests {
             ("promoting (from a)", 200, 2),
             ("serving", 300, 2),
         ];
+
         let observed = observed(
             &[(150, "a", "sealed", None), (290, "b", "primary", Some(2))],
             &[("b", 310, 312)],
@@ -506,10 +534,12 @@ mod tests {
             ("forced", 10, 1),
             ("promoting (from a)", 20, 2),
         ];
+
         let mut operation = operation(&params, &events);
         let verdicts =
             |operation: &Operation| report(operation, Observations::default(), at(9_000)).rules;
         assert!(verdicts(&operation).is_empty(), "no verdicts were recorded");
+
         let events = &mut operation.status.events;
         events[0].rules = vec![Rule::NothingLost.rejects("3 bytes may be missing")];
         events[1].rules = vec![Rule::NothingLost.rejects("5 bytes may be missing")];
@@ -517,6 +547,7 @@ mod tests {
             Rule::OneHome.allows("its lease has run out"),
             Rule::Capacity.not_evaluated("ordered"),
         ];
+
         let expected = [
             Rule::Flapping.not_evaluated("no decision required it"),
             Rule::Capacity.not_evaluated("ordered"),
@@ -538,6 +569,7 @@ mod tests {
             ("promoting (from a)", 20, 2),
             ("serving", 30, 2),
         ];
+
         let report = report(
             &operation(&params, &events),
             Observations::default(),

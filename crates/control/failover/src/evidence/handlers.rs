@@ -48,6 +48,7 @@ async fn list_evidence(State(app): State<App>) -> ApiResult<Json<EvidenceList>> 
             digest,
         });
     }
+
     items.sort_by_key(|item| std::cmp::Reverse(item.started_at));
     Ok(Json(EvidenceList {
         items,
@@ -83,10 +84,12 @@ async fn create_evidence(
             "only drill reports and reconciliations can be submitted; the server writes all others",
         ));
     }
+
     OperationId::new(&report.id).map_err(|error| ApiError::invalid(format!("id: {error}")))?;
     if report.format != FORMAT {
         return Err(ApiError::invalid(format!("format: must be {FORMAT}")));
     }
+
     let mut report = Report {
         requested_by,
         approved_by: Vec::new(),
@@ -94,10 +97,12 @@ async fn create_evidence(
         ..report
     };
     let mut archived = archive::list(&app).await?;
+
     for operation in &report.operations {
         let Some(envelope) = archived.remove(operation) else {
             continue;
         };
+
         let Report {
             rules,
             mut approved_by,
@@ -110,12 +115,14 @@ async fn create_evidence(
         approved_by.retain(|name| !report.approved_by.contains(name));
         report.approved_by.extend(approved_by);
     }
+
     if let Some(drill) = app.resources.get::<OperationSpec>(&report.id).await? {
         report.requested_by = drill.spec.requested_by;
         report
             .approved_by
             .extend(drill.status.approval.and_then(|approval| approval.by));
     }
+
     Ok((
         StatusCode::CREATED,
         Json(archive::append(&app, report).await?),

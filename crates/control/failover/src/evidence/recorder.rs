@@ -61,6 +61,7 @@ impl Recorder {
             .iter()
             .map(|entry| &entry.key[archive::PREFIX.len()..])
             .collect();
+
         for entry in app.store().list(&OperationSpec::key("")).await?.entries {
             if let Ok(operation) = resources::decode::<OperationSpec>(&entry)
                 && operation.status.state.is_finished()
@@ -70,6 +71,7 @@ impl Recorder {
                 recorder.queue.insert(id, (Instant::now(), None));
             }
         }
+
         recorder.scan(app);
         Ok(recorder)
     }
@@ -81,6 +83,7 @@ impl Recorder {
                 .entry(id.clone())
                 .or_insert_with(|| last_home_report(app, operation));
         }
+
         for id in cache
             .finished
             .iter()
@@ -90,6 +93,7 @@ impl Recorder {
                 .entry(id.clone())
                 .or_insert((Instant::now(), self.active.remove(id).flatten()));
         }
+
         self.active
             .retain(|id, _| cache.operations.contains_key(id));
         self.recorded.retain(|id| cache.finished.contains(id));
@@ -100,6 +104,7 @@ impl Recorder {
             if queued.elapsed() < SETTLE_DELAY {
                 continue;
             }
+
             if let Err(ApiError(problem)) = record(app, &id, last_report).await
                 && problem.code != Code::AlreadyExists
             {
@@ -108,6 +113,7 @@ impl Recorder {
                     continue;
                 }
             }
+
             self.queue.remove(&id);
             self.recorded.insert(id);
         }
@@ -126,6 +132,7 @@ async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> 
     let Some(operation) = app.resources.get::<OperationSpec>(id.as_str()).await? else {
         return Ok(());
     };
+
     if !operation.status.state.is_finished()
         || !app
             .extension::<Workflows>()
@@ -133,6 +140,7 @@ async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> 
     {
         return Ok(());
     }
+
     let mut facts = compose::Observations::default();
     if let Some(id) = operation.spec.unit() {
         let epoch = operation.status.events.last().map(|event| event.epoch);
@@ -142,6 +150,7 @@ async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> 
             .filter(|unit| Some(unit.status.epoch) == epoch)
             .map(|unit| unit.status.home);
         facts.last_home_report = last_report.or_else(|| last_home_report(app, &operation));
+
         let observed = app.observed();
         facts.transitions = observed.transitions.of(&id);
         for (host, gateway) in &observed.gateways {
@@ -155,6 +164,7 @@ async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> 
                 .extend(stats.map(|stats| (host.clone(), stats.clone())));
         }
     }
+
     archive::append(app, compose::report(&operation, facts, Timestamp::now())).await?;
     tracing::info!(operation = %id, "evidence written");
     Ok(())
@@ -164,6 +174,7 @@ fn former_home(operation: &Operation) -> Option<DcId> {
     if let Some(Failover { from, .. }) = operation.spec.parse() {
         return Some(from);
     }
+
     let mut events = operation.status.events.iter();
     DcId::new(events.find_map(|event| {
         event

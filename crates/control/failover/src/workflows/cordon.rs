@@ -47,6 +47,7 @@ impl Workflow for CordonWorkflow {
         {
             return Ok(Progress::Done);
         }
+
         set_phase(ctx, &params.host, HostPhase::Cordoned).await
     }
 }
@@ -88,11 +89,13 @@ pub(super) async fn require_idle(ctx: &Context, host: &HostId) -> ApiResult<Host
             .parse()
             .is_some_and(|drain: DrainHost| drain.host == *host)
     };
+
     if let Some(name) = ctx.active.iter().find(is_drain).map(Operation::name) {
         return Err(rejected(format!(
             "{host} is being drained; wait, or run `dujiang operation cancel {name}`"
         )));
     }
+
     ctx.app.require::<HostSpec>(host.as_str()).await
 }
 

@@ -27,6 +27,7 @@ impl Workflow for DrainWorkflow {
     async fn admit(ctx: &mut Context, _: &Caller, params: &Drain) -> ApiResult<Admission> {
         let dc = params.dc.as_str();
         ctx.app.require::<DataCenterSpec>(dc).await?;
+
         let all = ctx.app.resources.list::<DataCenterSpec>().await?;
         if all
             .iter()
@@ -36,6 +37,7 @@ impl Workflow for DrainWorkflow {
                 "{dc} is the last data center that accepts clients; undrain another first"
             )));
         }
+
         Ok(Admission::new(format!("drain {dc}")))
     }
 
@@ -93,18 +95,22 @@ async fn set_drained(
         drained: Vec::new(),
         changed: false,
     };
+
     for mut data_center in ctx.app.resources.list::<DataCenterSpec>().await? {
         // A repeated drain keeps the original requester.
         if data_center.name() == dc.as_str() && data_center.status.drained.is_some() != drain {
-            let (requested_by, at) = (operation.spec.requested_by.clone(), Timestamp::now());
+            let requested_by = operation.spec.requested_by.clone();
+            let at = Timestamp::now();
             data_center.status.drained = drain.then_some(Drained { requested_by, at });
             ctx.txn.save(&data_center)?;
             result.changed = true;
         }
+
         if data_center.status.drained.is_some() {
             result.drained.extend(DcId::new(data_center.name()));
         }
     }
+
     operation.status.result = Some(json!(result));
     Ok(Progress::Done)
 }

@@ -52,9 +52,11 @@ impl Workflow for DrainHostWorkflow {
         _: &Caller,
         DrainHost { host }: &DrainHost,
     ) -> ApiResult<Admission> {
-        let (dc, cache) = (require_idle(ctx, host).await?.spec.dc, ctx.app.cache());
+        let dc = require_idle(ctx, host).await?.spec.dc;
+        let cache = ctx.app.cache();
         let mut scheduler = cached_scheduler(&ctx.app, &cache);
         scheduler.exclude(host);
+
         let units: Vec<&Unit> = cache
             .units
             .values()
@@ -67,6 +69,7 @@ impl Workflow for DrainHostWorkflow {
                     rejected(format!("{} cannot leave {host}: {reason}", unit.name()))
                 })?;
         }
+
         let approval = ctx
             .app
             .policies
@@ -103,6 +106,7 @@ impl Workflow for DrainHostWorkflow {
                 if Timestamp::now() < since + SignedDuration::from_secs(ttl_s.unwrap_or(0).into()) {
                     return Ok(Progress::Waiting);
                 }
+
                 operation.status.log(
                     "drained",
                     format!("{host} holds no replica"),
@@ -139,9 +143,10 @@ fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), String> {
         (Durability::Asynchronous, _) => !others.is_empty(),
         (Durability::Synchronous, FailureDomain::DataCenter) => others.len() > 1,
         (Durability::Synchronous, FailureDomain::Region) => {
-            others.iter().any(|it| it.region != others[0].region)
+            others.iter().any(|other| other.region != others[0].region)
         }
     };
+
     let reason = "its other replicas could not acknowledge commits; first add a replica in another data center";
     if suffices || unit.status.phase == Phase::Initializing {
         Ok(())
@@ -161,10 +166,9 @@ async fn evacuate(
             "the drain makes no progress; see the operation's events",
         ));
     }
-    let (dc, cache) = (
-        ctx.app.require::<HostSpec>(host.as_str()).await?.spec.dc,
-        ctx.app.cache(),
-    );
+
+    let dc = ctx.app.require::<HostSpec>(host.as_str()).await?.spec.dc;
+    let cache = ctx.app.cache();
     let current = operation
         .status
         .result
@@ -173,12 +177,14 @@ async fn evacuate(
     let current = current.and_then(|id: UnitId| cache.units.get_key_value(&id));
     let current =
         current.filter(|(_, unit)| is_on(unit, host) || !is_replaced(&ctx.app, unit, &dc));
+
     let Some((id, unit)) =
         current.or_else(|| cache.units.iter().find(|(_, unit)| is_on(unit, host)))
     else {
         operation.status.result = None;
         return Ok(Progress::Done);
     };
+
     operation.status.result = Some(json!({"unit": id}));
     let is_busy = cache
         .operations
@@ -197,6 +203,7 @@ async fn evacuate(
                     "{id} is being created on {host}; start the host, or delete the unit"
                 )));
             }
+
             unit.status.placement.remove(&dc);
             ctx.txn.save(&unit)?;
             ("released", format!("{id} has left {host}"))
@@ -229,6 +236,7 @@ async fn evacuate(
             )
         }
     };
+
     if operation
         .status
         .events
@@ -237,6 +245,7 @@ async fn evacuate(
     {
         operation.status.log(event, reason, Timestamp::now());
     }
+
     Ok(Progress::Waiting)
 }
 
@@ -252,12 +261,14 @@ fn is_replaced(app: &App, unit: &Unit, dc: &DcId) -> bool {
             } | ReplicaState::Primary { .. }
         )
     });
+
     is_running || !unit.spec.replicas.contains(dc) || unit.status.phase == Phase::Initializing
 }
 
 /// A data center to which the unit may move now, preferably in the same region, or the rule that prevents it.
 fn move_target(app: &App, unit: &Unit) -> Result<DcId, String> {
-    let (observed, status) = (ObservedState::of(app, unit), &unit.status);
+    let observed = ObservedState::of(app, unit);
+    let status = &unit.status;
     let region = |dc: &DcId| status.placement.get(dc).map(|placement| &placement.region);
     let mut targets: Vec<&DcId> = unit
         .spec
@@ -266,6 +277,7 @@ fn move_target(app: &App, unit: &Unit) -> Result<DcId, String> {
         .filter(|dc| **dc != status.home)
         .collect();
     targets.sort_by_key(|dc| region(dc) != region(&status.home));
+
     let mut reasons = Vec::new();
     for to in targets {
         match move_rejection(&observed.view(unit, None), to) {
@@ -273,5 +285,6 @@ fn move_target(app: &App, unit: &Unit) -> Result<DcId, String> {
             Some(rejection) => reasons.push(format!("{to} fails the rule {}", rejection.rule)),
         }
     }
+
     Err(reasons.join("; "))
 }

@@ -36,6 +36,7 @@ impl Workflow for DrillWorkflow {
             ("seconds", params.seconds, 0, SECONDS_MAX),
             ("rate", params.rate, 1, RATE_MAX),
         ];
+
         for (field, value, min, max) in limits {
             if !(min..=max).contains(&value) {
                 return Err(ApiError::invalid(format!(
@@ -43,6 +44,7 @@ impl Workflow for DrillWorkflow {
                 )));
             }
         }
+
         match (params.kind, params.moves) {
             (DrillTarget::Unit, _) => drop(ctx.app.require::<UnitSpec>(&params.object).await?),
             (DrillTarget::DataCenter, None) => {
@@ -52,6 +54,7 @@ impl Workflow for DrillWorkflow {
                 return Err(ApiError::invalid("params.moves: only units can be moved"));
             }
         }
+
         // Concurrent drills would measure each other's faults.
         let mut drills = ctx.active.iter().filter(|other| other.spec.is::<Drill>());
         if let Some(other) = drills.find(|other| other.status.state != OperationState::Awaiting) {
@@ -60,6 +63,7 @@ impl Workflow for DrillWorkflow {
                 other.name()
             )));
         }
+
         let access = ctx.app.policies.spec();
         let needs_approval = if params.moves.is_some() {
             access.approve_moves

@@ -50,6 +50,7 @@ impl Workflow for ForcePromoteWorkflow {
         if step == CutoverStep::Cutover {
             return Ok(Progress::Waiting);
         }
+
         let mut unit = ctx.lock_unit(&params.unit).await?;
         let risk = assess(&ctx.app, &unit, params)?;
         if let Some(id) = &unit.status.operation
@@ -63,6 +64,7 @@ impl Workflow for ForcePromoteWorkflow {
             blocked.status.set_state(OperationState::Failed);
             ctx.txn.save(&blocked)?;
         }
+
         let reason = format!("{} will be promoted without proof", params.to);
         operation
             .status
@@ -74,6 +76,7 @@ impl Workflow for ForcePromoteWorkflow {
             OperationId::new(operation.name()).map_err(rejected)?,
         );
         ctx.txn.save(&unit)?;
+
         Ok(Progress::Done)
     }
 }
@@ -96,6 +99,7 @@ fn assess(
             .as_ref()
             .and_then(|restored| restored.lag.get(id)?.get(to).copied());
     }
+
     let Some(ReplicationLag {
         bytes,
         lag_ms,
@@ -107,6 +111,7 @@ fn assess(
             loss,
         ));
     };
+
     let transactions = transactions
         .map(|count| format!(", {count} transactions"))
         .unwrap_or_default();
@@ -115,5 +120,6 @@ fn assess(
          commits in the {} ms after the primary's last report; {reason}",
         loss.unreported_ms
     );
+
     Ok(waiver(summary, loss))
 }

@@ -33,6 +33,7 @@ impl Workflow for MoveWorkflow {
         {
             return Err(rejected(rejection));
         }
+
         let preapproved =
             caller.has_certificate() && ctx.active.iter().any(|other| is_move_drill(other, id));
         let needs_approval = ctx.app.policies.spec().approve_moves && !preapproved;
@@ -49,20 +50,24 @@ impl Workflow for MoveWorkflow {
         if step == CutoverStep::Cutover {
             return Ok(Progress::Waiting);
         }
+
         // Decide on a copy of the controller's state and commit by revision check, so that a failover never waits for this.
         let mut unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
         if unit.status.phase != Phase::Serving {
             return Ok(Progress::Waiting);
         }
+
         let mut state = ctx.app.unit(&params.unit).controller_state();
         let decision = decide(
             &ObservedState::of(&ctx.app, &unit).view(&unit, Some(operation)),
             &mut state,
         );
+
         // Any other transition takes precedence and is left to the controller.
         let Decision::Change(change) = decision else {
             return Ok(Progress::Waiting);
         };
+
         let Some(effect) = change
             .operations
             .iter()
@@ -70,11 +75,13 @@ impl Workflow for MoveWorkflow {
         else {
             return Ok(Progress::Waiting);
         };
+
         effect.apply(&mut operation.status);
         if unit.status != change.status {
             unit.status = change.status;
             ctx.txn.save(&unit)?;
         }
+
         Ok(Progress::Done)
     }
 }

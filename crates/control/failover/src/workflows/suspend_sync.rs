@@ -37,6 +37,7 @@ impl Workflow for SuspendSyncWorkflow {
             SuspendSync::TYPE,
             &[Failover::TYPE, ForcePromote::TYPE],
         )?;
+
         assess(&ctx.app, &unit)
     }
 
@@ -56,6 +57,7 @@ impl Workflow for SuspendSyncWorkflow {
             &risk,
         ));
         ctx.txn.save(&unit)?;
+
         Ok(Progress::Done)
     }
 }

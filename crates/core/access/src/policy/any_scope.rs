@@ -26,6 +26,7 @@ fn without_object(policy: &Policy) -> Result<Policy, PolicyError> {
             conditions.push(json!({"kind": "when", "body": unknown()}));
         }
     }
+
     Policy::from_json(Some(policy.id().clone()), parts)
         .map_err(|error| PolicyError::without_position(&error))
 }

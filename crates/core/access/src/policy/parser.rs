@@ -39,6 +39,7 @@ fn format_error(text: &str, error: DetailedError) -> String {
         .first()
         .map(|label| position(text, label.loc.start));
     let help = help.map(|help| format!(" ({help})"));
+
     format!(
         "{}{message}{}",
         at.unwrap_or_default(),
@@ -49,7 +50,13 @@ fn format_error(text: &str, error: DetailedError) -> String {
 fn position(text: &str, byte: usize) -> String {
     let before = text.get(..byte).unwrap_or(text);
     let line = before.matches('\n').count() + 1;
-    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    let column = before
+        .chars()
+        .rev()
+        .take_while(|character| *character != '\n')
+        .count()
+        + 1;
+
     format!("line {line}, column {column}: ")
 }
 
@@ -64,6 +71,7 @@ pub(super) fn parse(text: &str, name: fn(usize, &str) -> String) -> Result<Polic
         let reason = "templates (?principal, ?resource) are not supported; name the entity";
         return Err(PolicyError(position(text, at) + reason));
     }
+
     let named = parsed.policies().enumerate().map(|(n, policy)| {
         let id = name(n + 1, policy.annotation("id").unwrap_or_default());
         policy.new_id(PolicyId::new(id))
@@ -74,6 +82,7 @@ pub(super) fn parse(text: &str, name: fn(usize, &str) -> String) -> Result<Polic
     if validation.validation_passed() {
         return Ok(named);
     }
+
     Err(PolicyError::new(
         text,
         validation.validation_errors().map(DetailedError::from),

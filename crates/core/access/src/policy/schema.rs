@@ -102,6 +102,7 @@ pub(super) fn object(object: &Object) -> Result<Entity, String> {
         tenant,
         owner: _,
     } = object;
+
     let text = |text: &str| RestrictedExpression::new_string(text.to_owned());
     let data_centers = data_centers.iter().map(|dc| text(dc.as_str()));
     let mut attributes = HashMap::from([
@@ -119,6 +120,7 @@ pub(super) fn object(object: &Object) -> Result<Entity, String> {
             .iter()
             .map(|tenant| ("tenant".to_owned(), text(tenant))),
     );
+
     let uid = OBJECT.uid(&format!("{kind}/{name}"));
     Entity::new(uid, attributes, [].into()).map_err(|error| error.to_string())
 }
@@ -134,6 +136,7 @@ pub(super) fn unknown_object(kind: Option<(&str, AccessClass)>) -> Result<Entity
             RestrictedExpression::new_string(value.to_owned()),
         )
     });
+
     Entity::new(OBJECT.uid(""), attributes.collect(), [].into()).map_err(|error| error.to_string())
 }
 
@@ -146,7 +149,8 @@ pub(super) struct RequestContext {
 
 impl RequestContext {
     pub(super) fn new(user: Entity, object: Entity) -> Result<Self, String> {
-        let (uid, object_uid) = (user.uid(), object.uid());
+        let uid = user.uid();
+        let object_uid = object.uid();
         let entities =
             Entities::from_entities([user, object], None).map_err(|error| error.to_string())?;
         Ok(Self {
@@ -162,11 +166,9 @@ impl RequestContext {
         policies: &PolicySet,
         action: Action,
     ) -> Result<Response, String> {
-        let (user, action, object) = (
-            self.user.clone(),
-            ACTION.uid(action.as_str()),
-            self.object.clone(),
-        );
+        let user = self.user.clone();
+        let action = ACTION.uid(action.as_str());
+        let object = self.object.clone();
         let request = Request::new(user, action, object, Context::empty(), None);
         let request = request.map_err(|error| error.to_string())?;
         Ok(Authorizer::new().is_authorized(&request, policies, &self.entities))

@@ -121,6 +121,7 @@ fn built_in_policies_match_matrix() {
                     policies.authorize("li", &grants, action, &object),
                     policies.authorize_any_scope("li", &grants, action, kind, class_of(kind)),
                 ];
+
                 let expected = table(role, action, kind);
                 assert_eq!(
                     decisions.map(|decision| decision.is_ok()),
@@ -167,6 +168,7 @@ fn machine_actions_cannot_be_granted() {
         Action::AgentsReport,
         Action::GatewaysReport,
     ];
+
     assert_eq!(denied, machines);
     assert!(
         policies
@@ -188,11 +190,13 @@ fn roles_are_additive() {
         decision.map_err(|denial| denial.to_string())
     };
     assert_eq!(decide(&grants(["operator", "approver"])), Ok(()));
+
     let denied = decide(&grants(["operator", "approver@chengdu-1"]));
     assert_eq!(
         denied,
         Err("operations.approve is not permitted for operator, approver@chengdu-1".to_owned())
     );
+
     let denied = decide(&[].into());
     assert_eq!(
         denied,
@@ -221,10 +225,12 @@ fn scoped_grant_covers_only_its_data_center() {
                 .is_ok(),
             "reads ignore the scope"
         );
+
         policies
             .authorize("li", grants, Action::OperationsCreate, object)
             .is_ok()
     };
+
     let one = grants(["operator@chengdu-1"]);
     assert!(may(&one, &unit(["chengdu-1"])));
     assert!(!may(&one, &unit(["guiyang-1"])));
@@ -236,9 +242,11 @@ fn scoped_grant_covers_only_its_data_center() {
         !may(&one, &unit([])),
         "a global object needs a global grant"
     );
+
     let two = grants(["operator@chengdu-1", "operator@guiyang-1"]);
     assert!(may(&two, &unit(["chengdu-1", "guiyang-1"])));
     assert!(!may(&two, &unit(["chengdu-1", "guiyang-1", "kunming-1"])));
+
     // Scopes of different roles do not combine.
     let mixed = grants(["operator@chengdu-1", "approver@guiyang-1"]);
     assert!(!may(&mixed, &unit(["chengdu-1", "guiyang-1"])));
@@ -252,6 +260,7 @@ fn scoped_grant_covers_only_its_data_center() {
 fn tenant_roles_apply_only_within_their_scope() {
     use AccessClass::{Catalog, Platform, TenantAccount, TenantPolicy, TenantWorkload};
     use Action::{AuditRead, MachinesExec, ResourcesRead, ResourcesWrite};
+
     let policies = Policies::built_in();
     for (grant, action, class, owner, expected) in [
         (
@@ -418,6 +427,7 @@ fn any_scope_never_denies_a_permitted_request() {
         "resource) unless { principal in Role::\"operator\" };",
         "resource) when { principal in Role::\"operator\" && !(principal in Role::\"approver\") };",
     ];
+
     let objects = [
         unit([]),
         unit(["chengdu-1"]),
@@ -430,6 +440,7 @@ fn any_scope_never_denies_a_permitted_request() {
         grants(["operator"]),
         grants(["operator@chengdu-1", "approver@guiyang-1"]),
     ];
+
     let mut permitted = 0;
     for condition in conditions {
         let permit = format!("permit (principal, action == Action::\"users.write\", {condition}");
@@ -467,6 +478,7 @@ fn any_scope_never_denies_a_permitted_request() {
             }
         }
     }
+
     assert!(permitted > 30, "only {permitted} were permitted");
 }
 
@@ -487,6 +499,7 @@ fn any_scope_applies_unconditional_forbid() {
             )
             .is_err()
     );
+
     let custom = r#"forbid (principal, action, resource) when { resource.kind == "datacenters" };"#;
     let policies = Policies::with_custom(custom).unwrap();
     let denial = policies
@@ -542,10 +555,12 @@ fn errors_have_line_and_column() {
             "line 2, column 1: ",
         ),
     ];
+
     for (custom, expected) in cases {
         let reason = Policies::with_custom(custom).unwrap_err().to_string();
         assert!(reason.starts_with(expected), "{reason}");
     }
+
     assert!(Policies::with_custom("").is_ok() && Policies::with_custom("// none yet").is_ok());
 }
 
@@ -562,12 +577,14 @@ fn deep_policies_do_not_overflow_stack() {
             "forbid (principal, action, resource) when {{ {condition} }};"
         ))
     };
+
     let chained = |length| {
         let condition = "resource.name == \"x\" || ".repeat(length);
         Policies::with_custom(&format!(
             "forbid (principal, action, resource) when {{ {condition} false }};"
         ))
     };
+
     for policies in [nested(30), chained(90)] {
         let policies = policies.unwrap();
         assert_eq!(
@@ -590,6 +607,7 @@ fn deep_policies_do_not_overflow_stack() {
             Ok(())
         );
     }
+
     for policies in [nested(10_000), chained(10_000)] {
         assert!(policies.unwrap_err().to_string().contains("depth"));
     }
@@ -611,6 +629,7 @@ fn evaluation_error_denies() {
                 &of_kind("datacenters"),
             )
             .unwrap_err();
+
         assert!(denial.to_string().contains("overflow"), "{denial}");
         assert_eq!(
             policies.authorize("li", &operator, Action::StoreCompact, &Object::default()),
@@ -632,6 +651,7 @@ fn fail_closed_permits_only_self_service() {
         Action::SecondFactorsChange,
     ];
     assert_eq!(policies.allowed_actions("li", &all_roles), self_service);
+
     for action in Action::ALL.iter().copied() {
         let decision = policies.authorize("li", &all_roles, action, &Object::default());
         let reason = format!("{action} is denied: line 7 cannot be read");
@@ -658,6 +678,7 @@ fn requests_conform_to_schema() {
         ..unit(["chengdu-1"])
     };
     let all_roles = Role::ALL.into();
+
     for object in [full, Object::default()] {
         let user = schema::user("li", &all_roles, &all_roles);
         let object = schema::object(&object).unwrap();
@@ -675,5 +696,6 @@ fn requests_conform_to_schema() {
             .unwrap();
         }
     }
+
     assert_eq!(schema::SCHEMA.actions().count(), Action::ALL.len());
 }

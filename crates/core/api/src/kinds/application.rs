@@ -83,13 +83,15 @@ impl Kind for ApplicationSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let (name, spec) = (new.name(), &new.spec);
+        let name = new.name();
+        let spec = &new.spec;
         if RESERVED_NAMES.split(' ').any(|reserved| reserved == name) {
             errors.add(
                 "metadata.name",
                 format!("`{name}` is a reserved name; use for example `my-{name}`"),
             );
         }
+
         if let Some(prefix) = RESERVED_PREFIXES
             .iter()
             .find(|prefix| name.starts_with(**prefix))
@@ -99,6 +101,7 @@ impl Kind for ApplicationSpec {
                 format!("the prefix `{prefix}` is reserved for the platform's processes"),
             );
         }
+
         let is_taken = others
             .get::<UnitSpec>(name)
             .is_some_and(|unit| unit.spec.application.as_str() != name);
@@ -140,6 +143,7 @@ impl Kind for ApplicationSpec {
         if let Some(dns) = &spec.dns {
             validate_dns(dns, others, errors);
         }
+
         if !Slo::THRESHOLDS_MS.contains(&spec.slo.threshold_ms) {
             let message = format!(
                 "{} is not a histogram bucket; use one of {}",
@@ -148,6 +152,7 @@ impl Kind for ApplicationSpec {
             );
             errors.add("spec.slo.threshold_ms", message);
         }
+
         errors.require(
             !spec.data_centers.is_empty(),
             "spec.data_centers",
@@ -160,6 +165,7 @@ impl Kind for ApplicationSpec {
             1024..=u64::from(u16::MAX - 2 * INSTANCES_MAX - 1),
         );
         validate_ports(spec, others, errors);
+
         for unit in others
             .list::<UnitSpec>()
             .iter()
@@ -189,13 +195,15 @@ impl Kind for ApplicationSpec {
 
 /// Instances share each host's address with its gateway, its databases and the instances of other applications.
 fn validate_ports(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut FieldErrors) {
-    let (field, ports) = ("spec.port", spec.ports());
+    let field = "spec.port";
+    let ports = spec.ports();
     errors.check(
         field,
         ports
             .clone()
             .try_for_each(|port| HostSpec::check_port(port, 0)),
     );
+
     let mut overlap = |name: &str| {
         errors.add(
             field,
@@ -205,18 +213,21 @@ fn validate_ports(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut Fie
             ),
         );
     };
+
     for other in others.list::<ApplicationSpec>() {
         let overlaps = ports.start < other.spec.ports().end && other.spec.port < ports.end;
         if overlaps && !other.spec.data_centers.is_disjoint(&spec.data_centers) {
             overlap(other.name());
         }
     }
+
     for unit in others.list::<UnitSpec>() {
         let overlaps = unit.spec.port.is_some_and(|port| ports.contains(&port));
         if overlaps && !unit.spec.replicas.is_disjoint(&spec.data_centers) {
             overlap(unit.name());
         }
     }
+
     for dc in spec
         .data_centers
         .iter()
@@ -234,6 +245,7 @@ fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         "spec.command",
         "must not be empty",
     );
+
     let mut words = spec
         .args
         .iter()
@@ -245,6 +257,7 @@ fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         "spec",
         "command, args and env must not contain NUL",
     );
+
     for name in spec.env.keys() {
         let field = format!("spec.env.{name}");
         errors.require(
@@ -280,6 +293,7 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
             "does not apply to an application on the SDK",
         );
     }
+
     for path in spec.files.keys() {
         let is_inside =
             !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."));
@@ -289,6 +303,7 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
             format!("{path:?} is not a relative path without `.` and `..`"),
         );
     }
+
     let is_path =
         |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
     for (field, path) in [("spec.probe", &spec.probe), ("spec.metrics", &spec.metrics)] {
@@ -298,6 +313,7 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
             "must be a URL path, such as /health",
         );
     }
+
     errors.length("spec.services", spec.services.len(), 0..=ROUTES_MAX);
     errors.length("spec.jobs", spec.jobs.len(), 0..=ROUTES_MAX);
     for (index, job) in spec.jobs.iter().enumerate().take(ROUTES_MAX) {
@@ -314,6 +330,7 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
             job.next_after(Timestamp::UNIX_EPOCH).map(drop),
         );
     }
+
     errors.require(
         serde_json::json!(spec.template()).to_string().len() <= TEMPLATE_BYTES_MAX,
         "spec",
@@ -333,6 +350,7 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
     ] {
         errors.range(field, value.map_or(min, u64::from), min..=1 << 20);
     }
+
     if let Some(autoscale) = spec.autoscale {
         errors.range(
             "spec.autoscale.min",
@@ -344,6 +362,7 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
             autoscale.max,
             1..=INSTANCES_MAX.into(),
         );
+
         let lowest = autoscale
             .cpu_millis
             .into_iter()
@@ -355,6 +374,7 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
             "needs a positive cpu_millis or requests_per_second",
         );
     }
+
     let Some(image) = &spec.image else { return };
     let is_reference = !image.is_empty() && image.bytes().all(|byte| byte.is_ascii_graphic());
     errors.require(
@@ -362,6 +382,7 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
         "spec.image",
         "must be an image reference, such as registry.example/shop:1.2",
     );
+
     for dc in spec
         .data_centers
         .iter()
@@ -376,7 +397,8 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
 }
 
 fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &mut FieldErrors) {
-    let (field, hostnames) = ("spec.hostnames", &application.spec.hostnames);
+    let field = "spec.hostnames";
+    let hostnames = &application.spec.hostnames;
     errors.length(field, hostnames.len(), 0..=8);
     for hostname in hostnames.iter().filter(|name| *name != ANY_HOST).take(8) {
         errors.check(field, check_hostname(hostname, application.name(), others));
@@ -445,6 +467,7 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
             limits.idle_timeout_s.unwrap_or(1),
             1..=86_400,
         );
+
         if !prefix.starts_with('/') {
             errors.add(&field("prefix"), format!("{prefix:?} must start with '/'"));
         } else if let Some(earlier) = routes[..index]
@@ -457,6 +480,7 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
             );
             errors.add(&field("prefix"), message);
         }
+
         if *aliases {
             let is_numeric = matches!(
                 key,
@@ -471,12 +495,14 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
                             form: KeyForm::Hash,
                         }
             };
+
             errors.require(
                 is_numeric && routes.iter().any(is_lookup),
                 &field("aliases"),
                 format!("requires a numeric key in the path, and a route {ALIASES_PATH} with a hashed key"),
             );
         }
+
         if let KeySource::Header { name, .. } = key
             && (name.is_empty()
                 || !name
@@ -488,6 +514,7 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
                 format!("{name:?} is not a header name of a-z, 0-9 and '-'"),
             );
         }
+
         if let KeySource::Header { form, .. } | KeySource::Segment { form } = key
             && let KeyForm::Numeric { length, .. } = form
         {
@@ -511,6 +538,7 @@ fn validate_dns(dns: &DnsSpec, others: &ResourceSet, errors: &mut FieldErrors) {
             ),
         );
     }
+
     let data_centers = others.list::<DataCenterSpec>();
     let regions: Vec<&str> = data_centers
         .iter()
@@ -527,7 +555,9 @@ fn validate_dns(dns: &DnsSpec, others: &ResourceSet, errors: &mut FieldErrors) {
             format!("region {region} has no data center{hint}"),
         );
     }
-    let (field, port) = ("spec.dns.port", dns.port);
+
+    let field = "spec.dns.port";
+    let port = dns.port;
     errors.check(field, HostSpec::check_port(port, 0));
     if let Some(dc) = data_centers.iter().find(|dc| dc.spec.gateway.port == port) {
         errors.add(
@@ -535,6 +565,7 @@ fn validate_dns(dns: &DnsSpec, others: &ResourceSet, errors: &mut FieldErrors) {
             format!("{port} is used by the gateway of {}", dc.name()),
         );
     }
+
     if let Some(unit) = others
         .list::<UnitSpec>()
         .iter()

@@ -53,6 +53,7 @@ impl Kind for DataCenterSpec {
             logs.as_mut().map(|logs| &mut logs.loki),
             traces.as_mut().map(|traces| &mut traces.otlp),
         ];
+
         for url in base_urls.into_iter().flatten() {
             url.truncate(url.trim_end_matches('/').len());
         }
@@ -64,7 +65,8 @@ impl Kind for DataCenterSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let (network, port) = (new.spec.network, new.spec.gateway.port);
+        let network = new.spec.network;
+        let port = new.spec.gateway.port;
         validate_gateway(&new.spec.gateway, errors);
         validate_telemetry(&new.spec.telemetry, errors);
         for other in others
@@ -81,6 +83,7 @@ impl Kind for DataCenterSpec {
                 ),
             );
         }
+
         let is_this = |dc: &DcId| dc.as_str() == new.name();
         let mut users = Vec::new();
         for unit in others
@@ -92,6 +95,7 @@ impl Kind for DataCenterSpec {
             errors.require(unit.spec.port != Some(port), "spec.gateway.port", message);
             users.push(unit.key());
         }
+
         for application in others.list::<ApplicationSpec>() {
             let message = format!("{port} is the DNS port of {}", application.name());
             errors.require(
@@ -99,6 +103,7 @@ impl Kind for DataCenterSpec {
                 "spec.gateway.port",
                 message,
             );
+
             let message = format!("{port} is used by an instance of {}", application.name());
             let is_local = application.spec.data_centers.iter().any(is_this);
             errors.require(
@@ -115,6 +120,7 @@ impl Kind for DataCenterSpec {
                     .then(|| application.key()),
             );
         }
+
         users.extend(
             others
                 .list::<HostSpec>()
@@ -122,9 +128,11 @@ impl Kind for DataCenterSpec {
                 .filter(|host| is_this(&host.spec.dc))
                 .map(Host::key),
         );
+
         let Some(DataCenter { spec: old, .. }) = old.filter(|_| !users.is_empty()) else {
             return;
         };
+
         let in_use = |value: &dyn Display| {
             format!(
                 "cannot change from {value} while in use by {}",
@@ -154,6 +162,7 @@ fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
         gateway.threads,
         1..=GATEWAY_THREADS_MAX,
     );
+
     let field = "spec.gateway.certificates";
     for file in gateway
         .certificates
@@ -162,6 +171,7 @@ fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
     {
         errors.add(field, format!("{file:?} must be an absolute path"));
     }
+
     if gateway.plain_http && !gateway.certificates.is_empty() {
         errors.add(field, "conflicts with plain_http; remove one of them");
     }
@@ -175,6 +185,7 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
         alerts,
         mail,
     } = telemetry;
+
     for (field, url) in [
         (
             "metrics.remote_write",
@@ -199,6 +210,7 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
             url.map_or(Ok(()), check_url),
         );
     }
+
     for (severity, receiver) in alerts {
         let result = match receiver
             .strip_prefix("mailto:")
@@ -219,6 +231,7 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
         };
         errors.check(&format!("spec.telemetry.alerts.{severity}"), result);
     }
+
     if let Some(mail) = mail {
         if mail
             .server
@@ -235,8 +248,10 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
 }
 
 fn check_email(text: &str) -> Result<(), String> {
-    let is_part =
-        |part: &str| !part.is_empty() && !part.contains(|c: char| c.is_whitespace() || c == '@');
+    let is_part = |part: &str| {
+        !part.is_empty()
+            && !part.contains(|character: char| character.is_whitespace() || character == '@')
+    };
     match text.split_once('@') {
         Some((name, host)) if is_part(name) && is_part(host) => Ok(()),
         _ => Err(format!("{text:?} is not an email address")),

@@ -42,6 +42,7 @@ impl Kind for HostSpec {
             capacity.databases,
             0..=DATABASES_MAX,
         );
+
         if let Some(network) = others
             .get::<DataCenterSpec>(dc.as_str())
             .map(|dc| dc.spec.network)
@@ -49,6 +50,7 @@ impl Kind for HostSpec {
             let message = format!("{address} is not in {network}, the network of {dc}");
             errors.require(network.contains(*address), "spec.address", message);
         }
+
         for other in others.list::<Self>() {
             let name = other.name();
             errors.require(
@@ -56,6 +58,7 @@ impl Kind for HostSpec {
                 "spec.address",
                 format!("is used by {name}"),
             );
+
             if *control && other.spec.control && other.spec.dc == *dc {
                 errors.add(
                     "spec.control",
@@ -63,9 +66,11 @@ impl Kind for HostSpec {
                 );
             }
         }
+
         let Some(Host { spec: old, .. }) = old else {
             return;
         };
+
         for (field, is_unchanged) in [
             ("spec.dc", old.dc == *dc),
             ("spec.address", old.address == *address),
@@ -84,10 +89,12 @@ impl Kind for HostSpec {
     }
 
     fn check_deletion(host: &Host) -> Result<(), String> {
-        let (name, status) = (host.name(), &host.status);
+        let name = host.name();
+        let status = &host.status;
         if status.joined_at.is_none() || status.phase == HostPhase::Drained {
             return Ok(());
         }
+
         Err(format!(
             "{name} is {}; run `dujiang host drain {name}` first",
             status.phase

@@ -21,6 +21,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::publication::ApiSpec>();
     registry.register::<crate::publication::SubscriptionSpec>();
     registry.register::<crate::operation::OperationSpec>();
+
     registry
 }
 
@@ -46,11 +47,14 @@ mod tests {
             }
         };
         if name == "unit-2" {
-            (spec["slots"], spec["port"]) = (json!(["100-199"]), json!(5402));
+            spec["slots"] = json!(["100-199"]);
+            spec["port"] = json!(5402);
         }
+
         spec.as_object_mut()
             .unwrap()
             .extend(changes.as_object().unwrap().clone());
+
         let input = json!({"kind": kind, "metadata": {"name": name}, "spec": spec});
         let errors = registry().apply(set, &input, Timestamp::UNIX_EPOCH).err();
         errors.iter().flatten().map(ToString::to_string).collect()
@@ -68,6 +72,7 @@ mod tests {
         ] {
             assert_eq!(apply(&mut set, kind, name, &changes), [""; 0]);
         }
+
         set
     }
 
@@ -78,6 +83,7 @@ mod tests {
             let (changes, expected) = case.as_array().unwrap().split_first().unwrap();
             let errors = apply(&mut set.clone(), kind, name, changes);
             assert_eq!(errors.len(), expected.len(), "{changes}: {errors:?}");
+
             for (error, prefix) in errors.iter().zip(expected) {
                 assert!(
                     error.starts_with(prefix.as_str().unwrap()),
@@ -161,6 +167,7 @@ mod tests {
             "d",
             &json!([[{}, "spec.network: 127.0.11.0/24 overlaps"]]),
         );
+
         let cases = json!([
             [{}],
             [{"gateway": {"port": 7200, "threads": 1}}, "spec.gateway.port"],
@@ -187,6 +194,7 @@ mod tests {
             [{"slo": {"threshold_ms": 7}}, "spec.slo.threshold_ms"],
             [{"dns": {"zone": "example", "names": ["www"], "weights": {"x": 1}}}, "spec.dns.weights"],
         ]);
+
         check(&platform(), "Application", "shop", &cases);
         let ports = json!([[{}, "spec.port"], [{"port": 9064}, "spec.port"], [{"port": 9065}], [{"port": 65535}, "spec.port"]]);
         check(&platform(), "Application", "cards", &ports);
@@ -202,7 +210,8 @@ mod tests {
     fn kinds_are_well_formed() {
         let registry = registry();
         for kind in registry.iter() {
-            let (name, schema) = (&kind.info.kind, kind.json_schema());
+            let name = &kind.info.kind;
+            let schema = kind.json_schema();
             let spec = schema
                 .pointer(&schema["properties"]["spec"]["$ref"].as_str().unwrap()[1..])
                 .unwrap();

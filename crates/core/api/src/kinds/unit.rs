@@ -78,11 +78,13 @@ impl Kind for UnitSpec {
     }
 
     fn validate(new: &Unit, old: Option<&Unit>, others: &ResourceSet, errors: &mut FieldErrors) {
-        let (spec, units) = (&new.spec, others.list::<Self>());
+        let spec = &new.spec;
+        let units = others.list::<Self>();
         validate_replicas(spec, others, errors);
         if old.is_none_or(|old| old.spec.slots != spec.slots) {
             validate_slots(spec, &units, errors);
         }
+
         validate_port(spec, &units, others, errors);
         errors.range(
             "spec.buffers_mb",
@@ -93,6 +95,7 @@ impl Kind for UnitSpec {
         if let Some(version) = &spec.version {
             errors.check("spec.version", parameters::major_version(version).map(drop));
         }
+
         if let Some(old) = old {
             validate_update(old, spec, errors);
         }
@@ -108,7 +111,8 @@ impl Kind for UnitSpec {
             .status
             .placement
             .values()
-            .map(|it| Reference::to::<HostSpec>("status.placement", &it.host));
+            .map(|placement| Reference::to::<HostSpec>("status.placement", &placement.host));
+
         let repository = unit.spec.backup_repository.iter();
         replicas
             .chain(hosts)
@@ -126,17 +130,20 @@ impl Kind for UnitSpec {
 
     fn check_deletion(unit: &Unit) -> Result<(), String> {
         if let Some(link) = unit.status.link() {
-            let (name, peer) = (unit.name(), &link.peer);
+            let name = unit.name();
+            let peer = &link.peer;
             return Err(format!(
                 "{name} replicates with {peer}; cancel the operation, or run `dujiang db upgrade finalize {name}`"
             ));
         }
+
         // Gateways forward nothing to an initializing unit, and only an activation leads back to that phase.
         if unit.spec.slots.is_empty()
             || unit.status.phase == Phase::Initializing && unit.status.activation.is_none()
         {
             return Ok(());
         }
+
         Err(format!(
             "{} cannot be deleted: it holds the data of slots {}, and a slot changes owner only together \
              with its data; to vacate a data center, move the unit and change spec.home and spec.replicas",
@@ -163,6 +170,7 @@ fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldEr
         ..
     } = spec;
     errors.length("spec.replicas", replicas.len(), 1..=REPLICAS_MAX);
+
     if !replicas.contains(home) {
         let hint = suggestion(home.as_str(), replicas.iter().map(DcId::as_str));
         errors.add(
@@ -173,12 +181,14 @@ fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldEr
             ),
         );
     }
+
     if spec.durability == Durability::Synchronous && replicas.len() == 1 {
         errors.add(
             "spec.replicas",
             "synchronous durability needs at least 2 replicas; add one or use `asynchronous`",
         );
     }
+
     if spec.failure_domain == FailureDomain::Region {
         let region = |dc: &DcId| {
             others
@@ -192,6 +202,7 @@ fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldEr
             "`region` needs synchronous durability and replicas in at least 2 regions",
         );
     }
+
     if let Some(resource) = others.get::<ApplicationSpec>(application.as_str()) {
         let missing = join(replicas.difference(&resource.spec.data_centers));
         errors.require(
@@ -229,6 +240,7 @@ fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: 
     let (field, Some(port)) = ("spec.port", spec.port) else {
         return;
     };
+
     errors.check(field, HostSpec::check_port(port, 1024));
     let gateway_port = |dc: &DcId| {
         others
@@ -245,6 +257,7 @@ fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: 
         field,
         format!("{port} is used by the gateway of {gateways}"),
     );
+
     for unit in units.iter().filter(|unit| {
         unit.spec.port == spec.port && !unit.spec.replicas.is_disjoint(&spec.replicas)
     }) {
@@ -253,13 +266,16 @@ fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: 
             format!("{port} is used by the database of {}", unit.name()),
         );
     }
+
     for application in others.list::<ApplicationSpec>() {
-        let (name, other) = (application.name(), &application.spec);
+        let name = application.name();
+        let other = &application.spec;
         errors.require(
             other.dns_port() != Some(port),
             field,
             format!("{port} is the DNS port of {name}"),
         );
+
         let is_taken =
             other.ports().contains(&port) && !other.data_centers.is_disjoint(&spec.replicas);
         errors.require(
@@ -271,7 +287,8 @@ fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: 
 }
 
 fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
-    let (old, home) = (&unit.spec, &unit.status.home);
+    let old = &unit.spec;
+    let home = &unit.status.home;
     if old.application != new.application {
         errors.add(
             "spec.application",
@@ -281,6 +298,7 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
             ),
         );
     }
+
     if old.home != new.home && new.home != *home {
         errors.add(
             "spec.home",
@@ -290,11 +308,13 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
             ),
         );
     }
+
     errors.require(
         old.version == new.version || (new.version.is_some() && new.version == unit.status.version),
         "spec.version",
         "cannot change; run `dujiang db upgrade` first",
     );
+
     let port = old
         .port
         .map_or_else(|| "an allocated port".to_owned(), |port| port.to_string());
@@ -303,17 +323,20 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
         "spec.port",
         format!("cannot change from {port} after creation"),
     );
+
     if !new.replicas.contains(home) {
         errors.add(
             "spec.replicas",
             format!("{home} is the unit's home; move it before removing that replica"),
         );
     }
+
     errors.require(
         old.slots == new.slots || !(old.slots.is_empty() || unit.status.link().is_some()),
         "spec.slots",
         "cannot change, because the unit takes part in an upgrade or a split",
     );
+
     let ranges = &new.slots[..new.slots.len().min(SLOT_RANGES_MAX)];
     let is_kept = |slot| ranges.iter().any(|range| range.contains(slot));
     let is_covered = |range: &SlotRange| {
@@ -321,12 +344,14 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
             .filter_map(Slot::new)
             .all(is_kept)
     };
+
     if let Some(range) = old.slots.iter().find(|range| !is_covered(range)) {
         errors.add(
             "spec.slots",
             format!("no slot of {range} can be removed; its data would be unreachable"),
         );
     }
+
     if !old.replicas.is_subset(&new.replicas) {
         errors.check(
             "spec.replicas",

@@ -87,7 +87,8 @@ impl Export<'_> {
         mut emit: impl FnMut(Row),
     ) {
         let month = self.month.seconds();
-        let (window, mut remainder) = (month.start..month.end.min(now), Decimal(0));
+        let window = month.start..month.end.min(now);
+        let mut remainder = Decimal(0);
         for charge in intervals
             .iter()
             .flat_map(|interval| tariff.charges(interval, &window))
@@ -95,6 +96,7 @@ impl Export<'_> {
             remainder = remainder - charge.cost();
             emit(self.usage(tariff, &charge));
         }
+
         let Some(invoice) = self.invoice else { return };
         for adjustment in invoice.spec.adjustments.values() {
             let description = format!(
@@ -106,6 +108,7 @@ impl Export<'_> {
                 ..self.row(tariff, adjustment.amount.into(), description, &month)
             });
         }
+
         remainder += invoice
             .spec
             .lines
@@ -128,7 +131,9 @@ impl Export<'_> {
         charge_description: String,
         period: &Range<i64>,
     ) -> Row {
-        let (month, provider) = (self.month.seconds(), self.provider.to_owned());
+        let month = self.month.seconds();
+        let provider = self.provider.to_owned();
+
         // The FinOps validator accepts only ASCII here.
         let account_name = Some(self.display).filter(|name| !name.is_empty() && name.is_ascii());
         Row {
@@ -160,12 +165,10 @@ impl Export<'_> {
     }
 
     fn usage(&self, tariff: &Tariff, charge: &Charge) -> Row {
-        let (
-            Interval {
-                resource, scope, ..
-            },
-            meter,
-        ) = (charge.interval, charge.meter);
+        let Interval {
+            resource, scope, ..
+        } = charge.interval;
+        let meter = charge.meter;
         let (plural, name) = resource.split_once('/').unwrap_or_default();
         let (service_category, service_name, service_subcategory) = match meter {
             Meter::Cpu | Meter::Memory => ("Compute", "Machines", "Virtual Machines"),
@@ -173,6 +176,7 @@ impl Export<'_> {
             Meter::Instance => ("Compute", "Applications", "Other (Compute)"),
             Meter::Database => ("Databases", "Unit databases", "Relational Databases"),
         };
+
         let environment =
             Some(scope.clone()).filter(|scope| tenancy::is_within(scope, self.tenant));
         Row {

@@ -111,8 +111,10 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
                 },
             );
         };
+
     for (plural, metadata, status) in inventory.workloads() {
-        let (name, deleted_at) = (&metadata.name, inventory.deleted_at(metadata));
+        let name = &metadata.name;
+        let deleted_at = inventory.deleted_at(metadata);
         let used = status
             .provisioned
             .filter(|_| deleted_at.is_none())
@@ -122,6 +124,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             (Meter::Memory, used.memory_mib),
             (Meter::Storage, used.storage_gib),
         ];
+
         let scope = tenancy::environment(name).unwrap_or_default();
         add(
             tenancy::tenant(name),
@@ -131,6 +134,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             deleted_at.or(status.provisioned_at),
         );
     }
+
     for (name, application) in &inventory.applications {
         let shares = inventory
             .tenants
@@ -144,17 +148,21 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             .environment
             .as_deref()
             .map_or(UNALLOCATED, tenancy::tenant);
+
         shares.retain(|(tenant, _)| *tenant != owner);
         shares.push((
             owner,
             100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum()),
         ));
-        let (scope, spec) = (ApplicationSpec::key(name), &application.spec);
+
+        let scope = ApplicationSpec::key(name);
+        let spec = &application.spec;
         let instances = if spec.suspended {
             0
         } else {
             u64::from(spec.instances) * inventory.host_count(spec)
         };
+
         for (payer, percent) in shares {
             add(
                 payer,
@@ -179,6 +187,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             }
         }
     }
+
     all
 }
 
@@ -194,12 +203,18 @@ pub struct Transition {
 impl Transition {
     /// The store writes: an interval to put under each key, or `None` to delete it.
     pub fn writes(&self) -> BTreeMap<String, Option<&Interval>> {
-        let closed = self
-            .closed
-            .iter()
-            .map(|it| (it.key(), Some(it).filter(|it| it.end > Some(it.start))));
+        let closed = self.closed.iter().map(|interval| {
+            (
+                interval.key(),
+                Some(interval).filter(|interval| interval.end > Some(interval.start)),
+            )
+        });
         closed
-            .chain(self.opened.iter().map(|it| (it.key(), Some(it))))
+            .chain(
+                self.opened
+                    .iter()
+                    .map(|interval| (interval.key(), Some(interval))),
+            )
             .collect()
     }
 }
@@ -235,6 +250,7 @@ impl Metering {
             };
             current.entry(key.clone()).or_insert_with(gone);
         }
+
         let mut transitions = Vec::new();
         for (
             key,
@@ -252,6 +268,7 @@ impl Metering {
             {
                 continue;
             }
+
             let age = since.map_or(0, |since| time.wall.as_second() - since.as_second());
             let at = (time.now - age).min(time.now).max(time.previous);
             let closed = self.0.remove(&key).map(|open| Interval {
@@ -268,10 +285,13 @@ impl Metering {
                     end: None,
                 };
                 self.0.insert(key, interval.clone());
+
                 interval
             });
+
             transitions.push(Transition { closed, opened });
         }
+
         transitions
     }
 }

@@ -88,10 +88,8 @@ impl Tariff {
         interval: &'a Interval,
         window: &Range<i64>,
     ) -> impl Iterator<Item = Charge<'a>> + use<'a> {
-        let (start, end) = (
-            interval.start.max(window.start),
-            interval.end.unwrap_or(i64::MAX).min(window.end),
-        );
+        let start = interval.start.max(window.start);
+        let end = interval.end.unwrap_or(i64::MAX).min(window.end);
         self.0.iter().enumerate().flat_map(move |(index, list)| {
             let until = self
                 .0
@@ -108,6 +106,7 @@ impl Tariff {
                     period: period.clone(),
                     units: units.into(),
                 });
+
             charges.filter(|charge| !charge.period.is_empty())
         })
     }
@@ -115,32 +114,35 @@ impl Tariff {
     /// Sums the costs of intervals within a window.
     pub fn report(&self, intervals: &[Interval], window: &Range<i64>) -> CostReport {
         let time = |second| Timestamp::from_second(second).unwrap_or_default();
-        let (from, to, currency) = (
-            time(window.start),
-            time(window.end),
-            self.currency().to_owned(),
-        );
+        let from = time(window.start);
+        let to = time(window.end);
+        let currency = self.currency().to_owned();
         let mut report = CostReport {
             from,
             to,
             currency,
             ..CostReport::default()
         };
+
         let mut days: BTreeMap<i64, BTreeMap<Meter, Decimal>> = BTreeMap::new();
         for charge in intervals
             .iter()
             .flat_map(|interval| self.charges(interval, window))
         {
-            let (Interval { payer, scope, .. }, cost) = (charge.interval, charge.cost());
+            let Interval { payer, scope, .. } = charge.interval;
+            let cost = charge.cost();
             report.total += cost;
             if payer == UNALLOCATED {
                 report.unallocated += cost;
             } else {
                 *report.tenants.entry(payer.clone()).or_default() += cost;
             }
+
             *report.scopes.entry(scope.clone()).or_default() += cost;
             *report.meters.entry(charge.meter).or_default() += cost;
-            let (mut start, price) = (charge.period.start, charge.price());
+
+            let mut start = charge.period.start;
+            let price = charge.price();
             while start < charge.period.end {
                 let midnight = next_midnight(start);
                 let cost = charge.at_rate(price, &(start..midnight.min(charge.period.end)));
@@ -152,6 +154,7 @@ impl Tariff {
                 start = midnight;
             }
         }
+
         report.days = days
             .into_iter()
             .map(|(midnight, costs)| (day_of(midnight - 1).to_string(), costs))
@@ -170,13 +173,16 @@ impl Tariff {
             (Meter::Memory, allocation.memory_mib),
             (Meter::Storage, allocation.storage_gib),
         ];
+
         let cost = |(meter, units): (Meter, u64)| {
             Some(Decimal(
                 list.spec.prices.get(&meter)?.0 * i128::from(units) / meter.divisor(),
             ))
         };
         let hourly: Decimal = quantities.into_iter().filter_map(cost).sum();
-        let (currency, price_list) = (list.spec.currency.clone(), list.name().to_owned());
+        let currency = list.spec.currency.clone();
+        let price_list = list.name().to_owned();
+
         Some(Estimate {
             currency,
             price_list,
@@ -192,7 +198,8 @@ impl Tariff {
         month: Month,
         adjustments: BTreeMap<String, AdjustmentSpec>,
     ) -> Option<InvoiceSpec> {
-        let (mut sums, window) = (BTreeMap::new(), month.seconds());
+        let mut sums = BTreeMap::new();
+        let window = month.seconds();
         for charge in intervals
             .iter()
             .flat_map(|interval| self.charges(interval, &window))
@@ -203,16 +210,19 @@ impl Tariff {
                 charge.price_list.name(),
                 charge.price(),
             );
+
             // Whole unit-seconds keep the sum exact, so that the amount can be recomputed.
             *sums.entry(key).or_insert(0) +=
                 charge.units * i128::from(charge.period.end - charge.period.start);
         }
+
         let line = |((scope, meter, price_list, price), unit_seconds): (
             (&str, Meter, &str, Decimal),
             i128,
         )| {
             let times = |rate: Decimal| Decimal(rate.0 * unit_seconds / (HOUR_S * meter.divisor()));
-            let (scope, price_list) = (scope.to_owned(), price_list.to_owned());
+            let scope = scope.to_owned();
+            let price_list = price_list.to_owned();
             InvoiceLine {
                 scope,
                 meter,
@@ -222,13 +232,16 @@ impl Tariff {
                 amount: times(price).round(),
             }
         };
+
         let lines: Vec<InvoiceLine> = sums.into_iter().map(line).collect();
         let total = lines
             .iter()
             .map(|line| line.amount)
-            .chain(adjustments.values().map(|it| it.amount))
+            .chain(adjustments.values().map(|adjustment| adjustment.amount))
             .sum();
-        let (month, currency) = (month.to_string(), self.currency().to_owned());
+        let month = month.to_string();
+        let currency = self.currency().to_owned();
+
         (!lines.is_empty() || !adjustments.is_empty()).then_some(InvoiceSpec {
             month,
             currency,

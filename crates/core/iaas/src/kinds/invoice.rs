@@ -110,12 +110,14 @@ impl Kind for PriceListSpec {
             prices,
         } = &new.spec;
         validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
-        let is_code = currency.len() == 3 && currency.bytes().all(|b| b.is_ascii_uppercase());
+
+        let is_code = currency.len() == 3 && currency.bytes().all(|byte| byte.is_ascii_uppercase());
         errors.require(
             is_code,
             "spec.currency",
             "must be a three-letter ISO 4217 code",
         );
+
         for meter in Meter::ALL {
             let is_valid = prices
                 .get(&meter)
@@ -126,9 +128,11 @@ impl Kind for PriceListSpec {
                 format!("must be between 0 and {PRICE_MAX}"),
             );
         }
+
         for other in others.list::<Self>() {
             let message = format!("must be {}, as in {}", other.spec.currency, other.name());
             errors.require(other.spec.currency == *currency, "spec.currency", message);
+
             let is_distinct = other.spec.effective_from.as_second() != effective_from.as_second();
             errors.require(
                 is_distinct,

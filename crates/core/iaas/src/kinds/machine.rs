@@ -93,7 +93,8 @@ impl Kind for MachineSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let (spec, old) = (&new.spec, old.map(|old| &old.spec));
+        let spec = &new.spec;
+        let old = old.map(|old| &old.spec);
         validate_in_environment(&new.metadata, others, errors);
         validate_sibling(new.name(), "spec.network", spec.network.as_deref(), errors);
         validate_text(
@@ -101,6 +102,7 @@ impl Kind for MachineSpec {
             spec.anti_affinity.as_deref().unwrap_or_default(),
             errors,
         );
+
         let too_long = format!("exceeds {USER_DATA_BYTES_MAX} bytes");
         errors.require(
             spec.user_data.len() <= USER_DATA_BYTES_MAX,
@@ -108,6 +110,7 @@ impl Kind for MachineSpec {
             too_long,
         );
         errors.length("spec.ssh_keys", spec.ssh_keys.len(), 0..=16);
+
         for (index, key) in spec.ssh_keys.iter().enumerate() {
             let is_public = ["ssh-", "ecdsa-", "sk-"]
                 .iter()
@@ -120,6 +123,7 @@ impl Kind for MachineSpec {
                 "must be one line of an OpenSSH .pub file",
             );
         }
+
         validate_unchanged("spec.image", &spec.image, old.map(|old| &old.image), errors);
         validate_unchanged("spec.type", &spec.kind, old.map(|old| &old.kind), errors);
         validate_unchanged(

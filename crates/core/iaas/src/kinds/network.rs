@@ -193,7 +193,7 @@ impl Kind for FlowRuleSpec {
         validate_sibling(new.name(), "spec.to", Some(&new.spec.to), errors);
         errors.check(
             "spec.from",
-            dujiang_api::ids::check_name(&new.spec.from).map_err(|e| e.to_string()),
+            dujiang_api::ids::check_name(&new.spec.from).map_err(|error| error.to_string()),
         );
         validate_unchanged(
             "spec.from",

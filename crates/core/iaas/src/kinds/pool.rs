@@ -119,7 +119,8 @@ impl Kind for PoolSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let (spec, old) = (&new.spec, old.map(|old| &old.spec));
+        let spec = &new.spec;
+        let old = old.map(|old| &old.spec);
         let IncusSpec {
             url,
             fingerprint,
@@ -132,10 +133,11 @@ impl Kind for PoolSpec {
             "spec.incus.url",
             "must start with https://",
         );
+
         let is_hex = fingerprint.len() == 64
             && fingerprint
                 .bytes()
-                .all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         errors.require(
             is_hex,
             "spec.incus.fingerprint",
@@ -143,7 +145,7 @@ impl Kind for PoolSpec {
         );
         errors.check(
             "spec.incus.storage_pool",
-            dujiang_api::ids::check_name(storage_pool).map_err(|e| e.to_string()),
+            dujiang_api::ids::check_name(storage_pool).map_err(|error| error.to_string()),
         );
         errors.range("spec.share_percent", spec.share_percent, 1..=100);
         errors.range("spec.cpu_overcommit", spec.cpu_overcommit, 1..=32);
@@ -166,6 +168,7 @@ impl Kind for PoolSpec {
             old.map(|old| &old.incus.storage_pool),
             errors,
         );
+
         let mut share = u64::from(spec.share_percent);
         for other in others.list::<Self>() {
             let message = format!("overlaps {} of {}", other.spec.address_range, other.name());
@@ -180,6 +183,7 @@ impl Kind for PoolSpec {
                 0
             };
         }
+
         errors.require(
             share <= 100,
             "spec.share_percent",

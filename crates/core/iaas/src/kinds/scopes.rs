@@ -25,7 +25,8 @@ pub struct ScopeStatus {
 
 fn validate_name(name: &str, pattern: &str, errors: &mut FieldErrors) {
     let is_part = |part: &str| {
-        part.len() <= PART_LEN_MAX && part.starts_with(|c: char| c.is_ascii_lowercase())
+        part.len() <= PART_LEN_MAX
+            && part.starts_with(|character: char| character.is_ascii_lowercase())
     };
     let is_valid =
         name.split('-').count() == pattern.split('-').count() && name.split('-').all(is_part);
@@ -89,6 +90,7 @@ impl Kind for TenantSpec {
             "spec.budget",
             "must be positive",
         );
+
         for (application, percent) in &new.spec.shares {
             errors.range(&format!("spec.shares.{application}"), *percent, 1..=100);
         }
@@ -207,6 +209,7 @@ impl Kind for EnvironmentSpec {
             old.map(|old| &old.spec.template),
             errors,
         );
+
         let needs_approval = others
             .get::<ZoneSpec>(&new.spec.zone)
             .is_some_and(|zone| zone.spec.approval);

@@ -79,13 +79,14 @@ impl Kind for VolumeSpec {
             new.spec.size_gib,
             old.map_or(1, |old| old.spec.size_gib)..=DISK_GIB_MAX,
         );
+
         if let Some(Attachment { path, .. }) = &new.spec.attachment {
             let is_part = |part: &str| {
                 !part.is_empty()
                     && !part.starts_with('.')
-                    && part
-                        .chars()
-                        .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+                    && part.chars().all(|character| {
+                        character.is_ascii_alphanumeric() || "._-".contains(character)
+                    })
             };
             let is_valid = path.len() <= 128
                 && path
@@ -197,6 +198,7 @@ impl Kind for SnapshotSpec {
             .volume
             .iter()
             .map(|name| Reference::to::<VolumeSpec>("spec.volume", name));
+
         machine
             .chain(volume)
             .filter(|_| snapshot.metadata.deleted_at.is_none())

@@ -43,6 +43,7 @@ fn first_machine_creates_the_default_network() {
         ),
         (&json!("10.0.0.2"), "dev-test")
     );
+
     let second = cloud.put("Machine", "emei-web-dev-db", machine("small"));
     assert_eq!(
         (second.created.len(), &second.document.status["address"]),
@@ -68,6 +69,7 @@ fn rejects_invalid_requests() {
         "emei-web-dev-data",
         json!({"size_gib": 2, "attachment": {"machine": WEB, "path": "/a"}}),
     );
+
     let attached = |machine: &str, path: &str| json!({"size_gib": 1, "attachment": {"machine": machine, "path": path}});
     let list = |from: &str| json!({"effective_from": from, "currency": "EUR", "prices": cloud.document("PriceList", "first").spec["prices"]});
     for (kind, name, spec, expected) in [
@@ -198,6 +200,7 @@ fn every_enclosing_quota_applies_to_creation_growth_and_snapshots() {
         cloud.provision("Machine", WEB);
         spec["quota"] = json!({"cpu": 0, "storage_gib": 1});
         cloud.put(kind, scope, spec);
+
         let expected = format!("{scope} is over quota");
         cloud.assert_rejects("Machine", "emei-web-dev-db", machine("small"), &expected);
         cloud.assert_rejects("Machine", WEB, machine("large"), &expected);
@@ -207,6 +210,7 @@ fn every_enclosing_quota_applies_to_creation_growth_and_snapshots() {
             json!({"machine": WEB}),
             &expected,
         );
+
         // Usage above a lowered quota may stay, and other tenants are not affected.
         cloud.put(
             "Machine",
@@ -255,6 +259,7 @@ fn template_is_admitted_as_a_whole() {
         "pair",
         json!({"quota": {"machines": 2}, "machines": {"a": machine("large"), "b": machine("large")}}),
     );
+
     let spec = json!({"zone": "dev-test", "template": "pair"});
     assert_eq!(
         cloud
@@ -263,6 +268,7 @@ fn template_is_admitted_as_a_whole() {
             .len(),
         3
     );
+
     cloud.assert_rejects(
         "Machine",
         "emei-web-one-c",
@@ -294,10 +300,8 @@ fn unreachable_pool_takes_nothing_new_but_allows_stopping() {
 
 #[test]
 fn anti_affinity_takes_one_online_host_each() {
-    let (mut cloud, spec) = (
-        Cloud::new(),
-        json!({"flavor": "small", "image": "linux", "anti_affinity": "db"}),
-    );
+    let mut cloud = Cloud::new();
+    let spec = json!({"flavor": "small", "image": "linux", "anti_affinity": "db"});
     let members = ["a", "b"].map(|name| {
         cloud
             .put("Machine", &format!("emei-web-dev-{name}"), spec.clone())
@@ -306,6 +310,7 @@ fn anti_affinity_takes_one_online_host_each() {
             .take()
     });
     assert_eq!(members, ["one", "two"]);
+
     cloud.assert_rejects("Machine", "emei-web-dev-c", spec, "anti-affinity group db");
 }
 
@@ -319,13 +324,15 @@ fn moved_machine_holds_capacity_once() {
         });
         assert_eq!(cloud.inventory.allocated("dev-test").cpu, 4);
     }
+
     cloud.purge("Machine", WEB);
     assert_eq!(cloud.inventory.allocated("dev-test").cpu, 0);
 }
 
 #[test]
 fn zone_decides_on_approval() {
-    let (mut cloud, prod) = (Cloud::new(), "emei-web-prod-web");
+    let mut cloud = Cloud::new();
+    let prod = "emei-web-prod-web";
     let rule =
         |from: &str| json!({"from": from, "to": "emei-web-dev", "ports": [80], "reason": "test"});
     for (kind, name, spec, expected) in [
@@ -355,6 +362,7 @@ fn zone_decides_on_approval() {
             "{kind} {name}"
         );
     }
+
     for (kind, name, expected) in [
         ("Machine", WEB, Ok(Some(false))),
         ("Machine", prod, Ok(Some(true))),
@@ -380,6 +388,7 @@ fn deletion_is_reversible_until_the_retention_period_ends() {
     cloud.mark_deleted("Machine", WEB);
     cloud.mark_deleted("Environment", "emei-web-dev");
     cloud.assert_rejects("Machine", "emei-web-dev-db", machine("small"), "is deleted");
+
     let after = |cloud: &Cloud, plural, name, hours| {
         undelete(
             &cloud.inventory,
@@ -394,6 +403,7 @@ fn deletion_is_reversible_until_the_retention_period_ends() {
             .detail
             .contains("undelete it first")
     );
+
     cloud.store(after(&cloud, "environments", "emei-web-dev", 1).unwrap());
     assert!(
         after(&cloud, "machines", WEB, 7 * 24)

@@ -68,6 +68,7 @@ impl Simulation {
             }
             self.stored_time = time.now;
         }
+
         self.previous = time.now;
     }
 
@@ -96,9 +97,9 @@ impl Simulation {
     }
 
     fn gib_seconds(&self) -> i64 {
-        let usage = |it: &Interval| {
-            (it.end.unwrap_or(self.now()) - it.start)
-                * i64::try_from(it.quantities[&Meter::Storage]).unwrap()
+        let usage = |interval: &Interval| {
+            (interval.end.unwrap_or(self.now()) - interval.start)
+                * i64::try_from(interval.quantities[&Meter::Storage]).unwrap()
         };
         self.stored.values().map(usage).sum()
     }
@@ -112,6 +113,7 @@ fn resized_and_deleted_volume_is_billed_once_at_each_size() {
         simulation.scan();
         simulation.advance(seconds);
     }
+
     simulation.cloud.mark_deleted("Volume", VOLUME);
     // The control plane is down from the deletion on.
     simulation.advance(5000);
@@ -128,8 +130,10 @@ fn resized_and_deleted_volume_is_billed_once_at_each_size() {
 
 #[test]
 fn stopped_machine_pays_for_its_disk_and_unknown_one_keeps_paying() {
-    let (mut simulation, name) = (Simulation::new(), "emei-web-dev-web");
+    let mut simulation = Simulation::new();
+    let name = "emei-web-dev-web";
     simulation.cloud.put("Machine", name, machine("small"));
+
     let mut meters = |change: fn(&mut Cloud, &str)| {
         simulation.advance(10);
         change(&mut simulation.cloud, name);
@@ -137,23 +141,25 @@ fn stopped_machine_pays_for_its_disk_and_unknown_one_keeps_paying() {
         simulation
             .stored
             .values()
-            .filter(|it| it.end.is_none())
-            .map(|it| it.quantities.len())
+            .filter(|interval| interval.end.is_none())
+            .map(|interval| interval.quantities.len())
             .sum::<usize>()
     };
     assert_eq!(meters(|_, _| ()), 0, "it does not exist yet");
     assert_eq!(meters(|cloud, name| cloud.provision("Machine", name)), 3);
     assert_eq!(
         meters(
-            |cloud, name| cloud.edit("Machine", name, |it| it.status["state"] = json!("unknown"))
+            |cloud, name| cloud.edit("Machine", name, |machine| machine.status["state"] =
+                json!("unknown"))
         ),
         3
     );
     assert_eq!(
-        meters(
-            |cloud, name| cloud.edit("Machine", name, |it| it.status["provisioned"] =
-                json!({"storage_gib": 1}))
-        ),
+        meters(|cloud, name| cloud.edit(
+            "Machine",
+            name,
+            |machine| machine.status["provisioned"] = json!({"storage_gib": 1})
+        )),
         1
     );
     assert_eq!(
@@ -209,7 +215,7 @@ proptest! {
         simulation.cloud.add_application();
         let mut whole = Metering::default();
         let time = ScanTime { previous: 0, now: simulation.now(), wall: simulation.cloud.now };
-        let whole: Vec<_> = whole.scan(&simulation.cloud.inventory, time).into_iter().filter_map(|it| it.opened).collect();
+        let whole: Vec<_> = whole.scan(&simulation.cloud.inventory, time).into_iter().filter_map(|change| change.opened).collect();
         simulation.cloud.put("Tenant", "emei", json!({"shares": {"shop": first}}));
         simulation.cloud.put("Tenant", "leshan", json!({"shares": {"shop": second}}));
         simulation.scan();
@@ -226,10 +232,11 @@ proptest! {
 
 #[test]
 fn invoice_follows_price_changes_and_matches_its_export() {
-    let (mut simulation, month) = (Simulation::new(), "2026-11".parse::<Month>().unwrap());
+    let mut simulation = Simulation::new();
+    let month = "2026-11".parse::<Month>().unwrap();
     let mut list = simulation.cloud.document("PriceList", "first").spec;
-    (list["effective_from"], list["prices"]["storage"]) =
-        (json!("2026-11-21T00:00:00+08:00"), json!("0.001"));
+    list["effective_from"] = json!("2026-11-21T00:00:00+08:00");
+    list["prices"]["storage"] = json!("0.001");
     simulation.cloud.put("PriceList", "second", list);
     simulation.resize(7);
     simulation.scan();
@@ -238,7 +245,8 @@ fn invoice_follows_price_changes_and_matches_its_export() {
         amount: "-0.50".parse().unwrap(),
         reason: "outage".to_owned(),
     };
-    let (tariff, intervals) = (simulation.tariff(), simulation.intervals());
+    let tariff = simulation.tariff();
+    let intervals = simulation.intervals();
     let spec = tariff
         .invoice(&intervals, month, [("credit".to_owned(), credit)].into())
         .unwrap();
@@ -255,7 +263,8 @@ fn invoice_follows_price_changes_and_matches_its_export() {
         None
     );
 
-    let (invoice, mut billed) = (Resource::new("emei-2026-11", spec, Empty {}), Decimal(0));
+    let invoice = Resource::new("emei-2026-11", spec, Empty {});
+    let mut billed = Decimal(0);
     let export = Export {
         provider: "test",
         tenant: "emei",

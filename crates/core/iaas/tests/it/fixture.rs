@@ -39,12 +39,14 @@ impl Cloud {
             json!({"cpu": 4, "memory_mib": 2048, "disk_gib": 4}),
         );
         cloud.put("Image", "linux", json!({}));
+
         let prices = json!({"cpu": "0.12", "memory": "0.04", "storage": "0.0007", "instance": "0.35", "database": "0.9"});
         cloud.put(
             "PriceList",
             "first",
             json!({"effective_from": "2026-01-01T00:00:00Z", "currency": "EUR", "prices": prices}),
         );
+
         for (index, zone) in kinds::ZONES.into_iter().enumerate() {
             let flavors = if zone == "dmz" {
                 json!(["small"])
@@ -56,6 +58,7 @@ impl Cloud {
                 zone,
                 json!({"approval": zone != "dev-test", "flavors": flavors, "images": ["linux"]}),
             );
+
             let incus = json!({"url": "https://incus", "fingerprint": index.to_string().repeat(64), "storage_pool": "disks"});
             cloud.put("Pool", zone, json!({"zone": zone, "data_center": "a", "address_range": format!("10.{index}.0.0/22"), "incus": incus}));
             cloud.edit("Pool", zone, |pool| {
@@ -67,6 +70,7 @@ impl Cloud {
                 image.status["pools"][zone] = json!("fingerprint")
             });
         }
+
         for tenant in ["emei", "leshan"] {
             cloud.put("Tenant", tenant, json!({}));
             cloud.put("Project", &format!("{tenant}-web"), json!({}));
@@ -78,6 +82,7 @@ impl Cloud {
                 );
             }
         }
+
         cloud
     }
 
@@ -102,10 +107,12 @@ impl Cloud {
         if old.is_none() {
             new.metadata.uid = new_uid();
         }
+
         let admitted = admit(&self.inventory, &new, old.as_ref(), self.now, &mut new_uid)?;
         for document in admitted.created.iter().chain([&admitted.document]) {
             self.store(document.clone());
         }
+
         Ok(admitted)
     }
 
@@ -139,9 +146,9 @@ impl Cloud {
     /// Records that the engine provides what the resource requested.
     pub(crate) fn provision(&mut self, kind: &str, name: &str) {
         let now = self.now;
-        self.edit(kind, name, |it| {
-            (it.status["provisioned"], it.status["provisioned_at"]) =
-                (it.status["requested"].clone(), json!(now));
+        self.edit(kind, name, |document| {
+            document.status["provisioned"] = document.status["requested"].clone();
+            document.status["provisioned_at"] = json!(now);
         });
     }
 

@@ -74,8 +74,10 @@ proptest! {
 
 #[test]
 fn rule_is_one_way_and_ends_with_its_source() {
-    let (mut cloud, [from, _, to, ..]) = (cloud(), MACHINES);
+    let mut cloud = cloud();
+    let [from, _, to, ..] = MACHINES;
     assert!(!passes(&cloud, from, to, 80));
+
     cloud.put(
         "FlowRule",
         "emei-web-prod-http",
@@ -86,6 +88,7 @@ fn rule_is_one_way_and_ends_with_its_source() {
             .map(|(a, b, port)| passes(&cloud, a, b, port)),
         [true, false, false]
     );
+
     cloud.edit("Environment", "emei-web-dev", |environment| {
         environment.metadata.uid = "recreated".to_owned()
     });

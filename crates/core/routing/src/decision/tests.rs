@@ -55,6 +55,7 @@ fn table() -> RoutingTable {
         ),
         rule("/", KeySource::None),
     ];
+
     let instances = BTreeMap::from([(host("a"), vec!["127.0.0.1:1".parse().unwrap()])]);
     let other = ApplicationRoute {
         routes: vec![rule("/v1/search/", KeySource::None)],
@@ -101,7 +102,7 @@ fn target(path: &str, key: HeaderText<'static>) -> Result<Target, Code> {
                 HeaderText::Absent
             }
         })
-        .map_err(|r| r.code)
+        .map_err(|error| error.code)
 }
 
 #[test]
@@ -110,7 +111,7 @@ fn destination_follows_home_and_mode() {
     let destinations: Vec<_> = compiled
         .units
         .iter()
-        .map(|u| u.destination.clone())
+        .map(|unit| unit.destination.clone())
         .collect();
     let mesh = Destination::Mesh {
         home: host("b"),
@@ -167,11 +168,13 @@ fn validates_keys() {
     assert_eq!(target("/v1/customers/%zz", none), Err(Code::RequestInvalid));
     assert_eq!(target("/v1/customers/%ff", none), Err(Code::RequestInvalid));
     assert_eq!(target("/v1/customers/%4", none), Err(Code::RequestInvalid));
+
     let order = numeric_key(5001, 9);
     assert_eq!(
         target(&format!("/v1/orders/{order}/entries"), none),
         Ok(Target::Unit(1))
     );
+
     let unowned = numeric_key(16_200, 9);
     assert_eq!(
         target(&format!("/v1/orders/{unowned}"), none),
@@ -238,8 +241,8 @@ proptest! {
             .collect();
         let compiled = CompiledTable::new(&table, &host("a"));
         let slot = Slot::new(slot).unwrap();
-        let owner = compiled.unit_of(0, slot).ok().map(|i| compiled.units[i].unit.clone());
-        prop_assert_eq!(owner, table.unit_of(slot).map(|u| u.unit.clone()));
+        let owner = compiled.unit_of(0, slot).ok().map(|index| compiled.units[index].unit.clone());
+        prop_assert_eq!(owner, table.unit_of(slot).map(|route| route.unit.clone()));
     }
 
     #[test]
@@ -287,10 +290,12 @@ fn patch_reproduces_the_next_table() {
         ..table()
     };
     next.units[2].mode = Mode::Forward;
+
     let patch = table().diff(&next).unwrap();
     assert_eq!(patch.units.len(), 1);
     assert_eq!(table().patched(patch.clone()).as_ref(), Some(&next));
     assert_eq!(next.clone().patched(patch), None);
+
     next.mesh.clear();
     assert_eq!(table().diff(&next), None);
 }
@@ -309,6 +314,7 @@ fn private_application_gets_only_its_own_hostnames() {
     table
         .applications
         .insert(AppId::new("other").unwrap(), route);
+
     let compiled = CompiledTable::new(&table, &host("a"));
     let application = |host| {
         let owner = compiled.owner(host).map(|(owner, _)| owner);
@@ -337,6 +343,7 @@ fn falls_back_to_the_same_data_center_first() {
         .iter()
         .map(|(host, _, address)| (host.clone(), vec![*address]))
         .collect();
+
     let table = RoutingTable {
         mesh: hosts
             .iter()
@@ -353,6 +360,7 @@ fn falls_back_to_the_same_data_center_first() {
         .into(),
         ..RoutingTable::default()
     };
+
     assert!(
         CompiledTable::new(&table, &host("a")).applications[0]
             .fallbacks

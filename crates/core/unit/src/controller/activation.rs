@@ -14,20 +14,26 @@ use crate::view::View;
 /// # Errors
 /// The reason and its remedy.
 pub fn check_activation(view: &View, dc: &DcId) -> Result<(), String> {
-    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    let spec = &view.unit.spec;
+    let status = &view.unit.status;
     if status.epoch == UNKNOWN_EPOCH {
         return Err("the unit's epoch is unknown until its replicas have reported".to_owned());
     }
     if view.fresh(dc).is_none() {
         return Err(format!("the agent in {dc} is not reporting"));
     }
+
     let missing: Vec<_> = spec
         .replicas
         .iter()
         .filter(|dc| view.fresh(dc).is_none())
         .collect();
     let needs_standby = spec.durability == Durability::Synchronous
-        && status.claims.iter().all(|it| it.set.required_acks > 0);
+        && status
+            .claims
+            .iter()
+            .all(|claim| claim.set.required_acks > 0);
+
     // Gateways forward nothing to an initializing unit.
     if status.phase != Phase::Initializing
         && missing.contains(&&status.home)
@@ -38,6 +44,7 @@ pub fn check_activation(view: &View, dc: &DcId) -> Result<(), String> {
             join(missing)
         ));
     }
+
     Ok(())
 }
 
@@ -47,8 +54,10 @@ pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestam
     let epoch = unit.status.epoch.next().max(Epoch(timeline.into()));
     let mut status = unit.spec.initial_status(now);
     for claim in &mut status.claims {
-        (claim.epoch, claim.primary) = (epoch, dc.clone());
+        claim.epoch = epoch;
+        claim.primary = dc.clone();
     }
+
     UnitStatus {
         epoch,
         home: dc.clone(),

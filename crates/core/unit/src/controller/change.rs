@@ -89,6 +89,7 @@ impl Change {
             state,
             event,
         });
+
         self
     }
 

@@ -22,27 +22,32 @@ const IN_TRANSIT_BYTES_MAX: u64 = 64 << 10;
 
 /// Checks that `to` may be force-promoted. `Ok` explains why automatic failover is impossible.
 pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> {
-    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    let spec = &view.unit.spec;
+    let status = &view.unit.status;
     let home = &status.home;
     let rejected = |rule, reason: String| Err(reject(rule, reason));
     if status.epoch == UNKNOWN_EPOCH {
         return check_force_after_restore(view, to);
     }
+
     if !spec.replicas.contains(to) || to == home {
         return rejected(
             Rule::TargetReady,
             format!("{to} has no standby of the unit"),
         );
     }
+
     if matches!(status.phase, Phase::Initializing | Phase::Sealing { .. }) {
         return rejected(Rule::OneOperation, format!("the unit is {}", status.phase));
     }
+
     if status.forced.is_some() {
         return rejected(
             Rule::OneOperation,
             "a forced promotion is already in progress".to_owned(),
         );
     }
+
     let lost_data = |report: &ReplicaReport| {
         // A starting agent reports absent data until it has opened the replica.
         let observed = report.revision > Revision(0) || report.error.is_some();
@@ -50,18 +55,21 @@ pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> 
             && observed
             && (is_unusable(report) || view.has_lost_wal(report))
     };
+
     if view.fresh(home).is_some_and(|report| !lost_data(report)) {
         return rejected(
             Rule::OneHome,
             format!("{home} is reporting and its data is complete"),
         );
     }
+
     if view.promised_ms() > 0 {
         return rejected(
             Rule::OneHome,
             format!("{home} is unreachable, but other replicas extend its lease"),
         );
     }
+
     match view.fresh(to).map(is_unusable) {
         Some(false) => {}
         Some(true) => {
@@ -72,6 +80,7 @@ pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> 
         }
         None => return rejected(Rule::TargetReady, format!("{to} is unreachable")),
     }
+
     match proven_candidate(view) {
         Ok(other) => rejected(
             Rule::NothingLost,
@@ -90,6 +99,7 @@ fn check_force_after_restore(view: &View, to: &DcId) -> Result<String, Rejection
             "a forced promotion is already in progress".to_owned(),
         );
     }
+
     let replicas = &view.unit.spec.replicas;
     let has_data = |report: &ReplicaReport| matches!(report.data, DataState::Present { .. });
     if !replicas.contains(to) || !view.fresh(to).is_some_and(has_data) {
@@ -98,6 +108,7 @@ fn check_force_after_restore(view: &View, to: &DcId) -> Result<String, Rejection
             format!("{to} is unreachable or has no data"),
         );
     }
+
     let missing: Vec<&str> = replicas
         .iter()
         .filter(|dc| view.fresh(dc).is_none())
@@ -109,6 +120,7 @@ fn check_force_after_restore(view: &View, to: &DcId) -> Result<String, Rejection
             "all replicas are reporting, so an election can prove which is complete".to_owned(),
         );
     }
+
     let missing = missing.join(", ");
     Ok(format!(
         "the unit's record was restored and may be stale; {missing} may hold later commits"
@@ -185,6 +197,7 @@ fn complete_now(view: &View) -> Result<BTreeSet<DcId>, Unproven> {
             let DataState::Present { primary_epoch } = report.data else {
                 return None;
             };
+
             Some((
                 dc.clone(),
                 Detached {
@@ -204,6 +217,7 @@ fn longest(view: &View, among: impl DoubleEndedIterator<Item = DcId>) -> Option<
             .and_then(|report| report.position)
             .unwrap_or_default()
     };
+
     // max_by_key takes the last of equals; reversed, the first by name.
     among
         .rev()
@@ -227,6 +241,7 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
             ),
         ));
     }
+
     let reason = view.lapsed(memory)?;
     if view.promised_ms() > 0 {
         return Some(blocked(
@@ -234,6 +249,7 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
             format!("{home} is unreachable, but other replicas extend its lease"),
         ));
     }
+
     if status.forced.is_none()
         && let Err(missing) = proven_candidate(view)
     {
@@ -242,6 +258,7 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
         );
         return Some(blocked(Rule::NothingLost, reason));
     }
+
     let flap_verdict = if status.forced.is_some() {
         Rule::Flapping.not_evaluated("the promotion is forced")
     } else {
@@ -250,6 +267,7 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
             Err(rejection) => return Some(keep(rejection.to_string())),
         }
     };
+
     Some(begin_election(
         view,
         format!("{home} is unreachable and {reason}"),
@@ -267,6 +285,7 @@ pub(super) fn fail_over(view: &View, reason: String) -> Decision {
 fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decision {
     let mut before = view.unit.status.clone();
     let epoch = before.epoch.next();
+
     // A forced promotion continues; any other active operation is pre-empted.
     let forced = before.operation.clone().filter(|_| before.forced.is_some());
     let interrupted = before.operation.take().filter(|_| forced.is_none());
@@ -279,9 +298,11 @@ fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decisio
     let mut change = change(view, status, reason);
     let unit = UnitId::new(view.unit.metadata.name.clone()).ok();
     let id = OperationId::new(format!("failover-{}-{epoch}", view.unit.metadata.name)).ok();
+
     if let Some(id) = interrupted {
         change = change.record_event(id, None, OperationState::Failed);
     }
+
     if let Some(id) = forced {
         change.status.operation = Some(id.clone());
         change = change.record_event(id, None, OperationState::Running);
@@ -289,6 +310,7 @@ fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decisio
         change.status.operation = Some(id.clone());
         change = change.record_event(id, Some(Failover { unit, from }), OperationState::Running);
     }
+
     change.with_verdicts(vec![flap_verdict]).decide()
 }
 
@@ -302,6 +324,7 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
             format!("the lease of {home} may not have expired yet"),
         );
     };
+
     let one_home = Rule::OneHome.allows(format!(
         "{home} can no longer acknowledge commits: {fenced} (timing profile {})",
         status.timing
@@ -315,6 +338,7 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
         .filter(|dc| view.fresh(dc).is_some())
         .cloned()
         .collect();
+
     // A provably complete replica takes precedence over the forced target.
     let forced = status
         .forced
@@ -325,6 +349,7 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
         .iter()
         .filter_map(|dc| may_take_over(view, dc).err())
         .collect();
+
     let fit = reachable
         .into_iter()
         .filter(|dc| may_take_over(view, dc).is_ok())
@@ -341,10 +366,12 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
         }
         (Err(missing), _) => return blocked(Rule::NothingLost, missing.to_string()),
     };
+
     let waited_ms = view.now_ms.saturating_sub(memory.phase_since_ms);
     if let Some(reason) = awaited_replica(view, memory, &candidate, waited_ms) {
         return keep(reason);
     }
+
     // The standbys' final positions reveal whether the home has lost the end of its WAL.
     if candidate == *home
         && waited_ms < view.timing.fresh_ms
@@ -355,18 +382,22 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     {
         return keep("waiting for the standbys to report their final WAL positions");
     }
+
     let backoff_ms = memory.backoff_ms();
     if waited_ms < backoff_ms {
-        let (count, cause) = (memory.failed_promotions, &status.reason);
+        let count = memory.failed_promotions;
+        let cause = &status.reason;
         return keep(format!(
             "backing off for {backoff_ms} ms after {count} failed promotions: {cause}"
         ));
     }
+
     if candidate != *home && !detached.contains_key(home) && is_restarting(view) {
         return keep(format!(
             "the unit is restarting and waiting for its home {home}"
         ));
     }
+
     let position = detached[&candidate].position;
     let nothing_lost = match unverified::abandoned_by(view, &candidate) {
         Some(interval) => {
@@ -376,6 +407,7 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
             "{candidate} holds every acknowledged commit (WAL to {position})"
         )),
     };
+
     let reason = nothing_lost.detail.clone();
     let seen = match may_take_over(view, &candidate) {
         Ok(seen) => seen,
@@ -383,6 +415,7 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     };
     let mut rules = vec![one_home, nothing_lost];
     rules.extend(seen);
+
     promote(view, &candidate, reason, Proof::Complete, rules)
 }
 
@@ -408,6 +441,7 @@ fn awaited_replica(
                 "{home} shut down cleanly; waiting for it to restart"
             ));
         }
+
         // Behind a one-way partition, a home reports but never learns of the election.
         let takes_part = report.epoch_seen == status.epoch || waited_ms < 2 * view.timing.renew_ms;
         if memory.home_stalled && takes_part && report.error.is_none() {
@@ -441,7 +475,9 @@ fn healthiest_winner(
     detached: &BTreeMap<DcId, Detached>,
     candidates: &BTreeSet<DcId>,
 ) -> Result<Option<DcId>, Unproven> {
-    let (claims, home) = (claims_to_prove(view, detached), &view.unit.status.home);
+    let claims = claims_to_prove(view, detached);
+    let home = &view.unit.status.home;
+
     // After an override of the sync set, the former primary may hold commits that no other replica has.
     let unverified = view
         .unit
@@ -455,6 +491,7 @@ fn healthiest_winner(
                 .fresh(dc)
                 .is_some_and(|report| report.health.damage.is_none())
     });
+
     let mut running = undamaged.clone();
     running.retain(|dc| {
         dc == home
@@ -462,6 +499,7 @@ fn healthiest_winner(
                 .fresh(dc)
                 .is_some_and(|report| !report.health.restarting)
     });
+
     let among = |candidates| {
         winner(&claims, detached, candidates, home, |dc| {
             view.unit.status.is_in_home_region(dc)
@@ -490,6 +528,7 @@ pub(super) fn cancel_forced_promotion(view: &View) -> Option<Decision> {
     if status.forced.is_none() || view.home_standbys().is_none() {
         return None;
     }
+
     let reason = format!(
         "{} is reporting again; the forced promotion is cancelled",
         status.home
@@ -502,6 +541,7 @@ pub(super) fn cancel_forced_promotion(view: &View) -> Option<Decision> {
         },
         reason,
     );
+
     change.status.since = status.since;
     change = change.update_operation(OperationState::Failed);
     change.status.operation = None;
@@ -542,6 +582,7 @@ pub(super) fn failed_promotion(view: &View, memory: &ControllerState) -> Option<
         if acted && report.data == DataState::Absent {
             return Some(fail_over(view, format!("{home} has no data to promote")));
         }
+
         // A primary that cannot confirm its sync set needs a standby; another election would not help.
         let leads = matches!(report.state, ReplicaState::Primary { .. });
         let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > timing.promote_ms_max;
@@ -552,6 +593,7 @@ pub(super) fn failed_promotion(view: &View, memory: &ControllerState) -> Option<
             )
         });
     }
+
     let lapse_ms =
         memory.granted_ms(home).max(memory.phase_since_ms) + timing.lease_ms + timing.margin_ms;
     (view.now_ms > lapse_ms && (status.forced.is_some() || proven_candidate(view).is_ok())).then(

@@ -40,7 +40,8 @@ pub fn unlink(status: &mut UnitStatus) {
 /// The interruption.
 pub fn check_link(source: &Unit, target: &Unit) -> Result<(), String> {
     for (unit, peer) in [(source, target), (target, source)] {
-        let (name, status) = (unit.name(), &unit.status);
+        let name = unit.name();
+        let status = &unit.status;
         match status
             .link()
             .filter(|link| link.peer.as_str() == peer.name())
@@ -101,21 +102,25 @@ pub fn commit(
     now: Timestamp,
 ) -> Result<(), String> {
     check_link(source, target)?;
-    let (mut kept, moved) = (expand(&source.spec.slots), expand(slots));
+    let mut kept = expand(&source.spec.slots);
+    let moved = expand(slots);
     if !source.status.is_fenced() || moved.iter().any(|slot| kept.binary_search(slot).is_err()) {
         return Err(format!(
             "{} is not fenced, or does not own the slots",
             source.name()
         ));
     }
+
     kept.retain(|slot| moved.binary_search(slot).is_err());
     let is_split = !kept.is_empty();
     ownership(&mut source.status).splits += u32::from(is_split);
     for (unit, slots) in [(source, kept), (target, moved)] {
         unit.spec.slots = compress(&slots);
         unit.metadata.generation += 1;
+
         let ownership = ownership(&mut unit.status);
-        (ownership.handover, ownership.changed_at) = (None, Some(now));
+        ownership.handover = None;
+        ownership.changed_at = Some(now);
         ownership.link = ownership
             .link
             .take()
@@ -125,6 +130,7 @@ pub fn commit(
                 ..link
             });
     }
+
     Ok(())
 }
 

@@ -18,6 +18,7 @@ pub(crate) fn unfit_target(view: &View, to: &DcId) -> Option<String> {
     if pending(view.unit, to, health).is_some() {
         return Some(format!("the replica in {to} is being rebuilt"));
     }
+
     let replay = health.replay?;
     let lags = replay.lag_bytes > view.timing.join_lag_bytes_max
         || replay.lag_ms > view.timing.seal_ms_max / 2;
@@ -27,6 +28,7 @@ pub(crate) fn unfit_target(view: &View, to: &DcId) -> Option<String> {
         ReplayMode::Running if lags => ("lagging", "retry when it has caught up"),
         ReplayMode::Running => return None,
     };
+
     Some(format!(
         "WAL replay in {to} is {state} ({} bytes, {} ms); {remedy}",
         replay.lag_bytes, replay.lag_ms
@@ -46,16 +48,19 @@ pub(super) fn is_unusable(report: &ReplicaReport) -> bool {
 /// The replica is the primary, may hold the only copy of a commit, or is the last standby that acknowledges commits; its
 /// state or the primary's is unknown; or another operation is in progress.
 pub fn request_rebuild(view: &View, dc: &DcId) -> Result<RebuildRequest, Rejection> {
-    let (unit, status) = (view.unit, &view.unit.status);
+    let unit = view.unit;
+    let status = &view.unit.status;
     let Some(report) = view.fresh(dc) else {
         return Err(reject(
             Rule::TargetReady,
             format!("the agent in {dc} is not reporting; start it and retry"),
         ));
     };
+
     if let Some(reason) = irreplaceable(unit, dc, &report.health) {
         return Err(reject(Rule::NothingLost, reason));
     }
+
     let Some(standbys) = view.home_standbys() else {
         let reason = format!(
             "no primary is reporting from {}, so {dc} may hold the only copy of a commit; retry when the unit is serving",
@@ -63,6 +68,7 @@ pub fn request_rebuild(view: &View, dc: &DcId) -> Result<RebuildRequest, Rejecti
         );
         return Err(reject(Rule::NothingLost, reason));
     };
+
     if let Some(request) = view
         .others()
         .find_map(|other| pending(unit, other, &view.fresh(other)?.health))
@@ -77,12 +83,14 @@ pub fn request_rebuild(view: &View, dc: &DcId) -> Result<RebuildRequest, Rejecti
             Err(reject(Rule::OneOperation, reason))
         };
     }
+
     if matches!(status.phase, Phase::Holding { .. }) {
         return Err(reject(
             Rule::OneOperation,
             "the unit is moving; retry when it is serving",
         ));
     }
+
     let mut streaming = streaming_of(standbys);
     let healthy = streaming.remove(dc) && report.health.damage.is_none();
     let needed = status
@@ -94,6 +102,7 @@ pub fn request_rebuild(view: &View, dc: &DcId) -> Result<RebuildRequest, Rejecti
         );
         return Err(reject(Rule::ServingMinimum, reason));
     }
+
     Ok(RebuildRequest {
         dc: dc.clone(),
         epoch: status.epoch,

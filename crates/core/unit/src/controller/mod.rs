@@ -52,12 +52,14 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
     if status.epoch == UNKNOWN_EPOCH {
         return recover_epoch(view);
     }
+
     if let Some(decision) = detect_stale_record(view)
         .or_else(|| unverified::track(view))
         .or_else(|| lengthen_lease(view))
     {
         return decision;
     }
+
     match &status.phase {
         Phase::Initializing => reconfigure(view, memory)
             .or_else(|| start_serving(view))
@@ -66,7 +68,7 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
                 let home = &status.home;
                 let activity = view
                     .fresh(home)
-                    .map_or("its agent is not reporting", |r| r.cause());
+                    .map_or("its agent is not reporting", |report| report.cause());
                 keep(format!("{home} is initializing the unit: {activity}"))
             }),
         Phase::Serving => lost_home(view, memory)

@@ -20,7 +20,8 @@ pub fn move_rejection(view: &View, to: &DcId) -> Option<Rejection> {
 }
 
 fn not_ready(view: &View, to: &DcId) -> Option<String> {
-    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    let spec = &view.unit.spec;
+    let status = &view.unit.status;
     if !spec.replicas.contains(to) {
         return Some(format!("{to} holds no replica of the unit"));
     }
@@ -33,9 +34,11 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
     if status.handover().is_some() {
         return Some("the unit is handing over slots".to_owned());
     }
+
     let Some(standbys) = view.home_standbys() else {
         return Some(format!("no primary is reporting from {}", status.home));
     };
+
     match standbys.get(to) {
         Some(s) if s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max => {}
         Some(s) if !s.streaming => {
@@ -48,12 +51,14 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
             ));
         }
     }
+
     let in_set = status
         .desired_set()
         .is_some_and(|set| set.required_acks == 0 || set.members.contains(to));
     if view.is_evicting(to) {
         return Some(format!("the replica in {to} is moving to another host"));
     }
+
     // A standby in the primary's region is never in a regional sync set. The seal proves that it is complete.
     if !in_set && view.may_acknowledge(to) {
         return Some(format!("the replica in {to} is not in the sync set"));
@@ -61,6 +66,7 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
     if status.claims.len() > 1 {
         return Some("the sync set is being changed".to_owned());
     }
+
     unfit_target(view, to)
 }
 
@@ -72,6 +78,7 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
     let status = view.unit.status.clone();
     let rejected = move_rejection(view, to);
     let rules = safety::move_verdicts(view, to, rejected.as_ref());
+
     let Some(why) = rejected else {
         // A promise blocks the promotion, so holding requests now would only lengthen the pause. A newly
         // started agent counts as having promised.
@@ -82,6 +89,7 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
                 status.home
             )));
         }
+
         let phase = Phase::Holding { to: to.clone() };
         let status = UnitStatus {
             phase,
@@ -96,6 +104,7 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
                 .decide(),
         );
     };
+
     // The unit is unchanged; only the operation records the rejection.
     let event = OperationEvent {
         name: "rejected".to_owned(),
@@ -110,6 +119,7 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
         state: OperationState::Failed,
         event,
     };
+
     Some(Decision::Change(Box::new(Change {
         status,
         operations: vec![effect],
@@ -140,12 +150,14 @@ pub fn undrained_gateways(view: &View) -> Vec<String> {
             waiting.push(format!("{in_flight} requests in flight at gateway {dc}"));
         }
     }
+
     waiting
 }
 
 /// Holding → sealing once every gateway holds and nothing is in flight; → serving if that takes too long.
 pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
-    let (status, waiting) = (view.unit.status.clone(), undrained_gateways(view));
+    let status = view.unit.status.clone();
+    let waiting = undrained_gateways(view);
     if waiting.is_empty() {
         let status = UnitStatus {
             phase: Phase::Sealing { to: to.clone() },
@@ -156,10 +168,12 @@ pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision
             .update_operation(OperationState::Running)
             .decide();
     }
+
     let waiting = waiting.join(", ");
     if view.now_ms.saturating_sub(memory.phase_since_ms) <= view.timing.drain_ms_max {
         return keep(waiting);
     }
+
     let reason = format!(
         "the move was aborted: {waiting} after {} ms",
         view.timing.drain_ms_max
@@ -173,6 +187,7 @@ pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision
         reason,
     )
     .update_operation(OperationState::Failed);
+
     rollback.status.operation = None;
     rollback.decide()
 }
@@ -183,8 +198,8 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
     let current_report = |dc| {
         view.reports
             .get(dc)
-            .map(|s| &s.report)
-            .filter(|r| r.revision >= view.unit.metadata.revision)
+            .map(|seen| &seen.report)
+            .filter(|report| report.revision >= view.unit.metadata.revision)
     };
     let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > view.timing.seal_ms_max;
     let sealed = match current_report(home).map(|report| &report.state) {
@@ -201,11 +216,18 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
         }
         _ => return keep(format!("{home} is being sealed")),
     };
+
     let target = view.fresh(to);
-    let caught_up = target.is_some_and(|r| {
-        let same_timeline = r.position.is_some_and(|p| p.timeline == sealed.timeline);
-        same_timeline && r.replayed.is_some_and(|replayed| replayed > sealed.flushed)
+    let caught_up = target.is_some_and(|report| {
+        let same_timeline = report
+            .position
+            .is_some_and(|position| position.timeline == sealed.timeline);
+        same_timeline
+            && report
+                .replayed
+                .is_some_and(|replayed| replayed > sealed.flushed)
     });
+
     if caught_up {
         let reason = format!("{to} has replayed the last record of {home} (at {sealed})");
         let timing = view.unit.status.timing;
@@ -215,12 +237,14 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
         let rules = vec![one_home, Rule::NothingLost.allows(reason.as_str())];
         return promote(view, to, reason, Proof::Complete, rules);
     }
+
     if overdue {
         return fail_over(
             view,
             format!("{to} did not receive the last record of {home} (at {sealed}) in time"),
         );
     }
+
     keep(format!(
         "{to} has yet to replay the last record of {home} (at {sealed})"
     ))

@@ -41,6 +41,7 @@ pub(super) fn promote(
     if proof == Proof::Waived || unverified::abandoned_by(view, to).is_some() {
         before.unproven_epoch = Some(epoch);
     }
+
     let from = before.home.clone();
     let planned = matches!(before.phase, Phase::Sealing { .. });
     let members = match view.unit.spec.durability {
@@ -55,6 +56,7 @@ pub(super) fn promote(
             .cloned()
             .collect(),
     };
+
     let mut claims = match proof {
         Proof::Waived => Vec::new(),
         Proof::Complete => claims_to_prove(view, &view.detached()),
@@ -67,6 +69,7 @@ pub(super) fn promote(
             required_acks: required_acks(view),
         },
     });
+
     let failed_over = before.phase == Phase::Electing && *to != from;
     let last_failover = if failed_over {
         Some(record_failover(
@@ -77,6 +80,7 @@ pub(super) fn promote(
     } else {
         before.last_failover.clone()
     };
+
     let phase = Phase::Promoting { from };
     let unverified = unverified::after_promotion(view, to, proof == Proof::Waived);
     let status = UnitStatus {
@@ -91,6 +95,7 @@ pub(super) fn promote(
         unverified,
         ..before
     };
+
     change(view, status, reason)
         .update_operation(OperationState::Running)
         .with_verdicts(verdicts)
@@ -102,6 +107,7 @@ fn will_follow(view: &View, dc: &DcId) -> bool {
     let Some(report) = view.fresh(dc) else {
         return false;
     };
+
     let never_promoted = matches!(report.data, DataState::Present { primary_epoch } if primary_epoch < Some(view.unit.status.epoch))
         && *dc != view.unit.status.home;
     never_promoted
@@ -132,9 +138,11 @@ pub(super) fn start_serving(view: &View) -> Option<Decision> {
     else {
         return None;
     };
+
     if *epoch != status.epoch || confirmed != wanted {
         return None;
     }
+
     let claims = status.claims.last().cloned().into_iter().collect();
     let reason = format!("{} serves under epoch {epoch}", status.home);
     let status = UnitStatus {
@@ -144,6 +152,7 @@ pub(super) fn start_serving(view: &View) -> Option<Decision> {
     };
     let mut change = change(view, status, reason).update_operation(OperationState::Succeeded);
     change.status.operation = None;
+
     Some(change.decide())
 }
 
@@ -159,6 +168,7 @@ pub(super) fn claims_to_prove(view: &View, detached: &BTreeMap<DcId, Detached>) 
                 .get(&status.home)
                 .is_some_and(|home| home.primary_epoch < Some(claim.epoch))
     };
+
     status
         .claims
         .iter()

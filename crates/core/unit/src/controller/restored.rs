@@ -107,6 +107,7 @@ pub(super) fn detect_stale_record(view: &View) -> Option<Decision> {
     let (dc, highest) = reports
         .map(|(dc, report)| (dc, highest_epoch(&report.report)))
         .max_by_key(|(_, epoch)| *epoch)?;
+
     (highest > status.epoch).then(|| {
         let reason = format!(
             "the record is stale: {dc} has seen epoch {highest}, but it records {}",
@@ -117,13 +118,15 @@ pub(super) fn detect_stale_record(view: &View) -> Option<Decision> {
         if let Some(id) = status.operation.clone() {
             change = change.record_event(id, None, OperationState::Failed);
         }
+
         change.decide()
     })
 }
 
 /// Unknown epoch → electing above every reported epoch, or initializing if no replica has data.
 pub(super) fn recover_epoch(view: &View) -> Decision {
-    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    let spec = &view.unit.spec;
+    let status = &view.unit.status;
     let is_reporting = |dc: &&DcId| view.fresh(dc).is_some_and(|report| !is_unreadable(report));
     let (reporting, missing): (Vec<&DcId>, Vec<&DcId>) =
         spec.replicas.iter().partition(is_reporting);
@@ -137,6 +140,7 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
             "the record may be stale: {names} must report first"
         ));
     }
+
     let reports = || {
         reporting
             .iter()
@@ -148,6 +152,7 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
         .map(|claim| claim.epoch)
         .max()
         .unwrap_or_default();
+
     let untouched = |report: &ReplicaReport| {
         report.data == DataState::Absent && highest_epoch(report) <= Epoch(1)
     };
@@ -162,6 +167,7 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
         };
         return change(view, initial, reason).decide();
     }
+
     let highest = reports()
         .map(|(_, report)| highest_epoch(report))
         .max()
@@ -175,6 +181,7 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
     let claims = vec![any_replica_claim(spec, highest, home.clone())];
     let reason =
         format!("{highest} is the highest epoch any replica has seen; {home} was the last primary");
+
     begin_election(
         view.unit,
         view,
@@ -199,13 +206,16 @@ fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) 
         },
         reason,
     );
+
     // A forced promotion continues under its own operation.
     if change.status.forced.is_some() {
         return change.update_operation(OperationState::Running).decide();
     }
+
     if let (Some(id), Ok(unit)) = (id, UnitId::new(unit.metadata.name.clone())) {
         change.status.operation = Some(id.clone());
         change = change.record_event(id, Some(Failover { unit, from }), OperationState::Running);
     }
+
     change.decide()
 }

@@ -11,7 +11,8 @@ use crate::view::{View, streaming_of};
 /// # Errors
 /// The condition to wait for.
 pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), String> {
-    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    let spec = &view.unit.spec;
+    let status = &view.unit.status;
     let standbys = view
         .home_standbys()
         .filter(|_| status.phase == Phase::Serving && status.home != *dc);
@@ -20,6 +21,7 @@ pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), String> {
     if !streaming.contains(dc) {
         return Ok(());
     }
+
     for other in spec
         .replicas
         .iter()
@@ -28,15 +30,17 @@ pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), String> {
         if !streaming.contains(other) {
             return Err(format!("the standby in {other} is not streaming"));
         }
+
         let is_excluded = status
             .claims
             .iter()
-            .any(|it| it.set.required_acks > 0 && !it.set.members.contains(other));
+            .any(|claim| claim.set.required_acks > 0 && !claim.set.members.contains(other));
         if is_excluded && view.may_acknowledge(other) {
             return Err(format!(
                 "the standby in {other} has not joined the sync set"
             ));
         }
     }
+
     Ok(())
 }

@@ -17,15 +17,18 @@ pub fn check_suspend_sync(view: &View) -> Result<String, Rejection> {
         let reason = "the unit replicates asynchronously".to_owned();
         return rejected(Rule::OneOperation, reason);
     }
+
     if !matches!(status.phase, Phase::Serving | Phase::Promoting { .. }) {
         return rejected(Rule::OneOperation, format!("the unit is {}", status.phase));
     }
+
     let Some(standbys) = view.home_standbys() else {
         return rejected(
             Rule::TargetReady,
             format!("no primary is reporting from {home}"),
         );
     };
+
     if status
         .desired_set()
         .is_none_or(|set| set.required_acks == 0)
@@ -35,6 +38,7 @@ pub fn check_suspend_sync(view: &View) -> Result<String, Rejection> {
             format!("synchronous replication is already suspended in {home}"),
         );
     }
+
     if let Some(other) = streaming_of(standbys)
         .iter()
         .find(|dc| view.may_acknowledge(dc))
@@ -44,6 +48,7 @@ pub fn check_suspend_sync(view: &View) -> Result<String, Rejection> {
             format!("{other} streams from {home}, so commits are not blocked"),
         );
     }
+
     Ok(format!(
         "no other replica streams from {home}, so commits are blocked"
     ))
@@ -66,5 +71,6 @@ pub fn suspend_sync(unit: &Unit) -> UnitStatus {
         "operators suspended synchronous replication in {}",
         status.home
     );
+
     status
 }

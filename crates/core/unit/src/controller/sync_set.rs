@@ -18,23 +18,26 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
     let own = status
         .claims
         .iter()
-        .filter(|c| c.epoch == status.epoch)
+        .filter(|claim| claim.epoch == status.epoch)
         .count();
     let current = status.desired_set()?.clone();
     let streaming = streaming_of(standbys);
     let confirmable = |members: &BTreeSet<DcId>| {
         streaming.intersection(members).count() >= usize::from(current.required_acks)
     };
+
     // If the standbys needed to confirm the new set are lost, another set with the streaming standbys is
     // added. Otherwise the unit would block although a standby is available.
     if own > 1 && (confirmable(&current.members) || confirmed(view, &current)) {
         return finish_reconfiguration(view, own, &current);
     }
+
     // Suspended synchronous replication resumes as soon as a standby is available.
     let need = required_acks(view);
     if current.required_acks == 0 && (need == 0 || own > 1) {
         return None;
     }
+
     let mut members = current.members.clone();
     let joining = standbys.iter().filter(|(dc, s)| {
         // The primary's report may predate the release of a replica's host.
@@ -47,6 +50,7 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
             .filter(|dc| view.may_acknowledge(dc))
             .cloned(),
     );
+
     // Members leave only while enough others stream. Otherwise the record keeps naming the replicas that hold
     // the commits, and writes block.
     if own == 1 && confirmable(&members) {
@@ -57,9 +61,11 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
             members = staying;
         }
     }
+
     if members == current.members {
         return None;
     }
+
     let list = members
         .iter()
         .map(DcId::as_str)
@@ -76,6 +82,7 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
         primary: status.home.clone(),
         set,
     });
+
     Some(change_within_phase(status, reason))
 }
 
@@ -91,6 +98,7 @@ pub(super) fn release_host(view: &View) -> Option<Decision> {
         .keys()
         .filter(is_leaving)
         .find(|dc| !status.is_claimed(dc))?;
+
     let host = status.placement.remove(dc)?.host;
     Some(change_within_phase(
         status,
@@ -112,9 +120,11 @@ fn finish_reconfiguration(view: &View, own: usize, current: &SyncSet) -> Option<
     if !confirmed(view, current) {
         return None;
     }
+
     let mut status = status.clone();
     let first_own = status.claims.len() - own;
     status.claims.drain(first_own..status.claims.len() - 1);
+
     let list = current
         .members
         .iter()

@@ -37,6 +37,7 @@ pub(super) fn track(view: &View) -> Option<Decision> {
         }
         _ => {}
     }
+
     (intervals != status.unverified).then(|| {
         let mut changed = status.clone();
         changed.unverified = intervals;
@@ -58,6 +59,7 @@ pub(super) fn abandoned_by(view: &View, to: &DcId) -> Option<UnverifiedInterval>
                 .iter()
                 .any(|claim| claim.epoch == interval.epoch),
         })?;
+
     Some(UnverifiedInterval {
         until: interval.until.or(Some(view.wall)),
         ..interval.clone()
@@ -74,6 +76,7 @@ pub(super) fn after_promotion(view: &View, to: &DcId, forced: bool) -> Vec<Unver
     {
         open.until = Some(view.wall);
     }
+
     if forced {
         // The whole epoch supersedes any part of it.
         intervals.retain(|known| status.claims.iter().all(|claim| claim.epoch != known.epoch));
@@ -86,6 +89,7 @@ pub(super) fn after_promotion(view: &View, to: &DcId, forced: bool) -> Vec<Unver
         }));
         intervals.dedup();
     }
+
     intervals.split_off(intervals.len().saturating_sub(RETAINED_MAX))
 }
 

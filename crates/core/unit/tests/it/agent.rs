@@ -26,7 +26,7 @@ fn dc(name: &str) -> DcId {
 
 fn set(members: &[&str]) -> SyncSet {
     SyncSet {
-        members: members.iter().map(|m| dc(m)).collect(),
+        members: members.iter().map(|member| dc(member)).collect(),
         required_acks: 1,
     }
 }
@@ -40,7 +40,7 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
     let spec = UnitSpec {
         application: AppId::new("app").unwrap(),
         home: dc("a"),
-        replicas: ["a", "b", "c"].iter().map(|d| dc(d)).collect(),
+        replicas: ["a", "b", "c"].iter().map(|name| dc(name)).collect(),
         slots: Vec::new(),
         durability: Durability::Synchronous,
         failure_domain: FailureDomain::DataCenter,
@@ -51,6 +51,7 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
         parameters: [].into(),
         backup_repository: None,
     };
+
     let status = UnitStatus {
         epoch: Epoch(epoch),
         home: dc(home),
@@ -58,6 +59,7 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
         claims: vec![claim],
         ..spec.initial_status(Timestamp::UNIX_EPOCH)
     };
+
     Unit::new("unit-1".to_owned(), spec, status).with_revision(Revision(7))
 }
 
@@ -173,6 +175,7 @@ fn chooses_next_action() {
     use Action::{
         Clone, Detach, Follow, Init, Open, Promote, Rewind, Seal, SetSync, Start, StopNow,
     };
+
     let serving = || unit(2, "a", Phase::Serving);
     let electing = || unit(3, "a", Phase::Electing);
     let promoting = || unit(3, "b", Phase::Promoting { from: dc("a") });
@@ -185,6 +188,7 @@ fn chooses_next_action() {
             set: full(),
         })
     };
+
     let follow_a = || Some(Follow { from: dc("a") });
     let clone_a = || Some(Clone { from: dc("a") });
     let standby_a = || standby(Some("a"), true);
@@ -198,10 +202,10 @@ fn chooses_next_action() {
         // Stale records are ignored.
         ("a record of a lower epoch is ignored", Input::new("b", serving(), local(3, None, stopped())), None),
         // Initializing.
-        ("nothing there: init", Input::new("a", forming(), local(1, None, stopped())).local(|l| l.data = Data::Absent), Some(Init)),
+        ("nothing there: init", Input::new("a", forming(), local(1, None, stopped())).local(|local| local.data = Data::Absent), Some(Init)),
         ("created: start", Input::new("a", forming(), local(1, None, stopped())), Some(Start)),
         ("started: promote", Input::new("a", forming(), local(1, None, standby(None, false))), promote(1)),
-        ("others clone", Input::new("b", forming(), local(1, None, stopped())).local(|l| l.data = Data::Absent), clone_a()),
+        ("others clone", Input::new("b", forming(), local(1, None, stopped())).local(|local| local.data = Data::Absent), clone_a()),
         // Serving, on the primary.
         ("healthy", Input::new("a", serving(), local(2, Some(2), serving_primary(2))), None),
         ("the record has another sync set", Input::new("a", serving(), local(2, Some(2), primary(2, true, Some(set(&["b"])), Some(set(&["b"]))))), Some(SetSync { set: full() })),
@@ -214,11 +218,11 @@ fn chooses_next_action() {
         ("follow the home", Input::new("b", serving(), local(2, None, standby(None, false))), follow_a()),
         ("change over to the home", Input::new("b", serving(), local(2, None, standby(Some("c"), true))), follow_a()),
         ("following is enough", Input::new("b", serving(), local(2, None, standby_a())), None),
-        ("incomplete: clone again", Input::new("b", serving(), local(2, None, stopped())).local(|l| l.data = Data::Broken), clone_a()),
-        ("diverged: rewind", Input::new("b", serving(), local(2, Some(1), standby_a())).local(|l| l.diverged = true), Some(Rewind { from: dc("a") })),
-        ("diverged, but the home has no confirmed copy yet: keep the data", Input::new("c", promoting(), local(3, Some(1), standby(Some("b"), true))).local(|l| l.diverged = true), Some(Clone { from: dc("b") })),
-        ("WAL removed: clone", Input::new("b", serving(), local(2, None, standby_a())).local(|l| l.wal_removed = true), clone_a()),
-        ("one thing at a time", Input::new("b", serving(), local(2, None, stopped())).local(|l| l.busy = Some("clone")), None),
+        ("incomplete: clone again", Input::new("b", serving(), local(2, None, stopped())).local(|local| local.data = Data::Broken), clone_a()),
+        ("diverged: rewind", Input::new("b", serving(), local(2, Some(1), standby_a())).local(|local| local.diverged = true), Some(Rewind { from: dc("a") })),
+        ("diverged, but the home has no confirmed copy yet: keep the data", Input::new("c", promoting(), local(3, Some(1), standby(Some("b"), true))).local(|local| local.diverged = true), Some(Clone { from: dc("b") })),
+        ("WAL removed: clone", Input::new("b", serving(), local(2, None, standby_a())).local(|local| local.wal_removed = true), clone_a()),
+        ("one thing at a time", Input::new("b", serving(), local(2, None, stopped())).local(|local| local.busy = Some("clone")), None),
         // Sealing.
         ("the home seals", Input::new("a", sealing(), local(2, Some(2), serving_primary(2))), Some(Seal)),
         ("and stays stopped", Input::new("a", sealing(), local(2, Some(2), stopped())), None),
@@ -235,9 +239,10 @@ fn chooses_next_action() {
         ("not behind a promise", Input::new("b", promoting(), local(3, None, standby(None, false))).promised(), None),
         ("not while it receives", Input::new("b", promoting(), local(3, None, standby_a())), Some(Detach)),
         ("not twice", Input::new("b", promoting(), local(3, Some(3), standby(None, false))), None),
-        ("a promotion in progress is left alone", Input::new("b", promoting(), local(3, Some(3), serving_primary(2))).local(|l| l.busy = Some(PROMOTE)), None),
+        ("a promotion in progress is left alone", Input::new("b", promoting(), local(3, Some(3), serving_primary(2))).local(|local| local.busy = Some(PROMOTE)), None),
         ("the others follow it", Input::new("c", promoting(), local(3, None, standby(None, false))), Some(Follow { from: dc("b") })),
     ];
+
     for (case, input, expected) in cases {
         let step = input.with(next);
         assert_eq!(step.action, expected, "{case}: {}", step.reason);
@@ -251,14 +256,17 @@ fn only_healthy_or_elected_home_renews() {
     let primary = Input::new("a", serving(), local(2, Some(2), serving_primary(2)));
     assert_eq!(primary.with(renewal), Some(Epoch(2)));
     assert_eq!(primary.with(required_promisers).unwrap().len(), 2);
+
     let mut unhealthy = Input::new("a", serving(), local(2, Some(2), serving_primary(2)));
     if let Process::Primary { healthy, .. } = &mut unhealthy.local.process {
         *healthy = false;
     }
+
     assert_eq!(
         (unhealthy.with(renewal), unhealthy.with(required_promisers)),
         (None, None)
     );
+
     let promoting = || unit(3, "b", Phase::Promoting { from: dc("a") });
     assert_eq!(
         Input::new("b", promoting(), local(3, None, standby(None, false))).with(renewal),
@@ -283,10 +291,12 @@ fn reports_only_verified_state() {
         (actual.state, actual.position),
         (ReplicaState::Starting, None)
     );
+
     let detached = Input::new("b", electing.clone(), local(3, None, standby(None, false)));
     let actual = detached.with(|view| report(view, ""));
     assert_eq!(actual.state, ReplicaState::Detached { epoch: Epoch(3) });
     assert_eq!(actual.revision, Revision(7));
+
     // The revision is not reported until the record's epoch is persisted.
     let not_yet = Input::new("b", electing, local(2, None, standby(None, false)));
     let actual = not_yet.with(|view| report(view, ""));
@@ -294,17 +304,19 @@ fn reports_only_verified_state() {
         (actual.state, actual.revision),
         (ReplicaState::Detached { epoch: Epoch(2) }, Revision(0))
     );
+
     // A promotion in progress must not look like a failed one.
     let promoting = unit(3, "b", Phase::Promoting { from: dc("a") });
     let halfway = Input::new("b", promoting, local(3, Some(3), standby(None, false)))
-        .local(|l| l.busy = Some(PROMOTE));
+        .local(|local| local.busy = Some(PROMOTE));
     assert_eq!(
         halfway.with(|view| report(view, "")).state,
         ReplicaState::Starting
     );
     assert_eq!(halfway.with(renewal), Some(Epoch(3)));
+
     let broken = Input::new("b", unit(2, "a", Phase::Serving), local(2, None, stopped()))
-        .local(|l| l.data = Data::Broken);
+        .local(|local| local.data = Data::Broken);
     assert_eq!(broken.with(|view| report(view, "")).data, DataState::Absent);
 }
 
@@ -319,6 +331,7 @@ fn promise_includes_margin() {
         ttl_ms,
     };
     let mut promises = Promises::after_start(0);
+
     for (case, unit, request) in [
         ("unknown unit", None, request(2, 100)),
         ("another epoch", Some(&record), request(1, 100)),
@@ -337,6 +350,7 @@ fn promise_includes_margin() {
         assert!(!promises.request(unit, &request, NOW_MS).granted, "{case}");
         assert_eq!(promises.remaining_ms(NOW_MS), 0, "{case}");
     }
+
     assert!(
         promises
             .request(Some(&record), &request(2, timing.lease_ms), NOW_MS)

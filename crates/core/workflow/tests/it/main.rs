@@ -76,13 +76,11 @@ fn run(model: &mut Model, operation: &mut Operation) {
 }
 
 fn blocked_at(step: u8) -> (Model, Operation) {
-    let (mut model, mut operation) = (
-        Model {
-            blocked: Some(step),
-            ..Model::default()
-        },
-        new_operation(None),
-    );
+    let mut model = Model {
+        blocked: Some(step),
+        ..Model::default()
+    };
+    let mut operation = new_operation(None);
     run(&mut model, &mut operation);
     (model, operation)
 }
@@ -148,9 +146,11 @@ fn timeout_undoes_only_reversible_steps() {
 fn pause_suspends_steps_and_timeout() {
     let (mut model, mut operation) = blocked_at(1);
     pause(&mut operation, "li", START).unwrap();
-    (model.elapsed, model.blocked) = (MINUTE, None);
+    model.elapsed = MINUTE;
+    model.blocked = None;
     run(&mut model, &mut operation);
     assert_eq!(model.applied.len(), 2);
+
     resume(&mut operation, "li", model.now()).unwrap();
     for (blocked, state) in [(Some(1), Running), (None, Succeeded)] {
         model.blocked = blocked;
@@ -161,11 +161,14 @@ fn pause_suspends_steps_and_timeout() {
 
 #[test]
 fn requires_timely_approval_by_another_user() {
-    let (mut model, mut operation) = (Model::default(), new_operation(Some(MINUTE)));
+    let mut model = Model::default();
+    let mut operation = new_operation(Some(MINUTE));
     assert!(approve(&mut operation, "li", START).is_err());
     assert!(approve(&mut operation, "wang", START + MINUTE).is_err());
+
     run(&mut model, &mut operation);
     assert_eq!((operation.status.state, model.applied.len()), (Awaiting, 0));
+
     approve(&mut operation, "wang", START).unwrap();
     run(&mut model, &mut operation);
     assert_eq!(operation.status.state, Succeeded);

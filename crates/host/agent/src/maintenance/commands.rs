@@ -68,7 +68,12 @@ impl Maintenance {
             Command::DeleteCopy {
                 copy,
                 only_incomplete: true,
-            } if lock(&self.copies).iter().any(|it| it.name == copy) => Value::Null,
+            } if lock(&self.copies)
+                .iter()
+                .any(|existing| existing.name == copy) =>
+            {
+                Value::Null
+            }
             Command::DeleteCopy { copy: name, .. } => {
                 self.cancel_jobs(|command| match command {
                     Command::Restore { copy, .. } | Command::OpenCopy { copy } => *copy == name,
@@ -151,6 +156,7 @@ impl Maintenance {
         let spec = spec.ok_or_else(|| {
             PostgresError::Missing(format!("BackupRepository {name} does not exist"))
         })?;
+
         Ok(Repository::new(self.replica.clone(), spec))
     }
 
@@ -178,9 +184,10 @@ impl Maintenance {
             .applications
             .get(&self.replica.settings().application)
             .cloned();
+
         if let Some(query) = application
             .as_ref()
-            .and_then(|it| it.spec.hooks.as_ref()?.restore_check.as_ref())
+            .and_then(|application| application.spec.hooks.as_ref()?.restore_check.as_ref())
         {
             self.open(VERIFICATION_COPY)
                 .await?
@@ -188,6 +195,7 @@ impl Maintenance {
                 .run_check(query)
                 .await?;
         }
+
         Ok(copy)
     }
 
@@ -205,6 +213,7 @@ impl Maintenance {
             (server.clone(), Instant::now() + COPY_UPTIME),
         );
         self.refresh_copies().await;
+
         Ok(server)
     }
 
@@ -212,10 +221,14 @@ impl Maintenance {
         let _lock = self.copy_lock.lock().await;
         let status = &self.current_unit()?.status;
         if status.phase == Phase::Initializing
-            && status.activation.as_ref().is_some_and(|it| it.copy == name)
+            && status
+                .activation
+                .as_ref()
+                .is_some_and(|activation| activation.copy == name)
         {
             return Err(PostgresError::State(format!("{name} is being activated")));
         }
+
         lock(&self.servers).remove(name);
         delete_copy(self.replica.settings(), name).await?;
         self.refresh_copies().await;

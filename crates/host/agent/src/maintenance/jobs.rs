@@ -37,22 +37,22 @@ impl Maintenance {
             Ok(Err(_)) => JobState::Running,
             Err(_) => return JobState::Running,
         };
+
         lock(&self.jobs).remove(&id);
         state
     }
 
     fn spawn(self: &Arc<Self>, command: Command) -> Job {
-        let ((outcome, state), this, copy) = (
-            watch::channel(JobState::Running),
-            self.clone(),
-            command.clone(),
-        );
+        let (outcome, state) = watch::channel(JobState::Running);
+        let this = self.clone();
+        let copy = command.clone();
         let task = tokio::spawn(async move {
             let result = this.execute(copy).await;
             outcome.send_replace(
                 result.map_or_else(|error| JobState::Failed(error.chain()), JobState::Succeeded),
             );
         });
+
         Job {
             command,
             task,

@@ -51,6 +51,7 @@ impl Maintenance {
     pub(crate) async fn close(&self) {
         self.archiver.send_replace(None);
         self.cancel_jobs(|_| true).await;
+
         let servers = std::mem::take(&mut *lock(&self.servers));
         // A copy that fails to stop is stopped by its guard.
         join_all(
@@ -82,13 +83,15 @@ impl Maintenance {
                     }
                 }
             }
+
             // An inspection during a cutover would only prolong it.
             let revision = unit.map(|unit| unit.metadata.revision);
             let is_changed = |resources: &ResourceCache| {
-                self.unit(resources).is_some_and(|it| {
-                    Some(it.metadata.revision) != revision && it.status.phase == Phase::Serving
+                self.unit(resources).is_some_and(|unit| {
+                    Some(unit.metadata.revision) != revision && unit.status.phase == Phase::Serving
                 })
             };
+
             if matches!(
                 timeout(pause, resources.wait_for(is_changed)).await,
                 Ok(Err(_))
@@ -118,7 +121,7 @@ impl Maintenance {
                 repository: resources
                     .repositories
                     .get(unit.spec.repository())
-                    .map(|it| it.spec.clone()),
+                    .map(|repository| repository.spec.clone()),
             }
         })
     }
@@ -129,7 +132,7 @@ impl Maintenance {
             let assignment = self.assignment(&resources.borrow_and_update());
             let changed = async {
                 resources
-                    .wait_for(|it| self.assignment(it) != assignment)
+                    .wait_for(|cache| self.assignment(cache) != assignment)
                     .await
                     .is_ok()
             };
@@ -138,6 +141,7 @@ impl Maintenance {
                 never = self.archive(assignment.clone()) => match never {},
             };
             self.archiver.send_replace(None);
+
             if !is_open {
                 return;
             }
@@ -148,6 +152,7 @@ impl Maintenance {
         let Some(Assignment { repository, .. }) = assignment else {
             return pending().await;
         };
+
         let Some(spec) = repository else {
             sleep(ARCHIVE_INTERVAL).await;
             while drop_archive_slot(&self.replica).await.is_err() {
@@ -155,14 +160,17 @@ impl Maintenance {
             }
             return pending().await;
         };
+
         let schedule = spec.schedule;
         let archiver = Arc::new(Archiver::new(Repository::new(self.replica.clone(), spec)));
         self.archiver.send_replace(Some(archiver.clone()));
+
         let archive_wal = async {
             let mut flush_at = Instant::now();
             loop {
                 sleep(ARCHIVE_INTERVAL).await;
-                let (now, previous) = (Instant::now(), archiver.status().error);
+                let now = Instant::now();
+                let previous = archiver.status().error;
                 match archiver.archive(now >= flush_at).await {
                     Ok(_) if now >= flush_at => {
                         flush_at = now + Duration::from_secs(schedule.archive_timeout_s.into());
@@ -177,6 +185,7 @@ impl Maintenance {
                 }
             }
         };
+
         let take_backups = async {
             loop {
                 sleep(SCHEDULE_INTERVAL).await;
@@ -192,6 +201,7 @@ impl Maintenance {
                 }
             }
         };
+
         tokio::select! {
             never = archive_wal => never,
             never = take_backups => never,
@@ -203,12 +213,14 @@ impl Maintenance {
         loop {
             sleep(RENEWAL_INTERVAL).await;
             lock(&self.servers).retain(|_, (_, until)| Instant::now() < *until);
+
             let servers = lock(&self.servers).clone();
             for (name, (server, _)) in servers {
                 if let Err(error) = server.renew().await {
                     tracing::warn!(unit = %self.name(), copy = name, error = error.chain(), "cannot renew a copy's lease");
                 }
             }
+
             self.expire_jobs();
         }
     }

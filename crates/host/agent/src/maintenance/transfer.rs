@@ -46,7 +46,8 @@ impl Maintenance {
 
     /// Runs until the agent's cache closes.
     pub(super) async fn enforce_while_primary(&self) {
-        let (mut resources, mut last_error) = (self.resources.clone(), None);
+        let mut resources = self.resources.clone();
+        let mut last_error = None;
         let revision =
             |resources: &ResourceCache| Some(self.serving_unit(resources)?.metadata.revision);
         loop {
@@ -55,14 +56,16 @@ impl Maintenance {
             if error.is_some() && error != last_error {
                 tracing::warn!(unit = %self.name(), error, "cannot apply the unit's slots or passwords");
             }
+
             last_error = error;
             let pause = if last_error.is_some() {
                 ENFORCE_RETRY
             } else {
                 ENFORCE_INTERVAL
             };
+
             if matches!(
-                timeout(pause, resources.wait_for(|it| revision(it) != before)).await,
+                timeout(pause, resources.wait_for(|cache| revision(cache) != before)).await,
                 Ok(Err(_))
             ) {
                 return;
@@ -76,22 +79,27 @@ impl Maintenance {
         let Some(unit) = self.serving_unit(&self.resources.borrow()) else {
             return Ok(None);
         };
-        let (status, before) = (&unit.status, enforced.as_ref().map(|unit| &unit.status));
+
+        let status = &unit.status;
+        let before = enforced.as_ref().map(|unit| &unit.status);
         let before = before.filter(|before| before.epoch == status.epoch);
         self.replica
             .apply_slots(&unit, self.split_hooks().as_ref())
             .await?;
+
         if status.password_generation != before.map_or(0, |before| before.password_generation) {
             self.replica
                 .set_passwords(status.password_generation)
                 .await?;
         }
+
         if status.ownership.is_some()
             && status.link().is_none()
             && before.is_none_or(|before| before.link().is_some())
         {
             self.replica.end_replication().await?;
         }
+
         *enforced = Some(unit.clone());
         Ok(Some(unit))
     }
@@ -103,19 +111,20 @@ impl Maintenance {
         epoch: Epoch,
         step: TransferCommand,
     ) -> Result<Value, PostgresError> {
-        let (mut resources, failed) = (self.resources.clone(), |reason: &str| {
-            PostgresError::State(reason.to_owned())
-        });
-        let is_known = |it: &ResourceCache| {
-            self.unit(it)
+        let mut resources = self.resources.clone();
+        let failed = |reason: &str| PostgresError::State(reason.to_owned());
+        let is_known = |cache: &ResourceCache| {
+            self.unit(cache)
                 .is_some_and(|unit| unit.metadata.revision >= revision)
         };
+
         if !matches!(
             timeout(RECORD_TIMEOUT, resources.wait_for(is_known)).await,
             Ok(Ok(_))
         ) {
             return Err(failed("the agent has not received the unit's record"));
         }
+
         self.enforce_record().await?;
         let needs_link = !matches!(step, TransferCommand::Confirm | TransferCommand::CleanUp);
         let has_ended = |resources: &ResourceCache| {
@@ -125,6 +134,7 @@ impl Maintenance {
             })
         };
         let ended = async { drop(resources.wait_for(has_ended).await) };
+
         tokio::select! {
             biased;
             () = ended => Err(failed("the unit's primary has changed, or the transfer was cancelled")),
@@ -133,7 +143,8 @@ impl Maintenance {
     }
 
     async fn run_step(&self, step: TransferCommand) -> Result<Value, PostgresError> {
-        let (replica, hooks) = (&self.replica, self.split_hooks());
+        let replica = &self.replica;
+        let hooks = self.split_hooks();
         Ok(match step {
             TransferCommand::Confirm => Value::Null,
             TransferCommand::Publish => json!(replica.publish().await?),

@@ -32,11 +32,13 @@ impl Caches {
     }
 
     pub(crate) async fn apply(&mut self, view: &HostView<'_>) {
-        let (root, mut desired) = (view.options.dir().join("caches"), Vec::new());
+        let root = view.options.dir().join("caches");
+        let mut desired = Vec::new();
         let caches = || {
             view.applications()
                 .filter_map(|(name, it)| Some((name, &it.spec, it.spec.cache?)))
         };
+
         for (name, spec, cache) in caches() {
             match prepare(view, &root.join(name.as_str()), name, spec, cache) {
                 Ok(process) => desired.extend(process),
@@ -45,6 +47,7 @@ impl Caches {
                 }
             }
         }
+
         self.0.apply(desired).await;
         remove_others(&root, |dir| caches().any(|(name, ..)| name.as_str() == dir));
     }
@@ -69,7 +72,9 @@ fn prepare(
     let Some((key, identity)) = view.keys(name) else {
         return Ok(None);
     };
-    let (host, address) = (&view.options.host, view.host.socket(spec.cache_port()));
+
+    let host = &view.options.host;
+    let address = view.host.socket(spec.cache_port());
     let units = view.resources.units.iter().filter(|(_, it)| {
         it.spec.application == *name && it.status.host_in(&it.status.home) == Some(host)
     });
@@ -85,11 +90,13 @@ fn prepare(
         key.token(),
         key.cache_password(&generation),
     );
+
     // The server has a user of its own, because the program must not read the certificate's key.
     let uid = UID_BASE + u32::from(address.port());
     create_group_dir(dir, uid)?;
     update_file(&dir.join("identity.pem"), &identity.0, MODE_PUBLIC)?;
     update_file(&dir.join("server.conf"), &config, MODE_PUBLIC)?;
+
     let mut args = vec!["--no-new-privs".to_owned()];
     if geteuid().is_root() {
         args.extend([
@@ -98,11 +105,13 @@ fn prepare(
             "--clear-groups".to_owned(),
         ]);
     }
+
     let server = SERVERS
         .into_iter()
         .find(|path| Path::new(path).exists())
         .unwrap_or(SERVERS[1]);
     args.extend(["--", server, "server.conf"].map(str::to_owned));
+
     let mut process = view.options.process(
         &cache_process(name),
         "/usr/bin/setpriv".into(),
@@ -116,6 +125,7 @@ fn prepare(
         "DUJIANG_CACHE_VERSION".to_owned(),
         version.finish().to_string(),
     );
+
     Ok(Some(DesiredProcess {
         spec: Spec {
             dir: dir.to_owned(),

@@ -31,11 +31,13 @@ impl Runtime for Pods {
         let Some(cluster) = view.dc.kubernetes.clone() else {
             return self.stop().await;
         };
-        let applications = resources.applications.values().filter(|it| {
-            it.status
+
+        let applications = resources.applications.values().filter(|application| {
+            application
+                .status
                 .revisions
                 .iter()
-                .any(|it| it.template.image.is_some())
+                .any(|revision| revision.template.image.is_some())
         });
         let entitlements = applications.map(|application| {
             let hosts = resources
@@ -44,6 +46,7 @@ impl Runtime for Pods {
                 .filter(|host| application.spec.data_centers.contains(&host.spec.dc));
             (application.clone(), hosts.count() as u64)
         });
+
         let state = DesiredState {
             cluster,
             platform: options.identity.name().platform().clone(),
@@ -56,6 +59,7 @@ impl Runtime for Pods {
             entitlements: entitlements.collect(),
             workloads,
         };
+
         match &self.runtime {
             Some(runtime) => runtime.update(&state),
             None => {

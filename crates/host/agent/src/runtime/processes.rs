@@ -44,7 +44,8 @@ impl Processes {
 
 impl Runtime for Processes {
     async fn apply(&mut self, view: &HostView<'_>, workloads: Vec<Workload>) {
-        let (root, mut desired) = (view.options.dir().join("apps"), Vec::new());
+        let root = view.options.dir().join("apps");
+        let mut desired = Vec::new();
         let mut releases = Vec::new();
         self.waiting.clear();
         for workload in &workloads {
@@ -59,6 +60,7 @@ impl Runtime for Processes {
                 .release
                 .as_ref()
                 .map(|release| (release, release.dir(&dir)));
+
             let pending = release
                 .as_ref()
                 .and_then(|(release, dir)| self.releases.ensure(release, dir).err());
@@ -78,11 +80,13 @@ impl Runtime for Processes {
                     report.failure = pending.clone().flatten();
                     self.waiting.insert(process.spec.name.clone(), report);
                 }
+
                 if pending.is_none() {
                     desired.push(process);
                 }
             }
         }
+
         self.instances.apply(desired).await;
         self.releases.retain(&releases);
         remove_others(&root, |name| {
@@ -90,6 +94,7 @@ impl Runtime for Processes {
                 .iter()
                 .any(|workload| workload.name.as_str() == name)
         });
+
         for dir in workloads
             .iter()
             .map(|workload| root.join(workload.name.as_str()).join("releases"))
@@ -152,13 +157,15 @@ fn write_files(dir: &Path, workload: &Workload) -> io::Result<()> {
     {
         update_file(&dir.join(name), &content.0, files::MODE_SECRET)?;
     }
+
     workload.settings.iter().try_for_each(|(name, content)| {
         update_file(&dir.join(name), &content.0, files::MODE_PUBLIC)
     })
 }
 
 fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -> DesiredProcess {
-    let (options, template) = (view.options, &workload.template);
+    let options = view.options;
+    let template = &workload.template;
     let address = view
         .host
         .instance_address(&workload.application.spec, number);
@@ -170,6 +177,7 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
             options.application_identity_file(&workload.name),
         ),
     ];
+
     let packaged = template
         .release
         .as_ref()
@@ -198,6 +206,7 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
             flag("workdir", dir.join(number.to_string())),
         ]);
         args.push(format!("--uid={}", uid(workload)));
+
         let template = InstanceTemplate {
             command: command.display().to_string(),
             ..template.clone()
@@ -207,6 +216,7 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
             [(ENV_TEMPLATE.to_owned(), json!(template).to_string())].into(),
         )
     };
+
     let name = format!("{}-{number}", workload.name);
     let mut spec = options.process(
         &name,
@@ -216,6 +226,7 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
         Priority::Serving,
     );
     spec.env.extend(env);
+
     DesiredProcess {
         spec,
         address,

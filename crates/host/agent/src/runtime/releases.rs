@@ -57,13 +57,12 @@ impl Releases {
             self.downloads.remove(dir);
             return Ok(());
         }
+
         let download = self.downloads.entry(dir.to_owned()).or_insert_with(|| {
-            let (control, release, dir, completed) = (
-                self.control.clone(),
-                release.clone(),
-                dir.to_owned(),
-                self.completed.clone(),
-            );
+            let control = self.control.clone();
+            let release = release.clone();
+            let dir = dir.to_owned();
+            let completed = self.completed.clone();
             let error = Arc::<Mutex<Option<String>>>::default();
             let last_error = error.clone();
             let task = tokio::spawn(async move {
@@ -74,8 +73,10 @@ impl Releases {
                 }
                 completed.notify_one();
             });
+
             Download { task, error }
         });
+
         Err(lock(&download.error).clone())
     }
 
@@ -86,11 +87,9 @@ impl Releases {
 }
 
 async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<(), String> {
-    let (staging, dir, expected) = (
-        dir.with_extension("partial"),
-        dir.to_owned(),
-        release.package_sha256.clone(),
-    );
+    let staging = dir.with_extension("partial");
+    let dir = dir.to_owned();
+    let expected = release.package_sha256.clone();
     let package = staging.join("package");
     let fetch = async {
         files::remove_dir(&staging).and_then(|()| std::fs::create_dir_all(&staging))?;
@@ -100,15 +99,15 @@ async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<
                 &format!("/v1/releases/{}/content", release.name),
             )
             .timeout(DOWNLOAD_TIMEOUT);
-        let (mut response, mut file) = (
-            request.send().await.map_err(std::io::Error::other)?,
-            tokio::fs::File::create(&package).await?,
-        );
+        let mut response = request.send().await.map_err(std::io::Error::other)?;
+        let mut file = tokio::fs::File::create(&package).await?;
         while let Some(chunk) = response.chunk().await.map_err(std::io::Error::other)? {
             file.write_all(&chunk).await?;
         }
+
         file.flush().await
     };
+
     fetch.await.map_err(|error| chain(&error))?;
     let install = move || {
         if sha256_of_file(&package)? != expected {
@@ -119,6 +118,7 @@ async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<
             .and_then(|()| files::remove_dir(&staging))
             .map_err(|error| error.to_string())
     };
+
     spawn_blocking(install)
         .await
         .map_err(|error| error.to_string())?

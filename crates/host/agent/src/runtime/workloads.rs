@@ -75,11 +75,12 @@ impl HostView<'_> {
                     self.has_password(name, unit)
                 })
             };
+
             let config = self
                 .resources
                 .configs
                 .get(name)
-                .map(|it| it.spec.values.clone())
+                .map(|config| config.spec.values.clone())
                 .unwrap_or_default();
             let secrets = self
                 .resources
@@ -87,6 +88,7 @@ impl HostView<'_> {
                 .get(name)
                 .zip(keys.as_ref())
                 .map(|(it, (key, _))| key.decrypt_all(&it.spec.secrets));
+
             let settings = BTreeMap::from([
                 (CONFIG_FILE, json_file(config)),
                 (SECRETS_FILE, json_file(secrets.unwrap_or_default())),
@@ -114,6 +116,7 @@ impl HostView<'_> {
                 }
             }));
         }
+
         workloads
     }
 
@@ -124,16 +127,16 @@ impl HostView<'_> {
         application: &Application,
         (key, identity): (ApplicationKey, Secret),
     ) -> Option<BTreeMap<&'static str, Secret>> {
-        let (spec, units) = (
-            &application.spec,
-            self.resources
-                .units
-                .iter()
-                .filter(|(_, unit)| unit.spec.application == *name),
-        );
+        let spec = &application.spec;
+        let units = self
+            .resources
+            .units
+            .iter()
+            .filter(|(_, unit)| unit.spec.application == *name);
         let keys = self
             .keyring?
             .export_application(name, units.map(|(unit, _)| unit));
+
         if spec.sdk {
             self.units.issuers.get(name.as_str())?;
             return Some(
@@ -145,6 +148,7 @@ impl HostView<'_> {
                 .into(),
             );
         }
+
         let passwords = keys
             .passwords
             .into_iter()
@@ -157,6 +161,7 @@ impl HostView<'_> {
             cache: spec.cache.map(|_| self.host.socket(spec.cache_port())),
             jobs: spec.jobs.clone(),
         };
+
         Some(
             [
                 (IDENTITY_FILE, identity),

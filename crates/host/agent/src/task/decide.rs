@@ -31,6 +31,7 @@ impl ReplicaTask {
                 reason: reason.to_owned(),
             };
         }
+
         let unit = self.unit();
         agent::next(&self.view(unit.as_deref()))
     }
@@ -41,9 +42,11 @@ impl ReplicaTask {
             self.reason = format!("{} is in progress", actions::name(&running.action));
             return;
         }
+
         if self.stale {
             return;
         }
+
         let persisted = self.persist_epoch();
         let step = self.next_step();
         self.reason.clone_from(&step.reason);
@@ -51,11 +54,13 @@ impl ReplicaTask {
             "persisting the epoch".clone_into(&mut self.reason);
             return;
         }
+
         let failed = self
             .failed
             .take()
             .filter(|failed| step.action.as_ref() == Some(&failed.action));
         self.failed = failed;
+
         let Some(action) = step.action else { return };
         match &self.failed {
             Some(failed) if Instant::now() < failed.retry_at => {
@@ -81,6 +86,7 @@ impl ReplicaTask {
                 async move { replica.persist_epoch(epoch).await },
             ));
         }
+
         epoch <= self.local.epoch_seen
     }
 
@@ -89,8 +95,10 @@ impl ReplicaTask {
         self.local.epoch_seen = self.replica.state().epoch_seen;
         if self.local.epoch_seen > before {
             // These flags referred to the previous upstream.
-            (self.local.diverged, self.local.wal_removed) = (false, false);
+            self.local.diverged = false;
+            self.local.wal_removed = false;
         }
+
         if let Ok(Err(error)) = result {
             tracing::error!(unit = %self.handle.unit, error = error.chain(), "cannot persist the epoch");
             self.persist_at = Instant::now() + RETRY_MAX;
@@ -104,21 +112,25 @@ impl ReplicaTask {
             self.reason = format!("{reason}: the upstream has no host");
             return;
         };
+
         if self.failed.is_none() {
             tracing::info!(unit = %self.handle.unit, action = actions::name(&action), reason, "action started");
         }
+
         self.local.busy = actions::busy(&action);
         if let Action::SetSync { set } = &action
             && self.confirmed.as_ref() != Some(set)
         {
             self.confirmed = None;
         }
+
         // An observation kills leftover processes, so it must not overlap with a start.
         cancel(&mut self.observing).await;
         cancel(&mut self.checking_upstream).await;
         if !actions::may_observe(&action) {
             cancel(&mut self.enforcing).await;
         }
+
         let until_ms = self.handle.lease().map_or(0, |lease| lease.until_ms);
         let mut renamed = action.clone();
         if let (Action::SetSync { set } | Action::Promote { set, .. }, Some(unit)) =
@@ -126,6 +138,7 @@ impl ReplicaTask {
         {
             *set = member_names::to_hosts(set, &unit.status);
         }
+
         let task = tokio::spawn(actions::execute(
             self.replica.clone(),
             renamed,
@@ -169,12 +182,15 @@ impl ReplicaTask {
         if revision == self.revision {
             return;
         }
+
         self.revision = revision;
         self.transition_until = Instant::now() + TRANSITION_WINDOW;
         self.observe_at = Instant::now();
+
         let Some(running) = self.running.take() else {
             return;
         };
+
         let busy = self.local.busy.take();
         if !actions::may_cancel(&running.action)
             || self.next_step().action.as_ref() == Some(&running.action)
@@ -183,6 +199,7 @@ impl ReplicaTask {
             self.running = Some(running);
             return;
         }
+
         self.running = Some(running);
         self.cancel_action().await;
     }
@@ -199,12 +216,14 @@ impl ReplicaTask {
     /// Reloads the persisted state and schedules an observation.
     pub(super) fn after_action(&mut self) {
         let state = self.replica.state();
-        (self.local.epoch_seen, self.local.primary_epoch) = (state.epoch_seen, state.primary_epoch);
+        self.local.epoch_seen = state.epoch_seen;
+        self.local.primary_epoch = state.primary_epoch;
         self.local.data = self.replica.data();
         self.local.busy = None;
         self.stale = true;
         self.observe_at = Instant::now();
         self.not_streaming_since = None;
+
         // A running observation may predate the end of the action.
         if let Some(observation) = self.observing.take() {
             observation.abort();
@@ -215,6 +234,7 @@ impl ReplicaTask {
         let Some(running) = self.running.take() else {
             return;
         };
+
         self.after_action();
         let name = actions::name(&running.action);
         let (reason, transient) = match result {
@@ -227,6 +247,7 @@ impl ReplicaTask {
                     // The promotion wrote the fence, which counts as a successful write probe.
                     self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
                 }
+
                 match (running.action, outcome) {
                     (_, ActionOutcome::Followed(compatibility)) => {
                         self.set_compatibility(compatibility)
@@ -237,11 +258,13 @@ impl ReplicaTask {
                     }
                     _ => {}
                 }
+
                 return;
             }
             Ok(Err(error)) => (error.chain(), error.is_transient()),
             Err(error) => (error.to_string(), false),
         };
+
         let previous = self
             .failed
             .take()
@@ -259,18 +282,21 @@ impl ReplicaTask {
             }
             _ => RETRY_MAX,
         };
+
         // Right after a change of home, an upstream that is not ready yet is expected.
         if !(in_transition
             && matches!(running.action, Action::Follow { .. } | Action::Clone { .. }))
         {
             self.error = Some(format!("{name} failed: {reason}"));
         }
+
         if previous
             .as_ref()
             .is_none_or(|failed| failed.reason != reason)
         {
             tracing::warn!(unit = %self.handle.unit, action = name, reason, "action failed; retrying");
         }
+
         let delay = previous.map_or(RETRY_MIN, |failed| (failed.delay * 2).min(max));
         self.failed = Some(FailedAction {
             action: running.action,
@@ -281,9 +307,7 @@ impl ReplicaTask {
     }
 
     pub(super) fn set_compatibility(&mut self, compatibility: WalCompatibility) {
-        (self.local.diverged, self.local.wal_removed) = (
-            compatibility == WalCompatibility::Diverged,
-            compatibility == WalCompatibility::NeedsClone,
-        );
+        self.local.diverged = compatibility == WalCompatibility::Diverged;
+        self.local.wal_removed = compatibility == WalCompatibility::NeedsClone;
     }
 }

@@ -42,6 +42,7 @@ pub(crate) fn spawn(
             tokio::spawn(sleep(MISSING_RETRY))
         }
     };
+
     (handle, task)
 }
 
@@ -70,12 +71,14 @@ async fn open(
             .filter(|_| resources.synced)
             .cloned()
     };
+
     if let Some(status) = unit.as_ref().map(|unit| &unit.status)
         && let Some(activation) = &status.activation
     {
         let is_source = status.phase == Phase::Initializing && activation.dc == settings.dc;
         backup::install_activated_copy(settings, activation, is_source).await?;
     }
+
     Replica::open(settings.clone()).await
 }
 
@@ -84,6 +87,7 @@ async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<
     if let Err(error) = test_promotion::clean_up(&settings).await {
         tracing::warn!(unit = %settings.unit, reason = error.chain(), "cannot remove a leftover test promotion");
     }
+
     let replica = loop {
         match open(&settings, &context, &handle.host).await {
             Ok(replica) => break Arc::new(replica),
@@ -94,8 +98,10 @@ async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<
             _ = context.stopping.wait_for(|stopping| *stopping) => return,
         }
     };
+
     let maintenance = Arc::new(Maintenance::new(replica.clone(), context.resources.clone()));
     handle.set_replica(&replica, &maintenance);
+
     let mut maintaining = Some(tokio::spawn(maintenance.clone().run()));
     let mut task = ReplicaTask::new(replica, context, handle);
     if let Some(lease) = task.adopted_lease().await {
@@ -111,6 +117,7 @@ async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<
             healthy: false,
         };
     }
+
     task.run().await;
     cancel(&mut maintaining).await;
     maintenance.close().await;
@@ -134,14 +141,17 @@ impl ReplicaTask {
                     .restart()
                     .observe(&self.local.process, boottime_ms());
             }
+
             if let Some(unit) = self.unit() {
                 self.replica.set_timing(unit.status.timing);
             }
+
             self.decide().await;
             self.publish();
             if self.is_finished() {
                 return;
             }
+
             let wake = self.wake_at();
             let replica = self.replica.clone();
             let watch_end = self.may_observe();
@@ -178,6 +188,7 @@ impl ReplicaTask {
         if self.stale && self.reported.is_some() {
             return;
         }
+
         let errors = [
             &self.error,
             &self.probe_failures.error,
@@ -191,12 +202,14 @@ impl ReplicaTask {
             healthy_until_ms: self.healthy_until_ms,
             stats: self.stats,
         };
+
         self.handle.publish(observation);
         let unit = self.unit();
         let moving = unit
             .as_ref()
             .is_some_and(|unit| unit.status.phase != Phase::Serving);
         let view = self.view(unit.as_deref());
+
         // A renewal is requested immediately, because an adopted lease may be about to expire.
         let current = (
             significant_fields(agent::report(&view, ""), moving),
@@ -216,16 +229,20 @@ impl ReplicaTask {
                 let _ = running.task.await;
             }
         }
+
         cancel(&mut self.observing).await;
         cancel(&mut self.checking_upstream).await;
+
         let stopped = self.replica.stop_gracefully(SHUTDOWN_TIMEOUT).await;
         if let Err(error) = stopped {
             tracing::error!(unit = %self.handle.unit, error = error.chain(), "graceful shutdown failed");
         }
+
         save_flushed(self.replica.clone()).await;
         if let Ok(process) = self.replica.observe().await {
             self.local.process = process;
         }
+
         "the data center is shut down".clone_into(&mut self.reason);
         self.local.busy = None;
         self.stale = false;
@@ -237,16 +254,22 @@ impl ReplicaTask {
 fn significant_fields(mut report: ReplicaReport, moving: bool) -> ReplicaReport {
     report.promised_ms = 0;
     if let Some(replay) = &mut report.health.replay {
-        (replay.lag_bytes, replay.lag_ms) = (0, 0);
+        replay.lag_bytes = 0;
+        replay.lag_ms = 0;
     }
+
     if let ReplicaState::Primary { standbys, .. } = &mut report.state {
         for standby in standbys.values_mut() {
-            (standby.flushed, standby.lag_bytes) = (dujiang_api::Lsn(0), 0);
+            standby.flushed = dujiang_api::Lsn(0);
+            standby.lag_bytes = 0;
         }
     }
+
     if !moving {
-        (report.position, report.replayed) = (None, None);
+        report.position = None;
+        report.replayed = None;
     }
+
     report
 }
 

@@ -34,6 +34,7 @@ pub(super) fn to_data_centers(process: &mut Process, status: Option<&UnitStatus>
     else {
         return;
     };
+
     let dc_of = |name: &DcId| {
         let (dc, _) = status?
             .placement
@@ -66,7 +67,7 @@ mod tests {
     fn replica_on_former_host_is_no_standby() {
         let name = |name: &str| DcId::new(name).unwrap();
         let set = |members: &[&str]| SyncSet {
-            members: members.iter().map(|it| name(it)).collect(),
+            members: members.iter().map(|member| name(member)).collect(),
             required_acks: 1,
         };
         let mut status = unit("u", "app", "a", &["a", "b", "c"], &[]).status;
@@ -84,10 +85,13 @@ mod tests {
                 open: true,
                 applied: Some(set(applied)),
                 confirmed: None,
-                standbys: connected.map(|it| (name(it), report.clone())).into(),
+                standbys: connected
+                    .map(|standby| (name(standby), report.clone()))
+                    .into(),
                 position: None,
                 healthy: true,
             };
+
             to_data_centers(&mut process, Some(&status));
             let Process::Primary {
                 applied, standbys, ..
@@ -95,6 +99,7 @@ mod tests {
             else {
                 unreachable!()
             };
+
             (applied, standbys.into_keys().collect::<Vec<_>>())
         };
         assert_eq!(translate(&["b", "c"], ["b", "c"]), (None, vec![name("c")]));

@@ -43,6 +43,7 @@ impl ReplicaTask {
     pub(super) fn on_observed(&mut self, result: Joined<Process>) {
         let now = Instant::now();
         self.observed = true;
+
         let responds = matches!(
             result,
             Ok(Ok(Process::Primary { .. } | Process::Standby { .. }))
@@ -55,6 +56,7 @@ impl ReplicaTask {
                     // The state machine then applies and confirms the sync set again.
                     self.confirmed = None;
                 }
+
                 if let Process::Primary {
                     confirmed, healthy, ..
                 } = &mut process
@@ -64,6 +66,7 @@ impl ReplicaTask {
                 } else {
                     self.confirmed = None;
                 }
+
                 let streams = !matches!(
                     process,
                     Process::Standby {
@@ -79,10 +82,12 @@ impl ReplicaTask {
                 };
                 self.local.process = process;
                 self.local.data = self.replica.data();
+
                 let health = self.replica.health();
                 if let (None, Some(cause)) = (&self.local.health.damage, &health.damage) {
                     tracing::error!(unit = %self.handle.unit, cause, "the replica is damaged");
                 }
+
                 self.local.health = health;
                 self.stale = false;
                 if self.is_settled() {
@@ -99,6 +104,7 @@ impl ReplicaTask {
             }
             Err(_) => {}
         }
+
         self.expedite_checks(responds, now);
         self.observe_at = now
             + if self.is_settled() || now > self.transition_until {
@@ -155,6 +161,7 @@ impl ReplicaTask {
                 .get(&self.handle.unit)
                 .map(|unit| &unit.status),
         );
+
         // A standby that was down may still point at a host that the upstream has left. It is neither following nor detached.
         if let (
             Process::Standby {
@@ -168,7 +175,8 @@ impl ReplicaTask {
                 .replica(&self.handle.unit, &configured.dc)
                 .is_some_and(|(_, now)| now != configured.address)
         {
-            (*upstream, *receiving) = (None, true);
+            *upstream = None;
+            *receiving = true;
         }
     }
 
@@ -179,10 +187,12 @@ impl ReplicaTask {
             (Process::Starting, Process::Primary { .. }) => {}
             _ => return observed,
         }
+
         let mut process = self.local.process.clone();
         if let Process::Primary { standbys, .. } = &mut process {
             standbys.clear();
         }
+
         process
     }
 
@@ -207,6 +217,7 @@ impl ReplicaTask {
             } => *streaming && upstream.as_ref() == Some(&unit.status.home),
             _ => false,
         };
+
         converged && unit.status.phase == Phase::Serving && self.running.is_none()
     }
 
@@ -224,6 +235,7 @@ impl ReplicaTask {
         if self.collecting_stats.is_none() && self.may_collect_stats() {
             wake = wake.min(self.stats_at);
         }
+
         let now = Instant::now();
         if self.persisting.is_none() && self.persist_at > now {
             wake = wake.min(self.persist_at);
@@ -234,6 +246,7 @@ impl ReplicaTask {
         if let Some(left_ms) = self.lease_left_ms().filter(|left_ms| *left_ms > 0) {
             wake = wake.min(now + Duration::from_millis(left_ms));
         }
+
         wake
     }
 
@@ -273,26 +286,30 @@ impl ReplicaTask {
             && self
                 .running
                 .as_ref()
-                .is_some_and(|r| actions::may_cancel(&r.action))
+                .is_some_and(|running| actions::may_cancel(&running.action))
         {
             // Stopping a primary without a lease takes precedence.
             self.cancel_action().await;
         }
+
         if self.observing.is_none() && self.may_observe() && now >= self.observe_at {
             let replica = self.replica.clone();
             self.observing = Some(tokio::spawn(async move { replica.inspect().await }));
         }
+
         if self.probing.is_none() && self.is_primary() && now >= self.probe_at {
             self.probe_at = now + self.renew_interval();
             let replica = self.replica.clone();
             self.probing = Some(tokio::spawn(async move { replica.write_probe().await }));
         }
+
         if self.collecting_stats.is_none() && self.may_collect_stats() && now >= self.stats_at {
             self.stats_at = now + ROUTINE_INTERVAL;
             self.stats_lsn = self.visible_lsn();
             let replica = self.replica.clone();
             self.collecting_stats = Some(tokio::spawn(async move { replica.stats().await }));
         }
+
         if self.may_enforce() && now >= self.enforce_at {
             self.enforce_at = now + ROUTINE_INTERVAL;
             let replica = self.replica.clone();
@@ -300,18 +317,22 @@ impl ReplicaTask {
                 replica.enforce_configuration().await
             }));
         }
+
         if now >= self.certificate_check_at {
             self.certificate_check_at = now + CERTIFICATE_CHECK_INTERVAL;
-            let (replica, unit) = (self.replica.clone(), self.handle.unit.clone());
+            let replica = self.replica.clone();
+            let unit = self.handle.unit.clone();
             tokio::spawn(async move {
                 if let Err(error) = replica.reload_certificate().await {
                     tracing::warn!(%unit, error = error.chain(), "cannot reload the database certificate");
                 }
             });
         }
+
         if now >= self.rotate_at {
             self.rotate_at = now + ROTATE_INTERVAL;
             tokio::spawn(save_flushed(self.replica.clone()));
+
             let replica = self.replica.clone();
             tokio::task::spawn_blocking(move || {
                 if let Err(error) = replica.rotate_log() {
@@ -319,6 +340,7 @@ impl ReplicaTask {
                 }
             });
         }
+
         self.recheck_upstream(now);
         self.checkpoint(now);
     }
@@ -330,9 +352,11 @@ impl ReplicaTask {
         if !due || self.checking_upstream.is_some() || self.running.is_some() {
             return;
         }
+
         let Some(upstream) = self.replica.state().upstream else {
             return;
         };
+
         let replica = self.replica.clone();
         self.checking_upstream = Some(tokio::spawn(async move {
             replica.resume_following(&upstream).await
@@ -348,12 +372,15 @@ impl ReplicaTask {
         else {
             return;
         };
+
         if self.checkpoint.0 < epoch {
             self.checkpoint = (epoch, Some(now + CHECKPOINT_AFTER));
         }
+
         if self.checkpoint.1.is_some_and(|due| now >= due) {
             self.checkpoint.1 = None;
-            let (replica, unit) = (self.replica.clone(), self.handle.unit.clone());
+            let replica = self.replica.clone();
+            let unit = self.handle.unit.clone();
             tokio::spawn(async move {
                 if let Err(error) = replica.checkpoint().await {
                     tracing::warn!(%unit, error = error.chain(), "checkpoint failed");
@@ -378,6 +405,7 @@ impl ReplicaTask {
         if self.is_stopping() {
             return;
         }
+
         self.probe_failures.record("write probe", &result);
         match result {
             Ok(Ok(())) => {

@@ -140,6 +140,7 @@ impl ReplicaTask {
             health: replica.health(),
             busy: None,
         };
+
         Self {
             replica,
             context,
@@ -207,6 +208,7 @@ impl ReplicaTask {
         if status.supersedes(self.local.epoch_seen) {
             return Some((Action::StopNow, "a copy replaces the unit's database"));
         }
+
         let is_standby =
             status.phase == Phase::Serving && status.home != self.handle.dc && !self.is_primary();
         self.handle
@@ -216,7 +218,9 @@ impl ReplicaTask {
     }
 
     pub(super) fn view<'a>(&'a self, unit: Option<&'a Unit>) -> AgentView<'a> {
-        let (dc, local, promises) = (&self.handle.dc, &self.local, self.handle.promises());
+        let dc = &self.handle.dc;
+        let local = &self.local;
+        let promises = self.handle.promises();
         AgentView {
             dc,
             unit,

@@ -87,12 +87,13 @@ impl Archiver {
                     backup.label
                 )
             });
+
         BackupStatus {
             series: progress.series.clone(),
             windows: progress
                 .series
                 .as_ref()
-                .map(|it| it.windows(progress.until))
+                .map(|series| series.windows(progress.until))
                 .unwrap_or_default(),
             error: progress
                 .archive_error
@@ -117,13 +118,17 @@ impl Archiver {
                 None
             };
             self.push_segments(&mut cursor).await?;
+
             if flush {
                 let series = self.repository.series(&cursor.stanza).await?;
                 let mut progress = lock(&self.progress);
-                (progress.series, progress.until) = (Some(series), until);
+                progress.series = Some(series);
+                progress.until = until;
             }
+
             Ok(slot.insert(cursor).stanza.clone())
         };
+
         let result: Result<_, PostgresError> = result.await;
         lock(&self.progress).archive_error = result
             .as_ref()
@@ -141,6 +146,7 @@ impl Archiver {
             .as_ref()
             .err()
             .map(|error| format!("the last backup failed: {}", error.chain()));
+
         result
     }
 
@@ -172,6 +178,7 @@ impl Archiver {
         } else {
             "--type=diff"
         };
+
         let env = repository.environment(Some(stanza))?;
         repository
             .run_with(
@@ -181,6 +188,7 @@ impl Archiver {
                 Priority::Rebuild,
             )
             .await?;
+
         let label = repository
             .stanza(stanza)
             .await?
@@ -188,6 +196,7 @@ impl Archiver {
             .map(str::to_owned);
         drop(catalog);
         self.archive(true).await?;
+
         let backups = self
             .status()
             .series
@@ -199,6 +208,7 @@ impl Archiver {
         let backup = backup.ok_or_else(|| {
             PostgresError::State("its WAL is missing from the archive".to_owned())
         })?;
+
         // A damaged backup must not displace an intact one.
         if !backup.has_checksum_errors {
             let _catalog = self.catalog.lock().await;
@@ -206,6 +216,7 @@ impl Archiver {
                 .run_with(env, &["expire"], LONG_TIMEOUT, Priority::Rebuild)
                 .await?;
         }
+
         self.archive(true).await.map(|_| backup)
     }
 
@@ -221,26 +232,27 @@ impl Archiver {
             )
             .await?;
         drop(catalog);
+
         self.archive(true).await.map(drop)
     }
 
     /// Reserves WAL, creates the series if necessary, and finds the first segment that the archive lacks.
     async fn connect(&self) -> Result<Cursor, PostgresError> {
-        let (repository, replica) = (&self.repository, &self.repository.replica);
+        let repository = &self.repository;
+        let replica = &self.repository.replica;
         let session = replica.new_session().await?;
         let sql = "SELECT system_identifier, pg_walfile_name(pg_current_wal_flush_lsn()) FROM pg_control_system()";
         let row = session.row("read the WAL position", sql).await?;
         let current = field::<String>(&row, 1).and_then(|name| wal::segment_start(&name));
         let (system, current) = field::<i64>(&row, 0).zip(current).ok_or_else(no_position)?;
         advance_slot(&session, 0).await?;
+
         // An activated copy has the system identifier of the database that it replaced, but a history of its own.
         let marker = replica.pgdata().join(ACTIVATED_FILE);
         let activated = files::if_exists(std::fs::read_to_string(&marker))
             .map_err(file_error("read", &marker))?;
-        let (stanza, pg_wal) = (
-            format!("{system}-{}", activated.as_deref().unwrap_or("0")),
-            replica.pg_wal(),
-        );
+        let stanza = format!("{system}-{}", activated.as_deref().unwrap_or("0"));
+        let pg_wal = replica.pg_wal();
         let history =
             wal::read_history(&pg_wal, current.timeline).map_err(file_error("read", &pg_wal))?;
         let mut info = repository.stanza(&stanza).await?;
@@ -248,6 +260,7 @@ impl Archiver {
             repository.run(Some(&stanza), &["stanza-create"]).await?;
             info = repository.stanza(&stanza).await?;
         }
+
         info.check()?;
         let resume_at = match info.archived() {
             None => current.flushed,
@@ -263,6 +276,7 @@ impl Archiver {
                 .fork(end, &repository.history(&info, end.timeline).await?)
                 .unwrap_or(end.flushed),
         };
+
         Ok(Cursor {
             session,
             stanza,
@@ -279,6 +293,7 @@ impl Archiver {
             .await?;
         let current = field::<Lsn>(&row, 0).ok_or_else(no_position)?.0 / SEGMENT_BYTES;
         let pg_wal = self.repository.replica.pg_wal();
+
         while cursor.next < current {
             let timeline = cursor.history.timeline_of_segment(cursor.next);
             let file = pg_wal.join(wal::file_name(timeline, cursor.next));
@@ -291,6 +306,7 @@ impl Archiver {
                         .await?;
                     cursor.announced = timeline;
                 }
+
                 self.repository
                     .run(
                         Some(&cursor.stanza),
@@ -302,24 +318,29 @@ impl Archiver {
                 self.record_gap(cursor, current).await?;
                 cursor.next = current;
             }
+
             if cursor.next == current || cursor.next.is_multiple_of(SEGMENTS_PER_ADVANCE) {
                 advance_slot(&cursor.session, cursor.next).await?;
             }
         }
+
         Ok(())
     }
 
     /// Annotates the newest backup. It expires last, so the record outlives every backup that the gap affects.
     async fn record_gap(&self, cursor: &Cursor, resume: u64) -> Result<(), PostgresError> {
-        let (start, end) = (cursor.next * SEGMENT_BYTES, resume * SEGMENT_BYTES);
+        let start = cursor.next * SEGMENT_BYTES;
+        let end = resume * SEGMENT_BYTES;
         let unit = &self.repository.replica.settings.unit;
         tracing::error!(%unit, start = %Lsn(start), end = %Lsn(end), "WAL was removed before it was archived");
+
         let _catalog = self.catalog.lock().await;
         if let Some(label) = self.repository.stanza(&cursor.stanza).await?.newest_label() {
             self.repository
                 .annotate(&cursor.stanza, label, &format!("{GAP}{start}={end}"))
                 .await?;
         }
+
         Ok(())
     }
 }
@@ -362,6 +383,7 @@ async fn switch_segment(session: &Session) -> Result<Timestamp, PostgresError> {
             "SELECT pg_switch_wal()",
         )
         .await?;
+
     field(&row, 0)
         .and_then(|us| Timestamp::from_microsecond(us).ok())
         .ok_or_else(no_position)
@@ -369,15 +391,14 @@ async fn switch_segment(session: &Session) -> Result<Timestamp, PostgresError> {
 
 /// Releases the WAL before a segment. Creates the slot if it is missing or was invalidated.
 async fn advance_slot(session: &Session, segment: u64) -> Result<(), PostgresError> {
-    let (to, slot) = (
-        Lsn(segment * SEGMENT_BYTES),
-        format!("FROM pg_replication_slots WHERE slot_name = '{SLOT}'"),
-    );
+    let to = Lsn(segment * SEGMENT_BYTES);
+    let slot = format!("FROM pg_replication_slots WHERE slot_name = '{SLOT}'");
     let sql = format!(
         "SELECT pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'lost';
          SELECT pg_create_physical_replication_slot('{SLOT}', true) WHERE NOT EXISTS (SELECT {slot});
          SELECT pg_replication_slot_advance(slot_name, '{to}') {slot} AND restart_lsn < '{to}'"
     );
+
     session
         .rows_within(CHECKPOINT_TIMEOUT, "advance the archive's slot", &sql)
         .await

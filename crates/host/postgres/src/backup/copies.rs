@@ -49,6 +49,7 @@ impl CopyServer {
             ..copy_settings(owner, name)?
         })
         .await?;
+
         // The server of an earlier agent listens on another port.
         replica.stop_now().await?;
         Ok(Self {
@@ -66,6 +67,7 @@ impl CopyServer {
             PostgresError::State(format!("there is no copy {name} in {}", owner.dc))
         })?;
         let mut server = Self::new(owner, name).await?;
+
         server.launch(record).await.map(|_| server)
     }
 
@@ -76,6 +78,7 @@ impl CopyServer {
     ) -> Result<DatabaseCopy, PostgresError> {
         self.replica.start().await?;
         self.replica.wait_for_replay().await?;
+
         let sql = "SELECT (extract(epoch FROM written_at) * 1e6)::bigint FROM dujiang.probe";
         let session = self.replica.session().await?;
         let rows = session
@@ -87,6 +90,7 @@ impl CopyServer {
         self.recovered_until =
             time.ok_or_else(|| PostgresError::State("the copy has no probe row".to_owned()))?;
         record.recovered_until = time;
+
         let path = self.replica.settings.dir.join(RECORD);
         files::write_json(&path, &record)
             .map_err(file_error("write", &path))
@@ -143,7 +147,8 @@ fn copy_settings(owner: &Settings, name: &str) -> Result<Settings, PostgresError
 
 /// The complete copies beside a replica, by name. Blocks on the disk.
 pub fn list_copies(owner: &Settings) -> Result<Vec<DatabaseCopy>, PostgresError> {
-    let (dir, mut copies) = (copies_dir(owner), Vec::<DatabaseCopy>::new());
+    let dir = copies_dir(owner);
+    let mut copies = Vec::<DatabaseCopy>::new();
     for entry in files::if_exists(dir.read_dir())
         .map_err(file_error("list", &dir))?
         .into_iter()
@@ -157,6 +162,7 @@ pub fn list_copies(owner: &Settings) -> Result<Vec<DatabaseCopy>, PostgresError>
             );
         }
     }
+
     copies.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(copies)
 }
@@ -192,11 +198,10 @@ pub async fn install_activated_copy(
     if before.epoch_seen >= activation.epoch {
         return Ok(());
     }
+
     Replica::open(owner.clone()).await?.stop_now().await?;
-    let (data, source) = (
-        owner.dir.join("pgdata"),
-        copy_settings(owner, &activation.copy)?,
-    );
+    let data = owner.dir.join("pgdata");
+    let source = copy_settings(owner, &activation.copy)?;
     let source_data = source.dir.join("pgdata");
     if is_source && !source.dir.join(RECORD).exists() {
         return Err(PostgresError::Missing(format!(
@@ -204,28 +209,31 @@ pub async fn install_activated_copy(
             activation.copy
         )));
     }
+
     let is_installed = is_source && !source_data.exists();
     if data.exists() && !is_installed {
         retire(owner, &data, activation, &before)?;
     }
+
     if is_source && !is_installed {
         Replica::open(source.clone()).await?.stop_now().await?;
         shared_memory::release(&owner.installation, &source_data);
-        let (marker, seconds) = (
-            source_data.join(ACTIVATED_FILE),
-            activation.at.as_second().to_string(),
-        );
+
+        let marker = source_data.join(ACTIVATED_FILE);
+        let seconds = activation.at.as_second().to_string();
         files::write_durably(&marker, seconds.as_bytes(), files::MODE_SECRET)
             .map_err(file_error("write", &marker))?;
         owner.installation.chown(&marker)?;
         rename(&source_data, &data)?;
     }
+
     State {
         epoch_seen: activation.epoch,
         ..State::default()
     }
     .write(&owner.dir.join(state::FILE))?;
     tracing::warn!(unit = %owner.unit, epoch = %activation.epoch, copy = activation.copy, "replaced the replica's data");
+
     if is_source {
         delete_copy(owner, &activation.copy).await
     } else {
@@ -245,6 +253,7 @@ fn retire(
     if copies_dir(owner).join(&name).join("pgdata").exists() {
         name = format!("{name}-{}", Timestamp::now().as_second());
     }
+
     let dir = copies_dir(owner).join(&name);
     let timeline = u32::try_from(before.epoch_seen.next().0).unwrap_or(u32::MAX);
     let primary_epoch = before.primary_epoch;
@@ -261,6 +270,7 @@ fn retire(
         .map_err(file_error("create", &dir))?;
     State::default().write(&dir.join(state::FILE))?;
     shared_memory::release(&owner.installation, data);
+
     rename(data, &dir.join("pgdata"))
 }
 

@@ -143,9 +143,10 @@ impl Stanza {
         let gaps: Vec<Range<Lsn>> = self
             .backup
             .iter()
-            .flat_map(|it| &it.annotation)
+            .flat_map(|backup| &backup.annotation)
             .filter_map(gap)
             .collect();
+
         let convert = |info: &BackupInfo| {
             let first = wal::segment_start(self.archive.last()?.min.as_ref()?)?;
             let timeline = wal::segment_start(&info.archive.stop)?.timeline;
@@ -164,6 +165,7 @@ impl Stanza {
                         &own,
                     )
                     .is_none();
+
             is_restorable.then_some(Backup {
                 label: info.label.clone(),
                 kind: if info.kind == "full" {
@@ -183,6 +185,7 @@ impl Stanza {
                 later_gaps: later_gaps(&(info.lsn.start..info.lsn.stop), &gaps)?,
             })
         };
+
         Series {
             name: self.name.clone(),
             major_version: self
@@ -220,6 +223,7 @@ mod tests {
             backup("current", 4, 12),
             backup("not archived yet", 4, 13),
         ];
+
         let stanza = json!({"name": "s", "archive": [{"id": "15-1", "min": name(2, 5), "max": name(4, 12)}], "backup": backups,
             "db": [{"version": "15"}], "repo": []});
         let history = History {
@@ -229,6 +233,7 @@ mod tests {
         let series = serde_json::from_value::<Stanza>(stanza)
             .unwrap()
             .to_series(&history);
+
         let labels: Vec<_> = series
             .backups
             .iter()

@@ -84,6 +84,7 @@ impl Repository {
             };
             all.push(self.resolve(&stanza).await.unwrap_or_else(failed));
         }
+
         Ok(all)
     }
 
@@ -115,7 +116,8 @@ impl Repository {
         stanza: &Stanza,
         timeline: u32,
     ) -> Result<History, PostgresError> {
-        let (name, mut text) = (format!("{timeline:08X}.history"), String::new());
+        let name = format!("{timeline:08X}.history");
+        let mut text = String::new();
         if timeline > 1 {
             let path = format!("{}/{name}", stanza.archive_path());
             text = self
@@ -128,6 +130,7 @@ impl Repository {
                     ))
                 })?;
         }
+
         History::parse(timeline, &text)
             .ok_or_else(|| PostgresError::State(format!("{name} is invalid")))
     }
@@ -175,15 +178,18 @@ impl Repository {
                 "{program} does not exist; install the package pgbackrest"
             )));
         }
+
         if self.spec.s3.is_none() {
             self.ensure_directory().await?;
         }
+
         let args = ["--no-config"]
             .iter()
             .chain(args)
             .map(|&arg| arg.to_owned())
             .collect();
-        let (marker, input) = (&self.replica.tool_marker(), String::new());
+        let marker = &self.replica.tool_marker();
+        let input = String::new();
         let invocation = Invocation {
             program: &program,
             args,
@@ -193,6 +199,7 @@ impl Repository {
             marker,
             priority,
         };
+
         self.replica.settings.installation.run(invocation).await
     }
 
@@ -202,15 +209,18 @@ impl Repository {
     }
 
     pub(super) fn environment(&self, stanza: Option<&str>) -> Result<Environment, PostgresError> {
-        let (settings, conf) = (&self.replica.settings, &self.replica.files);
+        let settings = &self.replica.settings;
+        let conf = &self.replica.files;
         let passphrase = settings.secret.backup_passphrase(&settings.unit);
         if passphrase.is_empty() {
             return Err(PostgresError::Missing(
                 "the host's keyring lacks the backup passphrase".to_owned(),
             ));
         }
+
         let path = self.spec.path.join(settings.unit.as_str());
         settings.installation.create_dir(&self.work_dir())?;
+
         let mut env: Environment = OPTIONS
             .iter()
             .map(|&(name, value)| (name, value.to_owned()))
@@ -245,17 +255,17 @@ impl Repository {
                 .into_iter()
                 .flatten(),
         );
+
         Ok(env)
     }
 
     /// Creates the unit's directory. A network file system can block a thread indefinitely, so few do this at a time.
     async fn ensure_directory(&self) -> Result<(), PostgresError> {
         static THREADS: Semaphore = Semaphore::const_new(4);
-        let (root, settings) = (self.spec.path.clone(), &self.replica.settings);
-        let (path, installation) = (
-            root.join(settings.unit.as_str()),
-            settings.installation.clone(),
-        );
+        let root = self.spec.path.clone();
+        let settings = &self.replica.settings;
+        let path = root.join(settings.unit.as_str());
+        let installation = settings.installation.clone();
         let ensure = async {
             let permit = THREADS.acquire().await;
             let work = move || {
@@ -263,16 +273,19 @@ impl Repository {
                 if path.is_dir() {
                     return Ok(());
                 }
+
                 // Creating the parent too would hide a file system that is not mounted.
                 root.read_dir()
                     .map_err(file_error("open the repository", &root))?;
                 installation.check_reachable(&path)?;
                 installation.create_dir(&path)
             };
+
             spawn_blocking(work)
                 .await
                 .map_err(|error| PostgresError::State(error.to_string()))?
         };
+
         timeout(DIRECTORY_TIMEOUT, ensure)
             .await
             .map_err(|_| PostgresError::Timeout("open the repository"))?
@@ -282,6 +295,7 @@ impl Repository {
 fn s3_options(s3: &S3Storage) -> Result<Environment, PostgresError> {
     let path = &s3.credentials_file;
     let bytes = std::fs::read(path).map_err(file_error("read", path))?;
+
     // The parser's message could quote a secret.
     let credentials: S3Credentials = serde_json::from_slice(&bytes).map_err(|_| {
         PostgresError::Missing(format!(
@@ -298,6 +312,7 @@ fn s3_options(s3: &S3Storage) -> Result<Environment, PostgresError> {
         ("PGBACKREST_REPO1_S3_REGION", s3.region.clone()),
         ("PGBACKREST_REPO1_S3_URI_STYLE", "path".to_owned()),
     ]);
+
     env.extend(
         s3.ca_file
             .as_deref()

@@ -40,7 +40,8 @@ impl Repository {
         series: &str,
         target: &RecoveryTarget,
     ) -> Result<DatabaseCopy, PostgresError> {
-        let (owner, _running) = (&self.replica.settings, RUNNING.lock().await);
+        let owner = &self.replica.settings;
+        let _running = RUNNING.lock().await;
         match list_copies(owner)?
             .into_iter()
             .find(|copy| copy.name == name)
@@ -53,6 +54,7 @@ impl Repository {
             }
             None => delete_copy(owner, name).await?,
         }
+
         let series = self.series(series).await?;
         let backup = series.base_backup(target).map_err(PostgresError::State)?;
         let version = owner.installation.version().await?;
@@ -62,6 +64,7 @@ impl Repository {
                 "the backup is of PostgreSQL {major}, but the unit runs {version}"
             )));
         }
+
         check_space(&owner.dir, backup.bytes)?;
         let create = async {
             let mut server = CopyServer::new(owner, name).await?;
@@ -74,11 +77,10 @@ impl Repository {
                     series.archived.unwrap_or_default(),
                 )
                 .await?;
-            let (name, operation, backup) = (
-                name.to_owned(),
-                Some(operation.to_owned()),
-                Some(backup.label.clone()),
-            );
+
+            let name = name.to_owned();
+            let operation = Some(operation.to_owned());
+            let backup = Some(backup.label.clone());
             let record = DatabaseCopy {
                 name,
                 operation,
@@ -87,9 +89,11 @@ impl Repository {
                 timeline,
                 primary_epoch: None,
             };
+
             let record = server.launch(record).await?;
             server.stop().await.map(|()| record)
         };
+
         let watch_disk = async {
             loop {
                 sleep(DISK_CHECK_INTERVAL).await;
@@ -103,6 +107,7 @@ impl Repository {
         if result.is_err() {
             delete_copy(owner, name).await?;
         }
+
         result
     }
 
@@ -116,15 +121,11 @@ impl Repository {
         archived: Position,
     ) -> Result<u32, PostgresError> {
         let copy = &server.replica;
-        let (staging, mut env) = (
-            copy.create_staging_dir().await?,
-            self.environment(Some(stanza))?,
-        );
+        let staging = copy.create_staging_dir().await?;
+        let mut env = self.environment(Some(stanza))?;
         env.insert("PGBACKREST_PG1_PATH", display(&staging));
-        let (set, timeline) = (
-            format!("--set={}", backup.label),
-            format!("--target-timeline={}", archived.timeline),
-        );
+        let set = format!("--set={}", backup.label);
+        let timeline = format!("--target-timeline={}", archived.timeline);
         let time;
         let stop: &[&str] = match target {
             RecoveryTarget::Latest => &[],
@@ -134,10 +135,8 @@ impl Repository {
                 &["--type=time", &time, "--target-action=promote"]
             }
         };
-        let (args, priority) = (
-            [&["restore", &set, &timeline], stop].concat(),
-            Priority::Rebuild,
-        );
+        let args = [&["restore", &set, &timeline], stop].concat();
+        let priority = Priority::Rebuild;
         self.run_with(env.clone(), &args, LONG_TIMEOUT, priority)
             .await?;
 
@@ -163,11 +162,9 @@ impl Repository {
             &buffers,
             "postgres",
         ];
-        let (args, input, marker) = (
-            args.map(str::to_owned).into(),
-            String::new(),
-            &copy.tool_marker(),
-        );
+        let args = args.map(str::to_owned).into();
+        let input = String::new();
+        let marker = &copy.tool_marker();
         let recovery = Invocation {
             program: "postgres",
             args,
@@ -207,14 +204,13 @@ impl Repository {
 /// Fails unless the file system of `dir` has room for `bytes` besides the reserve.
 fn check_space(dir: &Path, bytes: u64) -> Result<(), PostgresError> {
     let disk = statvfs(dir).map_err(|errno| file_error("measure", dir)(errno.into()))?;
-    let (free, needed) = (
-        (disk.blocks_available() * disk.fragment_size()) >> 20,
-        (bytes + RESERVE_BYTES) >> 20,
-    );
+    let free = (disk.blocks_available() * disk.fragment_size()) >> 20;
+    let needed = (bytes + RESERVE_BYTES) >> 20;
     if free < needed {
         return Err(PostgresError::State(format!(
             "the restore needs {needed} MiB of disk space, but {free} MiB are free"
         )));
     }
+
     Ok(())
 }

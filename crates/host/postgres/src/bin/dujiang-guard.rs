@@ -20,6 +20,7 @@ fn main() -> ExitCode {
         }
         _ => return ExitCode::from(2),
     };
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -23,17 +23,22 @@ pub fn exec(spec: &Path, guard: i32) -> Result<Infallible, GuardError> {
         setgid(Gid::from_raw(user.gid)).map_err(system("change the group"))?;
         setuid(Uid::from_raw(user.uid)).map_err(system("change the user"))?;
     }
+
     // Must follow `setuid`, which clears the parent-death signal.
     set_pdeathsig(Signal::SIGQUIT).map_err(system("set the parent-death signal"))?;
+
     // If the guard has already died, the signal will never be delivered.
     if getppid() != Pid::from_raw(guard) {
         return Err(GuardError::Orphaned);
     }
+
     SigSet::empty()
         .thread_set_mask()
         .map_err(system("unblock signals"))?;
+
     // PostgreSQL must not starve the guard of CPU time.
     nice(Priority::Serving as i32).map_err(system("lower the priority"))?;
+
     let error = Command::new(&spec.program).args(&spec.args).exec();
     Err(system("start PostgreSQL")(error))
 }

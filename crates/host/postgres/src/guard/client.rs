@@ -54,12 +54,15 @@ impl Client {
             let mut line = serde_json::to_vec(&command)?;
             line.push(b'\n');
             stream.get_mut().write_all(&line).await?;
+
             let mut response = String::new();
             if stream.read_line(&mut response).await? == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
             }
+
             serde_json::from_str(&response).map_err(io::Error::from)
         };
+
         timeout(
             if is_urgent {
                 STOP_TIMEOUT

@@ -55,7 +55,7 @@ pub fn run(spec_path: &Path) -> Result<Exit, GuardError> {
         .map_err(system("create the signalfd"))?;
     let _lock = lock(&spec.lock)?;
     let listener = address(&spec.token)
-        .and_then(|a| UnixListener::bind_addr(&a))
+        .and_then(|address| UnixListener::bind_addr(&address))
         .map_err(system("listen"))?;
     listener.set_nonblocking(true).map_err(system("listen"))?;
     let timer = TimerFd::new(
@@ -88,6 +88,7 @@ fn lock(path: &Path) -> Result<File, GuardError> {
         .truncate(false)
         .open(path);
     let file = file.map_err(system("open the lock file"))?;
+
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(GuardError::Locked(path.to_owned())),
@@ -107,6 +108,7 @@ fn start(spec: &Path) -> Result<Pid, GuardError> {
         .stdin(Stdio::null())
         .spawn()
         .map_err(system("spawn exec-postgres"))?;
+
     let pid = i32::try_from(child.id())
         .map_err(|_| system("read the process id")(io::Error::other("too large")))?;
     Ok(Pid::from_raw(pid))
@@ -142,14 +144,16 @@ impl Guard {
             fds.extend(
                 connections
                     .iter()
-                    .map(|c| PollFd::new(c.stream.as_fd(), PollFlags::POLLIN)),
+                    .map(|connection| PollFd::new(connection.stream.as_fd(), PollFlags::POLLIN)),
             );
             match poll(&mut fds, PollTimeout::NONE) {
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(error) => return Err(system("wait for events")(error)),
             }
+
             let ready: Vec<bool> = fds.iter().map(|fd| fd.any().unwrap_or(true)).collect();
             drop(fds);
+
             // The deadline is checked first, so a guard that was frozen rejects a late extension.
             self.tick(boottime_ms());
             while let Ok(Some(info)) = signals.read_signal() {
@@ -157,6 +161,7 @@ impl Guard {
                     self.stop(ShutdownMode::Immediate);
                 }
             }
+
             self.reap();
             let mut index = 3;
             connections.retain_mut(|connection| {
@@ -164,10 +169,12 @@ impl Guard {
                 index += 1;
                 keep
             });
+
             if ready[2] {
                 accept(listener, &mut connections);
             }
         }
+
         Ok(())
     }
 
@@ -179,6 +186,7 @@ impl Guard {
             self.until_ms
         };
         let next = [deadline, self.kill_at_ms].into_iter().flatten().min();
+
         match next {
             // An absolute time of zero would disarm it.
             Some(at_ms) => timer.set(
@@ -261,6 +269,7 @@ impl Guard {
             Command::Stop(mode) => self.stop(mode),
             Command::Status(_) => {}
         }
+
         let lease = match self.until_ms {
             _ if self.lease_expired => Lease::Expired,
             Some(until) => Lease::Held {
@@ -269,6 +278,7 @@ impl Guard {
             None => Lease::None,
         };
         let rejected = rejected.map(str::to_owned);
+
         Status {
             postmaster: self.postmaster.as_raw(),
             running: !self.all_exited,
@@ -288,6 +298,7 @@ impl Guard {
         if until_ms <= now_ms && self.until_ms.is_none() {
             return Err("the lease deadline is in the past");
         }
+
         // Grants can arrive out of order; the latest deadline wins.
         self.until_ms = Some(self.until_ms.map_or(until_ms, |until| until.max(until_ms)));
         Ok(())
@@ -311,10 +322,12 @@ fn accept(listener: &UnixListener, connections: &mut Vec<Connection>) {
         if !trusted || stream.set_nonblocking(true).is_err() {
             continue;
         }
+
         if connections.len() == CONNECTIONS_MAX {
             // The oldest connection is the most likely to be stale.
             connections.remove(0);
         }
+
         connections.push(Connection {
             stream,
             buffer: Vec::new(),
@@ -336,20 +349,24 @@ impl Connection {
             Ok(count) => self.buffer.extend_from_slice(&chunk[..count]),
             Err(error) => return error.kind() == io::ErrorKind::WouldBlock,
         }
+
         while let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
             let Ok(command) = serde_json::from_slice::<Command>(&self.buffer[..end]) else {
                 return false;
             };
+
             self.buffer.drain(..=end);
             let Ok(mut response) = serde_json::to_vec(&guard.execute(command)) else {
                 return false;
             };
+
             response.push(b'\n');
             // A response always fits in the socket buffer unless the peer has stopped reading.
             if self.stream.write_all(&response).is_err() {
                 return false;
             }
         }
+
         self.buffer.len() < LINE_BYTES_MAX
     }
 }

@@ -49,6 +49,7 @@ pub(super) async fn compare_schemas(
     if found.is_empty() {
         return Ok(());
     }
+
     Err(PostgresError::State(format!(
         "the schemas differ: {}",
         join(found.iter().take(10))
@@ -66,6 +67,7 @@ async fn checksums(session: &Session, table: &str) -> Result<Checksums, Postgres
     let rows = session
         .rows_within(SCAN_TIMEOUT, "compute a table's checksums", &sql)
         .await?;
+
     Ok(rows
         .iter()
         .filter_map(|row| Some((field(row, 0)?, (field(row, 1)?, field(row, 2)?))))
@@ -84,19 +86,24 @@ impl Replica {
             self.connect_publisher(publisher)
         )?;
         let marking = self.connect_publisher(publisher).await?;
+
         for session in [&admin, &local, &remote] {
             session
                 .rows("configure the session", SESSION_SETTINGS)
                 .await?;
         }
-        let (all, mut rows) = (tables(&remote).await?, 0);
+
+        let all = tables(&remote).await?;
+        let mut rows = 0;
         let mut unproven: BTreeMap<&str, BTreeSet<u32>> = all
             .iter()
             .map(|table| (table.as_str(), (0..BUCKETS).collect()))
             .collect();
+
         for round in 0..ROUNDS_MAX {
             self.wait_for_apply(&admin, &marker_sql(&write_marker(&marking).await?))
                 .await?;
+
             // The lock stops the apply worker at the next marker.
             admin
                 .rows(
@@ -112,6 +119,7 @@ impl Replica {
                 .await?;
             local.rows("take a snapshot", SNAPSHOT).await?;
             admin.rows("unlock the markers", "COMMIT").await?;
+
             for (table, buckets) in &mut unproven {
                 let (expected, actual) =
                     tokio::try_join!(checksums(&remote, table), checksums(&local, table))?;
@@ -122,6 +130,7 @@ impl Replica {
                     .map(|(count, _)| count)
                     .sum::<u64>();
             }
+
             tokio::try_join!(
                 remote.rows("end the snapshot", "COMMIT"),
                 local.rows("end the snapshot", "COMMIT")
@@ -139,6 +148,7 @@ impl Replica {
                     .map(|_| rows);
             }
         }
+
         Err(PostgresError::State(format!(
             "the rows of {} differ between the units",
             join(unproven.keys())

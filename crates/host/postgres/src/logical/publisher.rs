@@ -34,6 +34,7 @@ async fn check_replicable(session: &Session) -> Result<(), PostgresError> {
     if obstacles.is_empty() {
         return Ok(());
     }
+
     Err(PostgresError::State(format!(
         "logical replication is not possible: {}; change that in a migration",
         join(obstacles)
@@ -83,6 +84,7 @@ impl Replica {
             .rows_within(SETUP_TIMEOUT, "forbid schema changes", &lock)
             .await?;
         check_replicable(&session).await?;
+
         let tables = join(
             tables(&session)
                 .await?
@@ -95,6 +97,7 @@ impl Replica {
         session
             .rows_within(SETUP_TIMEOUT, "publish the tables", &publish)
             .await?;
+
         drop_slots(&session).await
     }
 }

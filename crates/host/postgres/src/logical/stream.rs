@@ -62,10 +62,8 @@ impl Replica {
     ) -> Result<Session, PostgresError> {
         let tls =
             Tls::new(&self.settings.identity, &publisher.dc).map_err(PostgresError::Identity)?;
-        let (password, database) = (
-            &publisher.maintenance_password.0,
-            self.settings.application.as_str(),
-        );
+        let password = &publisher.maintenance_password.0;
+        let database = self.settings.application.as_str();
         Session::connect(
             &tls,
             publisher.address,
@@ -88,6 +86,7 @@ impl Replica {
         {
             return Ok(());
         }
+
         let unit = &self.settings.unit;
         Err(PostgresError::State(format!(
             "logical replication has stopped; `dujiang logs --unit {unit}` shows why"
@@ -108,6 +107,7 @@ impl Replica {
             }
             sleep(pause).await;
         }
+
         Ok(())
     }
 

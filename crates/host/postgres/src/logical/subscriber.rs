@@ -57,10 +57,8 @@ impl Replica {
     /// # Errors
     /// Before any change, if the fence is open or this server lacks one of the publisher's extensions.
     pub async fn copy_from_publisher(&self, publisher: &Publisher) -> Result<(), PostgresError> {
-        let (local, remote) = (
-            self.new_session().await?,
-            self.connect_publisher(publisher).await?,
-        );
+        let local = self.new_session().await?;
+        let remote = self.connect_publisher(publisher).await?;
         if !local
             .exists(
                 "read the fence's slots",
@@ -72,8 +70,10 @@ impl Replica {
                 "the unit has slots, so its data must not be replaced".to_owned(),
             ));
         }
+
         let schema = self.dump_schema(publisher, &local, &remote).await?;
         self.end_replication().await?;
+
         let app = identifier(self.settings.application.as_str());
         let clear = format!(
             "DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers; {}",
@@ -82,6 +82,7 @@ impl Replica {
         local
             .rows_within(SCHEMA_TIMEOUT, "drop the old schema", &clear)
             .await?;
+
         let create = format!("SET ROLE {app}; {schema}");
         self.maintenance_session()
             .await?
@@ -113,6 +114,7 @@ impl Replica {
                 &format!("SELECT extname FROM pg_extension {own}"),
             )
             .await?;
+
         let available: Vec<String> = local
             .column(
                 "list the extensions",
@@ -120,19 +122,21 @@ impl Replica {
             )
             .await?;
         let missing = join(extensions.iter().filter(|name| !available.contains(name)));
+
         if !missing.is_empty() {
             return Err(PostgresError::Missing(format!(
                 "the extension {missing} is not installed for this version of PostgreSQL"
             )));
         }
-        let (major, mut installation) = (
-            major_version(remote).await?,
-            self.settings.installation.clone(),
-        );
+
+        let major = major_version(remote).await?;
+        let mut installation = self.settings.installation.clone();
         if major > major_version(local).await? {
-            let (version, alternatives) = (major.to_string(), installation.alternatives().await);
+            let version = major.to_string();
+            let alternatives = installation.alternatives().await;
             installation = installation.select(&alternatives, Some(&version), self.files.dir())?;
         }
+
         let schemas = format!("SELECT nspname FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}");
         let schemas: Vec<String> = remote.column("list the schemas", &schemas).await?;
         let mut args = [
@@ -155,7 +159,10 @@ impl Replica {
                 .iter()
                 .map(|name| format!("--extension={}", identifier(name))),
         );
-        let (env, input, marker) = (BTreeMap::new(), String::new(), &self.tool_marker());
+
+        let env = BTreeMap::new();
+        let input = String::new();
+        let marker = &self.tool_marker();
         let dump = Invocation {
             program: "pg_dump",
             args,
@@ -165,18 +172,18 @@ impl Replica {
             marker,
             priority: Priority::Rebuild,
         };
+
         Ok(executable_sql(&installation.run(dump).await?))
     }
 
     /// Writes the password file, and returns the connection string that refers to it.
     fn publisher_conninfo(&self, publisher: &Publisher) -> Result<String, PostgresError> {
-        let (file, password) = (
-            self.files.dir().join(PASSWORD_FILE),
-            &publisher.replication_password.0,
-        );
+        let file = self.files.dir().join(PASSWORD_FILE);
+        let password = &publisher.replication_password.0;
         self.settings
             .installation
             .write_private(&file, &format!("*:*:*:{ROLE_REPLICATION}:{password}\n"))?;
+
         let upstream = Upstream {
             dc: publisher.dc.clone(),
             address: publisher.address,
@@ -188,6 +195,7 @@ impl Replica {
             APPLICATION_NAME,
             Some(self.settings.application.as_str()),
         );
+
         // An apply worker responds to nothing while it waits for a lock or applies a large transaction.
         Ok(format!(
             "{common} tcp_user_timeout=0 options='-c wal_sender_timeout=30s'"
@@ -214,6 +222,7 @@ impl Replica {
         session
             .rows_within(SETUP_TIMEOUT, "subscribe to the other unit", &create)
             .await?;
+
         // PostgreSQL 15 assigns a subscription only to a superuser. No other session sees the attribute.
         let assign = format!(
             "ALTER ROLE {ROLE_MAINTENANCE} SUPERUSER; ALTER SUBSCRIPTION {NAME} OWNER TO {ROLE_MAINTENANCE};
@@ -236,6 +245,7 @@ impl Replica {
         {
             return Ok(());
         }
+
         // Without the table states, PostgreSQL does not try to drop the slots of an unfinished copy on the publisher.
         let drop = format!(
             "ALTER SUBSCRIPTION {NAME} DISABLE; ALTER SUBSCRIPTION {NAME} SET (slot_name = NONE);
@@ -247,6 +257,7 @@ impl Replica {
         session
             .rows_within(SETUP_TIMEOUT, "drop the subscription", &drop)
             .await?;
+
         let file = self.files.dir().join(PASSWORD_FILE);
         files::remove_file(&file).map_err(file_error("remove", &file))
     }
@@ -262,6 +273,7 @@ impl Replica {
     pub async fn copy_progress(&self) -> Result<CopyProgress, PostgresError> {
         let session = self.new_session().await?;
         self.check_subscription(&session).await?;
+
         let sql =
             "SELECT count(*) FILTER (WHERE srsubstate = 'r'), count(*) FROM pg_subscription_rel";
         let row = session.row("read the copy's progress", sql).await?;
@@ -287,6 +299,7 @@ impl Replica {
                 &format!("ALTER SUBSCRIPTION {NAME} ENABLE"),
             )
             .await?;
+
         drop_slots(&session).await
     }
 
@@ -319,18 +332,21 @@ impl Replica {
             if let Some((slots, hooks)) = split {
                 self.prepare_new_unit(&local, hooks, slots).await?;
             }
+
             let finish = format!(
                 "INSERT INTO dujiang.markers VALUES ({}); COMMIT",
                 literal(token)
             );
             local.rows("record the cutover", &finish).await?;
         }
+
         admin
             .commit_replicated(
                 "replicate the cutover",
                 "UPDATE dujiang.probe SET written_at = now()",
             )
             .await?;
+
         // The reverse replication must skip what this database has received.
         let skip = format!(
             "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_flush_lsn()) FROM pg_replication_slots WHERE slot_name = '{NAME}'"
@@ -355,6 +371,7 @@ async fn sequences_sql(session: &Session) -> Result<String, PostgresError> {
             literal(name)
         )
     };
+
     Ok(session
         .column::<String>(
             "read the sequences",

@@ -16,10 +16,12 @@ use crate::support::{Node, TIMEOUT, set, temp_dir, wait_for};
 /// An installation in which `replaced` runs the real program, then the shell command `then`, creates
 /// `marks/hangs` and hangs.
 fn hanging_installation(dir: &Path, replaced: &str, then: &str) -> BTreeMap<&'static str, String> {
-    let (bin, marks) = (dir.join("bin"), dir.join("marks"));
+    let bin = dir.join("bin");
+    let marks = dir.join("marks");
     for staging in [&bin, &marks] {
         fs::create_dir_all(staging).unwrap();
     }
+
     fs::set_permissions(&marks, Permissions::from_mode(0o777)).unwrap();
     let real = Installation::find().unwrap();
     for entry in fs::read_dir(files::parent(&real.path("postgres")))
@@ -30,6 +32,7 @@ fn hanging_installation(dir: &Path, replaced: &str, then: &str) -> BTreeMap<&'st
             symlink(entry.path(), bin.join(entry.file_name())).unwrap();
         }
     }
+
     let script = format!(
         "#!/bin/sh\n{} \"$@\" || exit\n{then}\ntouch {}\nexec sleep 1000\n",
         real.path(replaced).display(),
@@ -37,6 +40,7 @@ fn hanging_installation(dir: &Path, replaced: &str, then: &str) -> BTreeMap<&'st
     );
     fs::write(bin.join(replaced), script).unwrap();
     fs::set_permissions(bin.join(replaced), Permissions::from_mode(0o755)).unwrap();
+
     BTreeMap::from([("DUJIANG_PG_BIN", bin.display().to_string())])
 }
 

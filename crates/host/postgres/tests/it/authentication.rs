@@ -23,6 +23,7 @@ fn config(node: &Node, role: &str) -> Config {
         .host(settings.address.ip().to_string())
         .port(settings.address.port())
         .connect_timeout(TIMEOUT);
+
     let database = if role == "dujiang_replication" {
         "postgres"
     } else {
@@ -32,6 +33,7 @@ fn config(node: &Node, role: &str) -> Config {
         .user(role)
         .dbname(database)
         .password(settings.secret.password(&settings.unit, role));
+
     config
 }
 
@@ -58,6 +60,7 @@ async fn requires_certificate_and_password() {
     let dir = temp_dir();
     let (a, _lease) = fixtures::primary(dir.path(), "a", &set(0, &["a"])).await;
     a.replica.open_admission().await.unwrap();
+
     let identities = [
         "dc/a/agent",
         "dc/b/postgres",
@@ -70,6 +73,7 @@ async fn requires_certificate_and_password() {
         ("dujiang_replication", "dc/b/postgres"),
         ("app", "dc/b/application/app"),
     ];
+
     let foreign = TestCa::new("test");
     let ca = a.ca();
     let tls = |path: &str, to: &str| Tls::new(&ca.identity(path), &dc(to)).unwrap();
@@ -85,16 +89,19 @@ async fn requires_certificate_and_password() {
             Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION),
             "{role}: {plain:?}"
         );
+
         for identity in identities {
             let connected = dujiang_pki::postgres::connect(&config, &tls(identity, "a")).await;
             assert_eq!(connected.is_ok(), identity == owner, "{identity} as {role}");
         }
+
         let mut guessed = config.clone();
         guessed.password("guessed");
         assert_eq!(
             connect_error(&guessed, &tls(owner, "a")).await.code(),
             Some(&SqlState::INVALID_PASSWORD)
         );
+
         // A foreign CA with the same platform name is not trusted.
         let foreign_tls = Tls::new(&foreign.identity(owner), &dc("a")).unwrap();
         assert_eq!(
@@ -103,6 +110,7 @@ async fn requires_certificate_and_password() {
             "{role}: not even the handshake succeeds"
         );
     }
+
     // The client verifies the server's data center.
     assert_eq!(
         connect_error(&config(&a, "app"), &tls("dc/b/application/app", "b"))
@@ -142,12 +150,14 @@ async fn replication_requires_database_certificate() {
     let write = |bundle: Bundle| bundle.write(&pem).unwrap();
     let ca = a.ca();
     write(ca.bundle("dc/b/postgres"));
+
     let result = as_receiver(&a, dir.path(), "channel_binding=require");
     assert!(
         result.status.success(),
         "{}",
         String::from_utf8_lossy(&result.stderr)
     );
+
     let assert_rejected = |extra: &str, reason: &str| {
         let result = as_receiver(&a, dir.path(), extra);
         let output = String::from_utf8_lossy(&result.stderr).into_owned();
@@ -161,10 +171,13 @@ async fn replication_requires_database_certificate() {
         "sslcert=/nowhere sslkey=/nowhere",
         "connection requires a valid client certificate",
     );
+
     write(ca.bundle("dc/b/gateway"));
     assert_rejected("", "authentication failed");
+
     write(TestCa::new("test").bundle("dc/b/postgres"));
     assert_rejected("", "unknown ca");
+
     write(expired(&ca, "dc/b/postgres").await);
     assert_rejected("", "certificate expired");
 }
@@ -174,7 +187,8 @@ async fn removed_host_cannot_replicate() {
     let dir = temp_dir();
     let (a, _lease) = fixtures::primary(dir.path(), "a", &set(0, &["a"])).await;
     let _b = Node::standby(dir.path(), "b", &a).await;
-    let (ca, admin) = (a.ca(), a.connect_as("dujiang").await.unwrap());
+    let ca = a.ca();
+    let admin = a.connect_as("dujiang").await.unwrap();
     let connects = |path: &str| {
         ca.bundle(path)
             .write(&dir.path().join("receiver.pem"))
@@ -224,6 +238,7 @@ fn fingerprint(node: &Node) -> String {
         .stderr(std::process::Stdio::null())
         .spawn()
         .unwrap();
+
     std::io::Write::write_all(&mut x509.stdin.take().unwrap(), &result.stdout).unwrap();
     String::from_utf8(x509.wait_with_output().unwrap().stdout).unwrap()
 }
@@ -237,10 +252,12 @@ async fn wait_for_renewal(node: &Node, before: &str) -> String {
         if !now.is_empty() && now != before {
             return now;
         }
+
         assert!(
             Instant::now() < deadline,
             "the old certificate is still presented"
         );
+
         sleep(Duration::from_millis(50)).await;
     }
 }

@@ -68,13 +68,16 @@ async fn wait_for_health(
         if condition(&health) {
             return health;
         }
+
         assert!(
             Instant::now() < deadline,
             "{what}: {process:?} {health:?} {started:?}"
         );
+
         if matches!(process, Process::Stopped { .. }) {
             started = node.replica.start().await;
         }
+
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -85,13 +88,16 @@ async fn detect_and_rebuild(a: &Node, b: &Node, expected: &str) {
         .damage
         .unwrap();
     assert!(cause.contains(expected), "{expected}: {cause}");
+
     fs::write(b.data().join("marker"), &cause).unwrap();
     b.replica.rebuild(&a.upstream(), None).await.unwrap();
+
     let quarantine = b.replica.health().quarantine.unwrap();
     assert_eq!(
         fs::read_to_string(Path::new(&quarantine.path).join("marker")).unwrap(),
         quarantine.cause
     );
+
     b.replica.start().await.unwrap();
     b.follow(a).await;
     execute(b, "SELECT * FROM public.t").await;
@@ -123,11 +129,13 @@ async fn rebuilds_after_file_damage() {
         b.replica = Replica::open(b.replica.settings().clone()).await.unwrap();
         detect_and_rebuild(&a, &b, expected).await;
     }
+
     overwrite(
         &b.data()
             .join(file_of(&a, "information_schema.sql_parts").await),
         4096,
     );
+
     let client = b.connect_as("dujiang").await.unwrap();
     client
         .batch_execute("TABLE information_schema.sql_parts")
@@ -140,6 +148,7 @@ async fn rebuilds_after_file_damage() {
 async fn detects_damaged_wal() {
     let dir = temp_dir();
     let (a, mut b, _lease) = Box::pin(pair(dir.path())).await;
+
     // A graceful stop advances the minimum recovery point past the damaged record; a crash does not.
     for (graceful, expected) in [
         (false, "was flushed up to"),
@@ -150,16 +159,19 @@ async fn detects_damaged_wal() {
         if !graceful {
             execute(&b, "SELECT pg_wal_replay_pause()").await;
         }
+
         for _ in 0..2 {
             execute(&a, "INSERT INTO public.t VALUES (3)").await;
             b.wait_for_flush(a.position().await.flushed).await;
             b.replica.inspect().await.unwrap();
         }
+
         b.replica.save_flushed().await.unwrap();
         if graceful {
             b.wait_for_replay(a.position().await.flushed).await;
             b.replica.stop_gracefully(TIMEOUT).await.unwrap();
         }
+
         b.replica.stop_now().await.unwrap();
         let segment = b.data().join(format!(
             "pg_wal/00000002{:016X}",
@@ -244,7 +256,7 @@ async fn measures_and_resumes_paused_replay() {
         wait_for_health(&b, "lag", |health| {
             health
                 .replay
-                .is_some_and(|r| r.lag_bytes > 0 && r.lag_ms > 0)
+                .is_some_and(|replay| replay.lag_bytes > 0 && replay.lag_ms > 0)
         })
         .await;
         b.replica.resume_replay().await.unwrap();

@@ -25,12 +25,12 @@ async fn pair(dir: &Path) -> Pair {
     let b = Node::standby(dir, "b", &a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
-    let (admin, app) = (
-        a.connect_as("dujiang").await.unwrap(),
-        a.connect().await.unwrap(),
-    );
+
+    let admin = a.connect_as("dujiang").await.unwrap();
+    let app = a.connect().await.unwrap();
     run(&app, &["CREATE TABLE t (n bigint)"]).await;
     assert_eq!(enforce(&a).await, "");
+
     Pair {
         a,
         b,
@@ -67,6 +67,7 @@ async fn write(client: &Client, extra: &str) -> Result<(), String> {
         sqlstate(client, "SELECT dujiang.before_commit(); COMMIT").await?;
         sqlstate(client, "SELECT dujiang.after_commit()").await
     };
+
     let result = result.await;
     run(client, &["ROLLBACK"]).await;
     result
@@ -185,6 +186,7 @@ async fn restores_standby_configuration() {
     for setting in ["fsync = off", "primary_conninfo = ''", "work_mem = '7MB'"] {
         run(admin, &[&format!("ALTER SYSTEM SET {setting}")]).await;
     }
+
     run(admin, &[RELOAD]).await;
     wait_until(admin, "current_setting('primary_conninfo') = ''").await;
     wait_until(
@@ -197,6 +199,7 @@ async fn restores_standby_configuration() {
         enforce(b).await,
         "fsync:1 full_page_writes:1 pg_hba.conf:1 primary_conninfo:1"
     );
+
     wait_until(
         admin,
         "current_setting('primary_conninfo') <> '' AND current_setting('work_mem') = '7MB'",
@@ -218,11 +221,13 @@ async fn restores_altered_fence() {
         "DELETE FROM dujiang.probe",
         "DROP SCHEMA dujiang CASCADE",
     ];
+
     for (count, change) in (1..).zip(changes) {
         run(admin, &[change]).await;
         for _ in 0..2 {
             assert_eq!(enforce(a).await, format!("fence:{count}"), "{change}");
         }
+
         assert_eq!(
             write(app, "SELECT dujiang.enter(2)").await.unwrap_err(),
             "DJ001"
@@ -247,6 +252,7 @@ async fn promotion_ignores_role_and_database_defaults() {
     ] {
         assert_eq!(sqlstate(app, sql).await.unwrap_err(), "42501", "{sql}");
     }
+
     run(
         app,
         &[
@@ -256,6 +262,7 @@ async fn promotion_ignores_role_and_database_defaults() {
         ],
     )
     .await;
+
     for setting in [
         "default_transaction_read_only = on",
         "default_transaction_isolation = serializable",
@@ -267,20 +274,24 @@ async fn promotion_ignores_role_and_database_defaults() {
     ] {
         run(admin, &[&format!("ALTER DATABASE app SET {setting}")]).await;
     }
+
     run(admin, &["DROP TABLE dujiang.fence"]).await;
     a.replica.stop_now().await.unwrap();
+
     // After a restart the agent's sessions start under the new defaults.
     b.replica.stop_now().await.unwrap();
     b.replica.start().await.unwrap();
     b.promote(2, &set(0, &[])).await;
     b.replica.open_admission().await.unwrap();
     b.replica.write_probe().await.unwrap();
+
     for _ in 0..2 {
         assert_eq!(
             enforce(b).await,
             "default_transaction_read_only:1 fence:1 role app:1 synchronous_commit:1"
         );
     }
+
     let authenticated = b.connect().await.unwrap_err();
     assert!(
         authenticated
@@ -297,8 +308,10 @@ async fn restores_revoked_access() {
     let dir = temp_dir();
     let Pair { a, admin, .. } = &Box::pin(pair(dir.path())).await;
     assert_eq!(enforce(a).await, "");
+
     run(admin, &["ALTER ROLE dujiang PASSWORD 'other'"]).await;
     assert_eq!(enforce(a).await, "role dujiang:1");
+
     for sql in [
         "ALTER DATABASE app CONNECTION LIMIT 0",
         "REVOKE CONNECT ON DATABASE app FROM app",
@@ -308,6 +321,7 @@ async fn restores_revoked_access() {
         assert!(enforce(a).await.contains("database app"));
         a.connect().await.unwrap();
     }
+
     a.connect_as("dujiang").await.unwrap();
 }
 
@@ -379,6 +393,7 @@ async fn counter_view_gains_no_privileges() {
     run(app, &["CREATE INDEX ON t (n)"]).await;
     run(app, &["CREATE TABLE dujiang_transaction_counter AS SELECT name 't' AS relation, name 'n' AS column_name, 1 AS increment"]).await;
     assert_eq!(a.replica.stats().await.transactions, Some(0));
+
     let trap = "DROP TABLE t;
         CREATE FUNCTION trap() RETURNS bigint LANGUAGE plpgsql AS $$ BEGIN
             BEGIN RESET ROLE; EXCEPTION WHEN OTHERS THEN NULL; END;

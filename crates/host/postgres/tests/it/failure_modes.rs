@@ -38,6 +38,7 @@ async fn pair(dir: &Path) -> (Node, Node, fixtures::Renewal) {
         .batch_execute("CREATE TABLE public.t (n int)")
         .await
         .unwrap();
+
     (a, b, lease)
 }
 
@@ -119,9 +120,11 @@ async fn reports_wrong_ownership() {
         )
         .unwrap()
     };
+
     let original = fs::metadata(a.data()).unwrap();
     set_owner(0, 0);
     assert_start_fails(&a, "wrong ownership").await;
+
     set_owner(original.uid(), original.gid());
     a.replica.start().await.unwrap();
     a.position().await;
@@ -134,6 +137,7 @@ async fn reports_startup_errors() {
     let mode = |mode| fs::set_permissions(a.data(), Permissions::from_mode(mode)).unwrap();
     mode(0o777);
     assert_start_fails(&a, "invalid permissions").await;
+
     mode(0o700);
     let mut broken = ReplicaRef::new(&a, dir.path()).settings();
     broken.tuning = Tuning {
@@ -141,9 +145,11 @@ async fn reports_startup_errors() {
         ..broken.tuning
     };
     assert_start_fails(&Node::with(broken).await, "shared_buffers").await;
+
     let version = fs::read(a.data().join("PG_VERSION")).unwrap();
     fs::write(a.data().join("PG_VERSION"), "9\n").unwrap();
     assert_start_fails(&a, "incompatible").await;
+
     fs::write(a.data().join("PG_VERSION"), version).unwrap();
     // The failed starts did no damage.
     a.replica.start().await.unwrap();
@@ -155,6 +161,7 @@ async fn terminated_commit_is_not_acknowledged() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     b.replica.detach().await.unwrap();
+
     let client = a.connect().await.unwrap();
     let waiting =
         tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
@@ -173,16 +180,19 @@ async fn terminated_commit_is_not_acknowledged() {
             "the commit does not wait"
         );
     }
+
     assert_eq!(
         number(&admin, "SELECT count(*) FROM public.t").await,
         0,
         "a waiting commit is invisible"
     );
+
     terminate_sessions(&admin).await;
     assert!(
         waiting.await.unwrap().is_err(),
         "acknowledged without a second copy"
     );
+
     // The session is gone and the setting is unchanged.
     assert_eq!(
         number(
@@ -192,17 +202,22 @@ async fn terminated_commit_is_not_acknowledged() {
         .await,
         0
     );
+
     let names = admin
         .query_one("SHOW synchronous_standby_names", &[])
         .await
         .unwrap();
     assert_eq!(names.get::<_, String>(0), "ANY 1 (\"b\")");
+
     // The unacknowledged row is now visible locally.
     assert_eq!(number(&admin, "SELECT count(*) FROM public.t").await, 1);
+
     // The set is therefore confirmed only after the standby has that row too.
     assert!(a.replica.set_sync(&set(1, &["b"])).await.is_err());
+
     b.follow(&a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
+
     let caught_up = a.position().await.flushed;
     b.wait_for_replay(caught_up).await;
     assert_eq!(
@@ -220,15 +235,18 @@ async fn confirmation_requires_new_flush() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
+
     // A frozen receiver is still listed as streaming for a while.
     let receiver = receiver(&b).await;
     send(receiver, Signal::SIGSTOP);
+
     let frozen = a.replica.set_sync(&set(1, &["b"])).await;
     send(receiver, Signal::SIGCONT);
     assert!(
         frozen.is_err(),
         "confirmed by a member that flushes nothing"
     );
+
     b.wait_for("streaming", |process| {
         matches!(
             process,
@@ -239,6 +257,7 @@ async fn confirmation_requires_new_flush() {
         )
     })
     .await;
+
     let before = a.position().await.flushed;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     assert!(
@@ -254,6 +273,7 @@ async fn detach_waits_for_receiver_exit() {
     let receiver = receiver(&b).await;
     send(receiver, Signal::SIGSTOP);
     assert!(b.replica.detach().await.is_err());
+
     let Process::Standby {
         upstream: None,
         receiving: true,
@@ -262,12 +282,14 @@ async fn detach_waits_for_receiver_exit() {
     else {
         panic!("neither following nor detached");
     };
+
     // This write may still arrive, but none after the detach.
     let client = a.connect().await.unwrap();
     let waiting =
         tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
     send(receiver, Signal::SIGCONT);
     b.replica.detach().await.unwrap();
+
     let Process::Standby {
         upstream: None,
         receiving: false,
@@ -276,10 +298,12 @@ async fn detach_waits_for_receiver_exit() {
     else {
         panic!("not detached");
     };
+
     let position = b.position().await;
     let _ = a.replica.write_probe().await;
     assert!(a.position().await.flushed > position.flushed);
     assert_eq!(b.position().await, position);
+
     waiting.abort();
 }
 
@@ -290,12 +314,14 @@ struct Disk {
 
 impl Disk {
     fn mount(dir: &Path) -> Option<Self> {
-        let (image, at) = (dir.join("disk"), dir.join("a"));
+        let image = dir.join("disk");
+        let at = dir.join("a");
         fs::create_dir_all(&at).unwrap();
         fs::File::create(&image)
             .unwrap()
             .set_len(256 << 20)
             .unwrap();
+
         let mounted = run(Command::new("mkfs.ext4").arg("-q").arg(&image))
             && run(Command::new("mount")
                 .args(["-o", "loop"])
@@ -343,7 +369,8 @@ async fn stalled_disk_expires_lease() {
     let disk = Disk::mount(dir.path()).expect("cannot mount a file system");
     // The guard's log and records must stay writable.
     let mut on_disk = settings(dir.path(), "a");
-    (on_disk.run, on_disk.log) = (dir.path().join("run"), dir.path().join("log"));
+    on_disk.run = dir.path().join("run");
+    on_disk.log = dir.path().join("log");
     fs::set_permissions(&disk.at, Permissions::from_mode(0o755)).unwrap();
     let a = node_with(on_disk).await;
     let lease = promote(&a, 1, &set(0, &[]), TTL_MS).await;

@@ -92,6 +92,7 @@ impl FakeAgent {
             String::from_utf8_lossy(&listed.stdout).contains(": test"),
             "no test matches {filter:?}"
         );
+
         command.args(filter).arg("--nocapture");
         command
             .env(ENV, serde_json::to_string(scenario).unwrap())
@@ -100,6 +101,7 @@ impl FakeAgent {
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log);
+
         Self(command.spawn().unwrap())
     }
 
@@ -113,6 +115,7 @@ impl FakeAgent {
             &BTreeMap::new(),
         );
         wait_for("the fake agent to serve", || ready.exists()).await;
+
         served
     }
 
@@ -176,6 +179,7 @@ async fn serve(replica: &ReplicaRef, ttl_ms: u64) {
     node.replica.set_sync(&empty_set).await.unwrap();
     node.replica.open_admission().await.unwrap();
     fs::write(replica.ready_file(), "").unwrap();
+
     loop {
         let _ = node.replica.lease(boottime_ms() + ttl_ms).await;
         if let Process::Stopped { .. } = node.replica.observe().await.unwrap() {

@@ -48,6 +48,7 @@ pub(crate) async fn node_with(settings: Settings) -> Node {
         &dujiang_postgres::State::default(),
     )
     .unwrap();
+
     Node::with(settings).await
 }
 
@@ -62,6 +63,7 @@ pub(crate) async fn primary(dir: &Path, name: &str, set: &SyncSet) -> (Node, Ren
 pub(crate) async fn promote(node: &Node, epoch: u64, set: &SyncSet, ttl_ms: u64) -> Renewal {
     node.replica.start().await.unwrap();
     node.position().await;
+
     let renewal = Renewal::start(node, ttl_ms).await;
     node.replica
         .promote(dujiang_api::Epoch(epoch), set)
@@ -73,8 +75,10 @@ pub(crate) async fn promote(node: &Node, epoch: u64, set: &SyncSet, ttl_ms: u64)
 async fn template() -> PathBuf {
     let mut hasher = DefaultHasher::new();
     TEMPLATE_SOURCES.hash(&mut hasher);
+
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR"));
     fs::create_dir_all(cache).unwrap();
+
     let template = cache.join(format!("pgdata-{:016x}", hasher.finish()));
     // Tests run as concurrent processes.
     let lock = File::create(cache.join("pgdata.lock")).unwrap();
@@ -88,6 +92,7 @@ async fn template() -> PathBuf {
         copy(&node.data(), &staging);
         fs::rename(&staging, &template).unwrap();
     }
+
     template
 }
 
@@ -111,6 +116,7 @@ impl Renewal {
         while client.lease(boottime_ms() + ttl_ms).await.is_err() {
             assert!(Instant::now() < deadline, "the guard did not respond");
         }
+
         Self(tokio::spawn(async move {
             loop {
                 let _ = client.lease(boottime_ms() + ttl_ms).await;
@@ -161,7 +167,7 @@ impl GuardHandle {
 
     pub(crate) fn is_alive(&self) -> bool {
         proc::stat(self.record.pid)
-            .is_ok_and(|s| s.is_alive() && s.start_ticks == self.record.start_ticks)
+            .is_ok_and(|stat| stat.is_alive() && stat.start_ticks == self.record.start_ticks)
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

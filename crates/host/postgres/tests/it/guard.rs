@@ -38,6 +38,7 @@ impl TestGuard {
             lock: dir.path().join("lock"),
             exit: dir.path().join("exit.json"),
         };
+
         let child = Self::launch(&dir, &spec);
         Self { dir, child, spec }
     }
@@ -45,6 +46,7 @@ impl TestGuard {
     fn launch(dir: &TempDir, spec: &Spec) -> Child {
         let file = dir.path().join(format!("{}.json", spec.token));
         files::write_json(&file, spec).unwrap();
+
         let log = File::options()
             .create(true)
             .append(true)
@@ -56,6 +58,7 @@ impl TestGuard {
             .arg("--spec")
             .arg(file)
             .stdin(Stdio::null());
+
         command
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -112,12 +115,14 @@ async fn rejects_invalid_leases() {
     let guard = TestGuard::start("/bin/sleep", &["1000"]);
     let status = guard.status().await;
     assert_eq!((status.running, status.lease), (true, Lease::None));
+
     let client = guard.client();
     let too_long = client
         .lease(boottime_ms() + LEASE_MS_MAX + 10_000)
         .await
         .unwrap();
     assert!(too_long.rejected.is_some());
+
     let past = client.lease(boottime_ms() - 1).await.unwrap();
     assert!(past.rejected.is_some());
     assert_eq!(past.lease, Lease::None);
@@ -129,6 +134,7 @@ async fn rejects_invalid_leases() {
             .rejected,
         None
     );
+
     // A delayed older grant does not shorten the lease.
     let late = client.lease(boottime_ms() + 1).await.unwrap();
     assert_eq!(late.rejected, None);
@@ -151,13 +157,14 @@ async fn survives_invalid_input_and_terminal_signals() {
     ] {
         let mut stream = guard.connect();
         stream.write_all(invalid.as_bytes()).unwrap();
+
         let closed = stream.read(&mut [0; 8]);
         // Closing with unread data causes a reset.
         assert!(
             matches!(&closed, Ok(0))
                 || closed
                     .as_ref()
-                    .is_err_and(|e| e.kind() == ErrorKind::ConnectionReset),
+                    .is_err_and(|error| error.kind() == ErrorKind::ConnectionReset),
             "{closed:?}"
         );
     }
@@ -200,6 +207,7 @@ async fn exits_only_after_all_descendants() {
         (exit.status, exit.signal, exit.lease_expired),
         (Some(7), None, false)
     );
+
     let orphan: i32 = fs::read_to_string(marker).unwrap().trim().parse().unwrap();
     assert!(!is_alive(orphan));
 }
@@ -208,18 +216,22 @@ async fn exits_only_after_all_descendants() {
 async fn rejects_extension_after_freeze() {
     let guard = TestGuard::start("/bin/sleep", &["1000"]);
     guard.status().await;
+
     let deadline_ms = boottime_ms() + 3_000;
     assert_eq!(
         guard.client().lease(deadline_ms).await.unwrap().rejected,
         None
     );
+
     let mut stream = guard.connect();
     send(guard.pid(), Signal::SIGSTOP);
     wait_for("the deadline", || boottime_ms() > deadline_ms).await;
+
     // The guard reads this extension as soon as it resumes.
     let until_ms = boottime_ms() + TTL_LONG_MS;
     writeln!(stream, "{{\"lease\":{{\"until_ms\":{until_ms}}}}}").unwrap();
     send(guard.pid(), Signal::SIGCONT);
+
     let mut response = String::new();
     // The guard may exit before it responds.
     if BufReader::new(stream)
@@ -230,6 +242,7 @@ async fn rejects_extension_after_freeze() {
         assert_eq!(response.lease, Lease::Expired);
         assert!(response.rejected.is_some());
     }
+
     let exit = guard.wait_for_exit();
     assert!(exit.lease_expired);
 }
@@ -258,7 +271,8 @@ async fn lease_expiry_stops_every_process() {
         .batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
         .await
         .unwrap();
-    let (guard, before) = (GuardHandle::of(&a), a.processes());
+    let guard = GuardHandle::of(&a);
+    let before = a.processes();
     assert!(before.len() > 5);
     // Sessions are busy to the last moment.
     let busy = tokio::spawn(async move {
@@ -317,10 +331,12 @@ async fn primary_stops_when_agent_dies() {
         .batch_execute("CREATE TABLE t (n int)")
         .await
         .unwrap();
+
     let guard = GuardHandle::of(&a);
     agent.kill();
     wait_until_stopped(&a, &guard).await;
     assert!(guard.exit().unwrap().lease_expired);
+
     // The next agent reads the exit record.
     assert!(
         ReplicaRef::new(&a, dir.path())
@@ -338,12 +354,14 @@ async fn primary_stops_when_agent_freezes() {
     let a = fixtures::node(dir.path(), "a").await;
     let agent = FakeAgent::serve(&a, dir.path(), TTL_MS).await;
     let guard = GuardHandle::of(&a);
+
     // An existing session keeps committing until it is terminated.
     let client = a.connect().await.unwrap();
     client
         .batch_execute("CREATE TABLE t (n int)")
         .await
         .unwrap();
+
     let commits = tokio::spawn(async move {
         while client
             .batch_execute("INSERT INTO t VALUES (1)")
@@ -356,8 +374,10 @@ async fn primary_stops_when_agent_freezes() {
     commits.await.unwrap();
     assert!(a.connect().await.is_err());
     assert!(guard.exit().unwrap().lease_expired);
+
     // The resumed agent cannot renew the expired lease.
     agent.signal(Signal::SIGCONT);
+
     let observed = FakeAgent::last_renewal(dir.path()).await;
     assert!(observed.starts_with("Err"), "{observed}");
     assert!(a.processes().is_empty());
@@ -367,12 +387,15 @@ async fn primary_stops_when_agent_freezes() {
 async fn primary_stops_when_guard_is_killed() {
     let dir = temp_dir();
     let (a, _renewal) = serving(&dir).await;
-    let (guard, before) = (GuardHandle::of(&a), a.processes());
+    let guard = GuardHandle::of(&a);
+    let before = a.processes();
     guard.signal(Signal::SIGKILL);
+
     // No replica method is called, so only the kernel acts.
     wait_for("the exit of every process", || a.processes().is_empty()).await;
     assert!(before.into_iter().all(|pid| !is_alive(pid)));
     assert_eq!(guard.exit(), None, "a killed guard writes no exit record");
+
     a.wait_for("the exit", |process| {
         matches!(process, Process::Stopped { sealed: None })
     })
@@ -390,12 +413,14 @@ async fn agent_stops_primary_when_guard_freezes() {
         a.replica.lease(boottime_ms() + TTL_MS).await.is_err(),
         "a frozen guard cannot accept a lease"
     );
+
     a.replica.stop_now().await.unwrap();
     assert!(a.processes().is_empty() && !guard.is_alive());
     assert!(matches!(
         a.replica.observe().await.unwrap(),
         Process::Stopped { sealed: None }
     ));
+
     drop(renewal);
     a.replica.start().await.unwrap();
     a.position().await;
@@ -465,6 +490,7 @@ async fn lease_expiry_kills_frozen_processes() {
     let (a, renewal) = serving(&dir).await;
     let _client = a.connect().await.unwrap();
     let guard = GuardHandle::of(&a);
+
     // The postmaster is frozen first, so that it forks no more.
     let postmaster = guard.client().status().await.unwrap().postmaster;
     send(postmaster, Signal::SIGSTOP);
@@ -472,17 +498,21 @@ async fn lease_expiry_kills_frozen_processes() {
         // Some processes may have exited already.
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGSTOP);
     }
+
     let is_frozen = |pid: &i32| proc::stat(*pid).is_ok_and(|stat| stat.state == 'T');
     wait_for("the freeze", || a.processes().iter().all(is_frozen)).await;
+
     let frozen = a.processes();
     assert!(frozen.len() > 5);
     assert!(
         !matches!(a.replica.observe().await.unwrap(), Process::Stopped { .. }),
         "frozen is not stopped"
     );
+
     drop(renewal);
     wait_until_stopped(&a, &guard).await;
     assert!(frozen.into_iter().all(|pid| !is_alive(pid)));
+
     let exit = guard.exit().unwrap();
     assert_eq!(
         (exit.signal, exit.lease_expired),

@@ -17,6 +17,7 @@ async fn reports_port_in_use() {
     let dir = temp_dir();
     let a = Node::new(dir.path(), "a").await;
     a.replica.init().await.unwrap();
+
     let _taken = TcpListener::bind(a.replica.settings().address).unwrap();
     let error = a.replica.start().await.unwrap_err().chain();
     assert!(error.contains("Address already in use"), "{error}");
@@ -32,6 +33,7 @@ async fn reports_inaccessible_directory() {
     assert!(Uid::effective().is_root(), "this test needs root");
     let dir = temp_dir();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o700)).unwrap();
+
     let error = Replica::open(settings(dir.path(), "a"))
         .await
         .unwrap_err()

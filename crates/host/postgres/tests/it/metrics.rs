@@ -23,6 +23,7 @@ async fn collects_metrics_without_running_application_code() {
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
     let b = Node::standby(dir.path(), "b", &a).await;
     a.replica.open_admission().await.unwrap();
+
     let client = a.connect().await.unwrap();
     client
         .batch_execute(
@@ -34,6 +35,7 @@ async fn collects_metrics_without_running_application_code() {
         )
         .await
         .unwrap();
+
     let unit = a.replica.settings().unit.to_string();
     let primary_metrics = collect_metrics(&[&a.replica]).await;
     assert_eq!(value(&primary_metrics, "pg_up", &unit), Some(1.0));
@@ -56,6 +58,7 @@ async fn collects_metrics_without_running_application_code() {
         Some(1.0),
         "the agent's sessions are excluded"
     );
+
     let slow = primary_metrics
         .iter()
         .find(|family| family.name() == "pg_stat_statements_calls_total")
@@ -65,11 +68,13 @@ async fn collects_metrics_without_running_application_code() {
             .iter()
             .any(|(_, text)| text.contains("generate_series($1, $2)"))
     }));
+
     let standby_metrics = collect_metrics(&[&b.replica]).await;
     assert_eq!(
         value(&standby_metrics, "pg_replication_is_replica", &unit),
         Some(1.0)
     );
+
     let ran = client
         .query_one("SELECT pg_catalog.count(*) FROM ran", &[])
         .await
@@ -82,11 +87,13 @@ async fn slow_query_log_omits_parameters() {
     let dir = temp_dir();
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.open_admission().await.unwrap();
+
     let client = a.connect().await.unwrap();
     client
         .query("SELECT $1::text, pg_sleep(1.1)", &[&"li's account"])
         .await
         .unwrap();
+
     let log = a.replica.settings().log.join("postgres-unit-1.log");
     let output = || std::fs::read_to_string(&log).unwrap();
     wait_for("the slow statement", || {
@@ -103,6 +110,7 @@ async fn estimates_index_bloat() {
     let dir = temp_dir();
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.open_admission().await.unwrap();
+
     let client = a.connect().await.unwrap();
     // 90 % of the first index is deleted. The second is an expression index, which has its own statistics.
     client
@@ -120,6 +128,7 @@ async fn estimates_index_bloat() {
         .await
         .unwrap();
     client.batch_execute("VACUUM ANALYZE pages").await.unwrap();
+
     let metrics = collect_metrics(&[&a.replica]).await;
     let ratio = |index| {
         let of = |name| value(&metrics, name, index).unwrap();

@@ -44,6 +44,7 @@ async fn diverged(dir: &Path) -> Diverged {
     let b = Node::standby(dir, "b", &a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
+
     let client = a.connect().await.unwrap();
     client
         .batch_execute("CREATE TABLE t (note text); INSERT INTO t VALUES ('on both')")
@@ -52,12 +53,14 @@ async fn diverged(dir: &Path) -> Diverged {
     client.batch_execute(SCHEMA).await.unwrap();
     b.wait_for_replay(a.position().await.flushed).await;
     b.replica.detach().await.unwrap();
+
     // An unacknowledged commit that writes in a subtransaction, as the SDK does.
     client
         .batch_execute("BEGIN; INSERT INTO t VALUES ('only here'); SAVEPOINT work")
         .await
         .unwrap();
     client.batch_execute(LOST_WRITE).await.unwrap();
+
     let xid = "SELECT pg_current_xact_id()::text::bigint";
     let lost = client.query_one(xid, &[]).await.unwrap().get(0);
     let waiting = tokio::spawn(async move { client.batch_execute("COMMIT").await });
@@ -68,12 +71,15 @@ async fn diverged(dir: &Path) -> Diverged {
         assert!(!waiting.is_finished(), "acknowledged without b");
         assert!(Instant::now() < deadline, "the commit does not wait");
     }
+
     drop(a_lease);
     a.replica.stop_now().await.unwrap();
     assert!(waiting.await.unwrap().is_err(), "acknowledged without b");
+
     let lease = promote(&b, 2, &set(0, &[]), TTL_LONG_MS).await;
     b.replica.set_sync(&set(0, &[])).await.unwrap();
     b.replica.open_admission().await.unwrap();
+
     let client = b.connect().await.unwrap();
     client
         .batch_execute("INSERT INTO t VALUES ('after the failover')")
@@ -106,6 +112,7 @@ fn waldump(dir: &Path, archive: &DivergedWal) -> String {
         .args(["-t", &timeline, "-s", &from])
         .output()
         .unwrap();
+
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -211,6 +218,7 @@ async fn rewind_under_load_is_consistent() {
     a.position().await;
     a.replica.rewind(&b.upstream()).await.unwrap();
     assert!(!writing.is_finished());
+
     a.replica.start().await.unwrap();
     a.follow(&b).await;
     writing.abort();
@@ -222,15 +230,19 @@ async fn failed_rewind_marks_data_broken() {
     let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
     a.replica.start().await.unwrap();
     a.position().await;
+
     // The forged history has a fork point whose WAL does not exist.
     let history = a.data().join("pg_wal/00000002.history");
     fs::write(&history, "1\t0/100\tnot true\n").unwrap();
+
     let error = a.replica.rewind(&b.upstream()).await.unwrap_err();
     assert!(error.chain().contains("pg_rewind"), "{}", error.chain());
     assert_eq!(a.replica.data(), Data::Broken);
     assert_eq!(archives(&a).len(), 1, "archived before the rewind");
+
     a.replica.copy_from(&b.upstream()).await.unwrap();
     assert_eq!(a.replica.data(), Data::Present);
+
     a.replica.start().await.unwrap();
     a.follow(&b).await;
 }
@@ -241,6 +253,7 @@ async fn clone_archives_diverged_wal() {
     let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
     a.replica.copy_from(&b.upstream()).await.unwrap();
     assert_eq!(archives(&a).len(), 1);
+
     a.replica.start().await.unwrap();
     a.follow(&b).await;
     a.wait_for_replay(b.position().await.flushed).await;
@@ -252,6 +265,7 @@ async fn clone_archives_unusable_data() {
     let dir = temp_dir();
     let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
     fs::write(a.data().join("global/pg_control"), vec![0; 8192]).unwrap();
+
     let error = a.replica.start().await.unwrap_err();
     assert!(
         error.chain().contains("PG_CONTROL_VERSION"),
@@ -262,12 +276,14 @@ async fn clone_archives_unusable_data() {
         a.replica.observe().await.unwrap(),
         Process::Stopped { sealed: None }
     );
+
     a.replica.copy_from(&b.upstream()).await.unwrap();
     let archive = archives(&a);
     assert!(
         fs::read_dir(&archive[0]).unwrap().count() > 1,
         "the WAL was archived"
     );
+
     a.replica.start().await.unwrap();
     a.follow(&b).await;
 }
@@ -279,8 +295,10 @@ async fn invalidated_slot_requires_clone() {
     let b = Node::standby(dir.path(), "b", &a).await;
     b.replica.stop_gracefully(TIMEOUT).await.unwrap();
     a.replica.set_sync(&set(0, &[])).await.unwrap();
+
     let admin = a.connect_as("dujiang").await.unwrap();
     admin.batch_execute("CREATE TABLE t (n int)").await.unwrap();
+
     // Twice the slot's retention limit, so that the old segments are recycled.
     for n in 0..2 * u64::from(a.replica.settings().tuning.slot_keep_mb) / SEGMENT_MB {
         admin
@@ -289,6 +307,7 @@ async fn invalidated_slot_requires_clone() {
             .unwrap();
         admin.batch_execute("SELECT pg_switch_wal()").await.unwrap();
     }
+
     a.replica.checkpoint().await.unwrap();
     let status = admin
         .query_one(
@@ -298,6 +317,7 @@ async fn invalidated_slot_requires_clone() {
         .await
         .unwrap();
     assert_eq!(status.get::<_, String>(0), "lost");
+
     b.replica.start().await.unwrap();
     b.position().await;
     assert_eq!(
@@ -309,8 +329,10 @@ async fn invalidated_slot_requires_clone() {
         WalCompatibility::NeedsClone,
         "and again"
     );
+
     b.replica.copy_from(&a.upstream()).await.unwrap();
     assert!(archives(&b).is_empty(), "nothing had diverged");
+
     b.replica.start().await.unwrap();
     b.follow(&a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();

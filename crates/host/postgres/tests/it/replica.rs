@@ -212,24 +212,29 @@ async fn detached_standby_reports_flush_position() {
     let b = Node::standby(dir.path(), "b", &a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
+
     let client = a.connect().await.unwrap();
     client
         .batch_execute("CREATE TABLE t (n int)")
         .await
         .unwrap();
     b.wait_for_replay(a.position().await.flushed).await;
+
     let admin = b.connect_as("dujiang").await.unwrap();
     admin
         .batch_execute("SELECT pg_wal_replay_pause()")
         .await
         .unwrap();
+
     // Acknowledged means flushed on b, which cannot replay it.
     client
         .batch_execute("INSERT INTO t SELECT generate_series(1, 1000)")
         .await
         .unwrap();
+
     let committed = a.position().await;
     b.replica.detach().await.unwrap();
+
     let Process::Standby {
         upstream: None,
         receiving: false,
@@ -240,8 +245,10 @@ async fn detached_standby_reports_flush_position() {
     else {
         panic!("not detached");
     };
+
     assert_eq!(position.timeline, committed.timeline);
     assert!(replayed.unwrap() < position.flushed, "replay is paused");
+
     // Nothing arrives any more, whatever the primary writes.
     let _ = tokio::time::timeout(
         Duration::from_secs(1),
@@ -249,14 +256,17 @@ async fn detached_standby_reports_flush_position() {
     )
     .await;
     assert!(a.position().await.flushed > position.flushed);
+
     let later: Position = b.position().await;
     assert_eq!(later, position);
+
     admin
         .batch_execute("SELECT pg_wal_replay_resume()")
         .await
         .unwrap();
     b.wait_for_replay(position.flushed).await;
     b.promote(2, &set(0, &[])).await;
+
     let count = b
         .connect_as("dujiang")
         .await
@@ -274,15 +284,18 @@ async fn adopts_running_primary() {
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     a.replica.open_admission().await.unwrap();
     a.replica.persist_epoch(Epoch(1)).await.unwrap();
+
     let before = a.processes();
     let mut same = settings(dir.path(), "a");
     same.address = a.replica.settings().address;
+
     let again = Replica::open(same).await.unwrap();
     assert_eq!(
         a.processes().first(),
         before.first(),
         "the server keeps running"
     );
+
     let Process::Primary {
         epoch: Epoch(1),
         open: true,
@@ -291,6 +304,7 @@ async fn adopts_running_primary() {
     else {
         panic!("not adopted");
     };
+
     assert_eq!(
         (again.state().epoch_seen, again.state().primary_epoch),
         (Epoch(1), Some(Epoch(1)))
@@ -299,12 +313,14 @@ async fn adopts_running_primary() {
         again.promote(Epoch(1), &set(0, &[])).await.is_err(),
         "an epoch allows one promotion"
     );
+
     again.stop_now().await.unwrap();
     assert!(matches!(
         again.observe().await.unwrap(),
         Process::Stopped { sealed: None }
     ));
     assert!(a.processes().is_empty());
+
     a.wait_for("the exit", |process| {
         matches!(process, Process::Stopped { sealed: None })
     })
@@ -316,8 +332,10 @@ async fn promotion_requires_lease() {
     let dir = temp_dir();
     let a = Node::new(dir.path(), "a").await;
     assert_eq!(a.replica.data(), Data::Absent);
+
     a.replica.init().await.unwrap();
     assert_eq!(a.replica.data(), Data::Present);
+
     a.replica.start().await.unwrap();
     a.position().await;
     assert!(a.replica.promote(Epoch(1), &set(0, &[])).await.is_err());

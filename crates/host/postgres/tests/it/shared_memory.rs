@@ -21,6 +21,7 @@ fn mapped(node: &Node) -> BTreeSet<String> {
         procfs::process::MMapPath::Path(path) => Some(path.display().to_string()),
         _ => None,
     });
+
     paths
         .filter(|path| path.starts_with("/dev/shm/PostgreSQL."))
         .collect()
@@ -30,6 +31,7 @@ async fn kill_server(node: &Node) {
     for pid in node.processes() {
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
+
     wait_for("the exit of the server", || node.processes().is_empty()).await;
     node.wait_for("the exit of its guard", |process| {
         matches!(process, Process::Stopped { .. })
@@ -59,7 +61,8 @@ async fn releases_memory_of_killed_server() {
     node.replica.start().await.unwrap();
     node.position().await;
     assert_eq!(first.attachments().unwrap(), None);
-    let (second, files) = (Segment::of(&node.data()).unwrap(), mapped(&node));
+    let second = Segment::of(&node.data()).unwrap();
+    let files = mapped(&node);
     assert!(!files.is_empty());
     kill_server(&node).await;
     assert!(files.iter().any(|file| Path::new(file).exists()));

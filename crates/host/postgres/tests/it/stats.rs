@@ -25,14 +25,17 @@ async fn counts_transactions_on_every_replica() {
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
     let b = Node::standby(dir.path(), "b", &a).await;
     a.replica.open_admission().await.unwrap();
+
     let counted = ReplicaStats {
         transactions: None,
         connections: Some(0),
         connections_max: Some(92),
     };
     assert_eq!(b.replica.stats().await, counted, "nothing is declared");
+
     let client = a.connect().await.unwrap();
     client.batch_execute(DECLARED).await.unwrap();
+
     // The cost of reading the first two would grow with their age.
     for (table, expected) in [
         ("partitioned", None),
@@ -48,20 +51,24 @@ async fn counts_transactions_on_every_replica() {
             .unwrap();
         assert_eq!(transactions(&a).await, expected, "{table}");
     }
+
     client
         .batch_execute("INSERT INTO entries (text) SELECT 'x' FROM generate_series(1, 6)")
         .await
         .unwrap();
     assert_eq!(transactions(&a).await, Some(3));
     assert!(a.replica.stats().await.connections >= Some(1));
+
     b.wait_for_replay(a.position().await.flushed).await;
     assert_eq!(transactions(&b).await, Some(3));
+
     // During a schema change the count is unknown instead of blocking.
     client
         .batch_execute("BEGIN; LOCK TABLE entries IN ACCESS EXCLUSIVE MODE")
         .await
         .unwrap();
     assert_eq!(transactions(&a).await, None);
+
     client.batch_execute("ROLLBACK").await.unwrap();
     assert_eq!(transactions(&a).await, Some(3));
 }
@@ -71,6 +78,7 @@ async fn runs_no_application_code() {
     let dir = temp_dir();
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.open_admission().await.unwrap();
+
     let client = a.connect().await.unwrap();
     client.batch_execute(DECLARED).await.unwrap();
     client
@@ -84,6 +92,7 @@ async fn runs_no_application_code() {
         .await
         .unwrap();
     assert_eq!(transactions(&a).await, None);
+
     // The planner could evaluate this partition constraint.
     client
         .batch_execute(
@@ -96,12 +105,14 @@ async fn runs_no_application_code() {
         .await
         .unwrap();
     assert_eq!(transactions(&a).await, Some(0));
+
     // The agent keeps its query when the table is replaced.
     client
         .batch_execute("DROP TABLE entries; ALTER TABLE partitioned RENAME TO entries")
         .await
         .unwrap();
     assert_eq!(transactions(&a).await, Some(0));
+
     let ran = client
         .query_one("SELECT count(*) FROM ran", &[])
         .await

@@ -54,6 +54,7 @@ pub(crate) fn set(need: u8, members: &[&str]) -> SyncSet {
 pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
     let database_identity = dir.join(name).join("postgres.pem");
     fs::create_dir_all(dir.join(name)).unwrap();
+
     let ca = TestCa::persisted_in(dir);
     ca.bundle(&format!("dc/{name}/postgres"))
         .write(&database_identity)
@@ -150,6 +151,7 @@ impl Node {
             }
         };
         assert_eq!(compatibility, WalCompatibility::Compatible);
+
         self.wait_for("streaming", |process| {
             matches!(
                 process,
@@ -174,10 +176,12 @@ impl Node {
             if expected(&process) {
                 return process;
             }
+
             assert!(
                 Instant::now() < deadline,
                 "timed out waiting for {what}: {process:?}"
             );
+
             sleep(Duration::from_millis(1)).await;
         }
     }
@@ -185,7 +189,7 @@ impl Node {
     /// Waits until the end of the WAL is known.
     pub(crate) async fn position(&self) -> Position {
         match self
-            .wait_for("a position", |p| position_of(p).is_some())
+            .wait_for("a position", |process| position_of(process).is_some())
             .await
         {
             Process::Standby {
@@ -231,6 +235,7 @@ impl Node {
         config
             .password(settings.secret.password(&settings.unit, role))
             .connect_timeout(TIMEOUT);
+
         let path = match role {
             "dujiang" => "agent".to_owned(),
             "dujiang_replication" => "postgres".to_owned(),
@@ -240,6 +245,7 @@ impl Node {
             "dujiang_readonly" => self.ca().identity("readonly"),
             _ => self.ca().identity(&format!("dc/{}/{path}", settings.dc)),
         };
+
         let tls = Tls::new(&identity, &settings.dc).unwrap();
         let (client, connection) = dujiang_pki::postgres::connect(&config, &tls).await?;
         tokio::spawn(connection);
@@ -259,9 +265,11 @@ impl Drop for Node {
         let record = settings.run.join(format!("guard-{}.json", settings.unit));
         let record: Option<dujiang_service::process::Record> =
             dujiang_service::files::read_json(&record).unwrap_or_default();
-        let guard = record.filter(|r| {
-            dujiang_service::proc::stat(r.pid).is_ok_and(|s| s.start_ticks == r.start_ticks)
+        let guard = record.filter(|record| {
+            dujiang_service::proc::stat(record.pid)
+                .is_ok_and(|stat| stat.start_ticks == record.start_ticks)
         });
+
         for pid in self
             .processes()
             .into_iter()
@@ -272,10 +280,12 @@ impl Drop for Node {
                 nix::sys::signal::Signal::SIGKILL,
             );
         }
+
         let deadline = std::time::Instant::now() + TIMEOUT;
         while !self.processes().is_empty() && std::time::Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
         }
+
         shared_memory::release_all(&settings.installation, &settings.dir);
     }
 }

@@ -22,6 +22,7 @@ async fn pair(dir: &tempfile::TempDir) -> (Node, Node, Renewal) {
     let b = Node::standby(dir.path(), "b", &a).await;
     a.replica.set_sync(&set(1, &["b"])).await.unwrap();
     a.replica.open_admission().await.unwrap();
+
     let client = a.connect().await.unwrap();
     client
         .batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
@@ -49,7 +50,7 @@ impl Snapshot {
         let names = |dir: PathBuf| {
             let entries = fs::read_dir(dir).unwrap().flatten();
             let mut names: Vec<String> = entries
-                .map(|e| e.file_name().into_string().unwrap())
+                .map(|entry| entry.file_name().into_string().unwrap())
                 .collect();
             names.sort();
             names
@@ -58,6 +59,7 @@ impl Snapshot {
         let admin = node.connect_as("dujiang").await.unwrap();
         let slots = "SELECT slot_name::text FROM pg_replication_slots ORDER BY 1";
         let slots = admin.query(slots, &[]).await.unwrap();
+
         drop(admin);
         let main = "SELECT pid FROM pg_stat_activity WHERE backend_type IN ('walreceiver', 'startup', 'walsender') \
                     ORDER BY pid";
@@ -69,11 +71,11 @@ impl Snapshot {
             slots: slots.iter().map(|row| row.get(0)).collect(),
             histories: names(node.data().join("pg_wal"))
                 .into_iter()
-                .filter(|n| n.ends_with(".history"))
+                .filter(|name| name.ends_with(".history"))
                 .collect(),
             configuration: names(conf.clone())
                 .into_iter()
-                .map(|n| (n.clone(), fs::read(conf.join(n)).unwrap()))
+                .map(|name| (name.clone(), fs::read(conf.join(name)).unwrap()))
                 .collect(),
         }
     }
@@ -83,7 +85,8 @@ impl Snapshot {
 async fn promotes_copy_without_side_effects() {
     let dir = temp_dir();
     let (a, b, _lease) = Box::pin(pair(&dir)).await;
-    let (a_before, b_before) = (Snapshot::of(&a).await, Snapshot::of(&b).await);
+    let a_before = Snapshot::of(&a).await;
+    let b_before = Snapshot::of(&b).await;
     // The primary keeps committing throughout.
     let client = a.connect().await.unwrap();
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
@@ -96,6 +99,7 @@ async fn promotes_copy_without_side_effects() {
                 .unwrap();
             count += 1;
         }
+
         count
     });
     let steps = std::sync::Mutex::new(Vec::new());
@@ -158,6 +162,7 @@ async fn cancellation_removes_copy() {
         ("pgdata/postmaster.pid", true),
         ("pgdata/pg_wal/00000003.history", false),
     ];
+
     for (trigger, lasts) in triggers {
         let path = copy_dir(&b).join(trigger);
         let cancelled = async {
@@ -169,6 +174,7 @@ async fn cancellation_removes_copy() {
         assert!(ended || !lasts, "{trigger}: {outcome:?}");
         assert!(!copy_dir(&b).exists(), "{trigger}");
     }
+
     assert_eq!(Snapshot::of(&b).await, before);
 }
 
@@ -223,6 +229,7 @@ async fn next_agent_removes_orphaned_copy() {
         };
         wait_for("the exit of pg_basebackup", || orphans() == 0).await;
     }
+
     assert_eq!(Snapshot::of(&b).await, before);
     b.wait_for_replay(a.position().await.flushed).await;
 }
@@ -232,6 +239,7 @@ async fn fails_if_standby_is_stopped() {
     let dir = temp_dir();
     let (_a, b, _lease) = Box::pin(pair(&dir)).await;
     b.replica.stop_now().await.unwrap();
+
     let failed = promote_copy(b.replica.settings(), Epoch(2), pending(), |_| {})
         .await
         .unwrap_err();

@@ -46,6 +46,7 @@ async fn seal(from: &Node, standbys: &[&Node]) {
     else {
         panic!("not sealed");
     };
+
     for standby in standbys {
         standby.wait_for(
             "replay past the seal",
@@ -74,10 +75,9 @@ async fn detached_standbys(dir: &Path) -> (Node, Node) {
         "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')",
     )
     .await;
-    let (b, c) = (
-        Node::standby(dir, "b", &a).await,
-        Node::standby(dir, "c", &a).await,
-    );
+
+    let b = Node::standby(dir, "b", &a).await;
+    let c = Node::standby(dir, "c", &a).await;
     seal(&a, &[&b, &c]).await;
     (b, c)
 }
@@ -184,10 +184,8 @@ async fn follow_past_torn_record() -> bool {
         "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')",
     )
     .await;
-    let (b, c) = (
-        Node::standby(dir.path(), "b", &a).await,
-        Node::standby(dir.path(), "c", &a).await,
-    );
+    let b = Node::standby(dir.path(), "b", &a).await;
+    let c = Node::standby(dir.path(), "c", &a).await;
     // The pages that are full are flushed at once, the last one after ten seconds.
     let client = a.connect_as("dujiang").await.unwrap();
     for sql in [
@@ -203,15 +201,18 @@ async fn follow_past_torn_record() -> bool {
             .batch_execute("SELECT pg_logical_emit_message(false, 'long', repeat('x', 20000))")
             .await
             .unwrap();
+
         let end = a.position().await.flushed;
         b.wait_for_flush(end).await;
         c.wait_for_flush(end).await;
+
         // A record torn at a segment boundary does require a clone.
         let in_segment = !end.0.is_multiple_of(wal::SEGMENT_BYTES);
         torn = a.position().await.flushed == end && end.0.is_multiple_of(8192) && in_segment;
         if torn {
             break;
         }
+
         // The setting may not have arrived yet.
         sleep(Duration::from_millis(100)).await;
     }
@@ -249,6 +250,7 @@ fn write_partial_segment(node: &Node, end: Position, timeline: u32) {
         received > 0,
         "the WAL must extend past the segment's first page"
     );
+
     text[received..].fill(0);
     fs::write(named(timeline), text).unwrap();
     node.replica
@@ -270,13 +272,16 @@ async fn start_removes_partial_segment() {
         "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')",
     )
     .await;
+
     let b = Node::standby(dir.path(), "b", &a).await;
     write(&a, FILL_WAL).await;
     seal(&a, &[&b]).await;
     drop(lease);
+
     let end = b.position().await;
     b.replica.stop_now().await.unwrap();
     write_partial_segment(&b, end, 3);
+
     // A later timeline has only a history file.
     write_history(
         &b,
@@ -288,11 +293,13 @@ async fn start_removes_partial_segment() {
     );
     b.replica.start().await.unwrap();
     assert_eq!(b.position().await, end);
+
     let segment = wal::segment(dujiang_api::Lsn(end.flushed.0 - 1));
     assert!(
         !b.data().join(format!("pg_wal/00000003{segment}")).exists(),
         "the partial segment remains"
     );
+
     let _lease = promote_async(&b, 4).await;
     assert_eq!(rows(&b).await, ["kept"]);
 }
@@ -308,10 +315,12 @@ async fn detach_restarts_on_partial_segment() {
         "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')",
     )
     .await;
+
     let b = Node::standby(dir.path(), "b", &a).await;
     write(&a, FILL_WAL).await;
     seal(&a, &[&b]).await;
     drop(lease);
+
     let end = b.position().await;
     write_partial_segment(&b, end, 3);
     b.replica.detach().await.unwrap();
@@ -319,8 +328,10 @@ async fn detach_restarts_on_partial_segment() {
         matches!(b.replica.observe().await.unwrap(), Process::Stopped { .. }),
         "it was stopped"
     );
+
     b.replica.start().await.unwrap();
     assert_eq!(b.position().await, end);
+
     b.replica.detach().await.unwrap();
     let _lease = promote_async(&b, 3).await;
     assert_eq!(rows(&b).await, ["kept"]);
@@ -359,10 +370,8 @@ async fn promotion_skips_timeline_without_wal() {
         "CREATE TABLE t (note text); INSERT INTO t VALUES ('common')",
     )
     .await;
-    let (b, c) = (
-        Node::standby(dir.path(), "b", &a).await,
-        Node::standby(dir.path(), "c", &a).await,
-    );
+    let b = Node::standby(dir.path(), "b", &a).await;
+    let c = Node::standby(dir.path(), "c", &a).await;
     c.wait_for_replay(a.position().await.flushed).await;
     c.replica.detach().await.unwrap();
     write(&a, "INSERT INTO t VALUES ('only b')").await;
@@ -408,6 +417,7 @@ async fn follow_clears_recovery_target() {
         (c.position().await, c.replica.state().target_timeline),
         (end, Some(end.timeline))
     );
+
     c.follow(&b).await;
     assert_replicates(&c, &b).await;
     assert_eq!(
@@ -432,8 +442,10 @@ async fn follow_removes_abandoned_history() {
         (c.position().await, c.replica.state().target_timeline),
         (end, Some(end.timeline))
     );
+
     let _lease = promote_async(&b, 3).await;
     assert_eq!(b.position().await.timeline, 4);
+
     c.follow(&b).await;
     assert_replicates(&c, &b).await;
     assert_eq!(c.position().await.timeline, 4);
@@ -541,18 +553,23 @@ async fn start_removes_unused_placeholders() {
         "CREATE TABLE t (note text); INSERT INTO t VALUES ('kept')",
     )
     .await;
+
     let b = Node::standby(dir.path(), "b", &a).await;
     b.wait_for_replay(a.position().await.flushed).await;
     b.replica.detach().await.unwrap();
+
     // Simulates an agent crash just before the promotion under epoch 6.
     wal::write_placeholders(&b.data().join("pg_wal"), 7).unwrap();
     assert_eq!(histories(&b.data()).last().unwrap(), "00000006.history");
+
     b.replica.stop_now().await.unwrap();
     b.replica.start().await.unwrap();
     b.position().await;
     assert_eq!(histories(&b.data()), ["00000002.history"]);
+
     // A later promotion still gets the timeline of its own epoch.
     b.follow(&a).await;
+
     let _other = switch_over(&a, &b, 3).await;
     assert_eq!(b.position().await.timeline, 4);
     assert_eq!(rows(&a).await, ["kept"]);
@@ -568,18 +585,22 @@ async fn active_slot_does_not_block_follow() {
         "CREATE TABLE t (note text); INSERT INTO t VALUES ('epoch 1')",
     )
     .await;
+
     let b = Node::standby(dir.path(), "b", &a).await;
     let c = Node::standby(dir.path(), "c", &a).await;
     seal(&a, &[&b]).await;
+
     let _lease = promote_async(&b, 2).await;
     // `c` still has `a` as its upstream and reconnects as soon as `a` starts.
     a.replica.start().await.unwrap();
     wait_for_slots(&a, |name, held| held == (name == "c")).await;
     a.follow(&b).await;
     assert!(slots(&a).await.iter().all(|(name, _)| name == "c"));
+
     write(&b, "INSERT INTO t VALUES ('epoch 2')").await;
     a.wait_for_replay(b.position().await.flushed).await;
     assert_eq!(rows(&a).await, ["epoch 1", "epoch 2"]);
+
     // The next follow drops the remaining slot.
     c.follow(&b).await;
     wait_for_slots(&a, |_, held| !held).await;
@@ -606,9 +627,9 @@ async fn resumes_interrupted_follow() {
         .filter(|line| !line.starts_with("primary_conninfo"));
     fs::write(&conf, without.collect::<Vec<_>>().join("\n")).unwrap();
     write(&b, "SELECT pg_reload_conf()").await;
-    b.wait_for("the end of streaming", |p| {
+    b.wait_for("the end of streaming", |process| {
         matches!(
-            p,
+            process,
             Process::Standby {
                 streaming: false,
                 receiving: false,

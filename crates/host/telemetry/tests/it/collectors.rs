@@ -11,7 +11,9 @@ use crate::fixture::Fixture;
 #[ignore = "full: waits for several scrape intervals"]
 async fn replicates_metrics_and_alerts_on_outage() {
     let fixture = Fixture::new().await;
-    let (a, b) = (fixture.start(0), fixture.start(1));
+    let a = fixture.start(0);
+    let b = fixture.start(1);
+
     // One series is scraped locally; the other arrives by remote write.
     for dc in ["a", "b"] {
         let result = fixture
@@ -24,6 +26,7 @@ async fn replicates_metrics_and_alerts_on_outage() {
             "host metrics have no process label"
         );
     }
+
     assert_eq!(
         fixture
             .wait_for_series(
@@ -34,9 +37,11 @@ async fn replicates_metrics_and_alerts_on_outage() {
             .len(),
         1
     );
+
     // The surviving data center detects the outage and retains the replicated samples.
     b.stop().await;
     assert_eq!(fixture.pid(1, "prometheus"), None);
+
     fixture
         .wait_for_series(
             0,
@@ -49,6 +54,7 @@ async fn replicates_metrics_and_alerts_on_outage() {
             .await
             .is_empty()
     );
+
     // The critical alert reaches the webhook with its runbook.
     let notification = fixture.wait_for_webhook("DataCenterUnreachable").await;
     assert_eq!(notification["labels"]["target_dc"], "b");
@@ -56,8 +62,10 @@ async fn replicates_metrics_and_alerts_on_outage() {
         notification["annotations"]["runbook_url"],
         "docs/runbooks/DataCenterUnreachable.md"
     );
+
     // The heartbeat is delivered but not listed.
     fixture.wait_for_webhook("Heartbeat").await;
+
     let listed = fixture.client("control").get(format!(
         "https://{}/api/v2/alerts?active=true",
         fixture.address(0)
@@ -71,9 +79,11 @@ async fn replicates_metrics_and_alerts_on_outage() {
         names.contains(&&json!("DataCenterUnreachable")) && !names.contains(&&json!("Heartbeat")),
         "{names:?}"
     );
+
     // Warnings are sent by email. This one fires because no other process is running.
     let mail = fixture.wait_for_email("TargetDown").await;
     assert!(mail.contains("RCPT TO:<li@shop.example>"), "{mail}");
+
     a.stop().await;
 }
 
@@ -83,11 +93,14 @@ async fn adopts_prometheus_after_crash() {
     let fixture = Fixture::new().await;
     let first = fixture.start(0);
     fixture.wait_for_series(0, "up").await;
+
     let prometheus = fixture.pid(0, "prometheus");
     first.crash().await;
+
     let next = fixture.start(0);
     fixture.wait_for_series(0, "up").await;
     assert_eq!(fixture.pid(0, "prometheus"), prometheus, "it is adopted");
+
     next.stop().await;
 }
 
@@ -96,6 +109,7 @@ async fn authorizes_reads_and_remote_write() {
     let fixture = Fixture::new().await;
     let collector = fixture.start(0);
     fixture.wait_for_series(0, "up").await;
+
     let base = format!("https://{}/api/v1", fixture.address(0));
     let status = async |subject: &str, method: &str, path: &str| {
         let method = method.parse().unwrap();
@@ -106,6 +120,7 @@ async fn authorizes_reads_and_remote_write() {
             .await;
         response.unwrap().status()
     };
+
     for path in [
         "labels",
         "label/dc/values",
@@ -121,6 +136,7 @@ async fn authorizes_reads_and_remote_write() {
             "{path}"
         );
     }
+
     assert_eq!(
         status("operator/li", "GET", "query?query=1%2B").await,
         StatusCode::BAD_REQUEST
@@ -129,6 +145,7 @@ async fn authorizes_reads_and_remote_write() {
         status("operator/li", "GET", "status/config").await,
         StatusCode::NOT_FOUND
     );
+
     for subject in ["operator/li", "dc/b/agent", "dc/a/telemetry"] {
         assert_eq!(
             status(subject, "POST", "write").await,
@@ -136,11 +153,13 @@ async fn authorizes_reads_and_remote_write() {
             "{subject}"
         );
     }
+
     // The 400 for an empty body proves that the request reached Prometheus.
     assert_eq!(
         status("dc/b/telemetry", "POST", "write").await,
         StatusCode::BAD_REQUEST
     );
+
     // Prometheus itself rejects platform certificates.
     let engine = fixture.address(0).to_string().replace(":7300", ":7301");
     let request = fixture
@@ -149,6 +168,7 @@ async fn authorizes_reads_and_remote_write() {
         .send()
         .await;
     assert!(request.unwrap_err().is_connect());
+
     collector.stop().await;
 }
 
@@ -159,10 +179,9 @@ async fn supports_grafana_queries() {
     let fixture = Fixture::new().await;
     let collector = fixture.start(0);
     fixture.wait_for_series(0, "node_load1").await;
-    let (client, base) = (
-        fixture.client("control"),
-        format!("https://{}/api/v1", fixture.address(0)),
-    );
+
+    let client = fixture.client("control");
+    let base = format!("https://{}/api/v1", fixture.address(0));
     let query = async |method: &str, call: &str, form: &str| -> Option<Value> {
         let request = match method {
             "GET" => client.get(format!("{base}/{call}?{form}")),
@@ -172,8 +191,10 @@ async fn supports_grafana_queries() {
                 .body(form.to_owned()),
         };
         let response: Value = request.send().await.ok()?.json().await.ok()?;
+
         (response["status"] == "success").then(|| response["data"].clone())
     };
+
     // Grafana's health check.
     let sum = fixture
         .wait_for("1+1", async || {
@@ -181,6 +202,7 @@ async fn supports_grafana_queries() {
         })
         .await;
     assert_eq!(sum["result"][1], "2");
+
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap()
@@ -197,6 +219,7 @@ async fn supports_grafana_queries() {
         ("series", &some, "/0/dc"),
         ("labels", &some, "/0"),
     ];
+
     for (call, form, result) in with_either {
         for method in ["GET", "POST"] {
             let data = query(method, call, form).await;
@@ -207,6 +230,7 @@ async fn supports_grafana_queries() {
             );
         }
     }
+
     // No exemplars are stored, but the query succeeds.
     assert_eq!(
         query("POST", "query_exemplars", &format!("query=up&{time}")).await,
@@ -216,6 +240,7 @@ async fn supports_grafana_queries() {
         query("GET", "label/dc/values", &some).await,
         Some(json!(["a"]))
     );
+
     for (call, result) in [
         ("metadata", "/node_load1/0/help"),
         ("rules", "/groups/0/rules"),
@@ -228,6 +253,7 @@ async fn supports_grafana_queries() {
             "{call}: {data:?}"
         );
     }
+
     collector.stop().await;
 }
 
@@ -246,17 +272,20 @@ async fn downsamples_long_term_metrics() {
     let all = fixture.query(0, "count_over_time(node_load1[1h])").await;
     let all: f64 = all[0]["value"][1].as_str().unwrap().parse().unwrap();
     assert!(retained < all, "{retained} of {all} samples");
+
     collector.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicates_logs() {
     let fixture = Fixture::new().await;
-    let (a, b) = (fixture.start(0), fixture.start(1));
+    let a = fixture.start(0);
+    let b = fixture.start(1);
     fixture.write_log(
         1,
         r#"{"timestamp":"2026-01-01T00:00:00Z","level":"WARN","message":"a weir is closed"}"#,
     );
+
     let url = |index| format!("https://{}/v1/logs?query=weir", fixture.address(index));
     let result = async || {
         let page: Value = fixture
@@ -270,12 +299,14 @@ async fn replicates_logs() {
             .ok()?;
         page["lines"].as_array()?.first().cloned()
     };
+
     let line = fixture.wait_for("the line", result).await;
     assert_eq!(
         (&line["dc"], &line["process"]),
         (&json!("b"), &json!("shop")),
         "{line}"
     );
+
     // Agents may not read logs, and only collectors may write them.
     let rejected = fixture
         .client("dc/b/agent")
@@ -284,6 +315,7 @@ async fn replicates_logs() {
         .await
         .unwrap();
     assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
+
     let rejected = fixture
         .client("control")
         .post(url(0))
@@ -292,13 +324,15 @@ async fn replicates_logs() {
         .await
         .unwrap();
     assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
+
     tokio::join!(a.stop(), b.stop());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicates_silences() {
     let fixture = Fixture::new().await;
-    let (a, b) = (fixture.start(0), fixture.start(1));
+    let a = fixture.start(0);
+    let b = fixture.start(1);
     let silence = json!({"matchers": [{"name": "alertname", "value": "DiskAlmostFull", "isRegex": false}], "startsAt": "2026-01-01T00:00:00Z",
         "endsAt": "2099-01-01T00:00:00Z", "createdBy": "li", "comment": "the new disk comes today"});
     let silences = |index| format!("https://{}/api/v2/silences", fixture.address(index));
@@ -313,12 +347,14 @@ async fn replicates_silences() {
             response.status()
         })
     };
+
     fixture
         .wait_for("the Alertmanager", async || {
             (create("control").await == StatusCode::OK).then_some(())
         })
         .await;
     assert_eq!(create("dc/b/agent").await, StatusCode::FORBIDDEN);
+
     let silences_seen = async || {
         let silences_seen = fixture
             .client("control")
@@ -327,11 +363,13 @@ async fn replicates_silences() {
             .await
             .ok()?;
         let silences_seen: Vec<Value> = silences_seen.json().await.ok()?;
+
         silences_seen
             .iter()
             .any(|silences_seen| silences_seen["comment"] == silence["comment"])
             .then_some(())
     };
+
     fixture
         .wait_for("the silence elsewhere", silences_seen)
         .await;

@@ -48,11 +48,13 @@ async fn check_external_server(
     let collector = fixture.start(0);
     fixture.wait_for_series(0, "node_load1").await;
     assert!(fixture.query(0, EXTERNAL_SERIES).await.is_empty());
+
     let write = format!("{url}/api/v1/write");
     fixture.set_external_metrics(
         0,
         &json!({"remote_write": write, "query": url, "ca_file": authority}),
     );
+
     let arrived = async || {
         let result = query_api(&client, url, "query", &[("query", r#"node_load1{dc="a"}"#)]).await;
         (!result.is_empty()).then_some(())
@@ -62,11 +64,10 @@ async fn check_external_server(
         .await;
     fixture.wait_for_series(0, EXTERNAL_SERIES).await;
     drop(server);
+
     let own = async || {
-        let (theirs, ours) = (
-            fixture.query(0, EXTERNAL_SERIES).await,
-            fixture.query(0, "node_load1").await,
-        );
+        let theirs = fixture.query(0, EXTERNAL_SERIES).await;
+        let ours = fixture.query(0, "node_load1").await;
         (theirs.is_empty() && !ours.is_empty()).then_some(())
     };
     fixture.wait_for("the fallback to local data", own).await;
@@ -77,8 +78,10 @@ async fn check_external_server(
 #[ignore = "full: waits for several scrapes"]
 async fn external_prometheus() {
     let fixture = Fixture::new().await;
-    let (dir, address) = (TempDir::new().unwrap(), address(&fixture));
+    let dir = TempDir::new().unwrap();
+    let address = address(&fixture);
     let path = |name: &str| dir.path().join(name).display().to_string();
+
     // The external server has its own CA.
     let external_ca = TestCa::new("shop");
     let bundle = external_ca
@@ -87,6 +90,7 @@ async fn external_prometheus() {
         .unwrap();
     bundle.write(&dir.path().join("server.pem")).unwrap();
     std::fs::write(path("authority.pem"), bundle.ca_certificate()).unwrap();
+
     let web = json!({"tls_server_config": {"cert_file": path("server.pem"), "key_file": path("server.pem")}});
     let scrape = json!({"job_name": "theirs", "scrape_interval": "1s", "static_configs": [{"targets": [address]}]});
     std::fs::write(path("web.yml"), web.to_string()).unwrap();
@@ -95,6 +99,7 @@ async fn external_prometheus() {
         json!({"scrape_configs": [scrape]}).to_string(),
     )
     .unwrap();
+
     let server = Server::start(
         "prometheus",
         &[
@@ -105,12 +110,14 @@ async fn external_prometheus() {
             "--web.enable-remote-write-receiver".to_owned(),
         ],
     );
+
     let client = external_http_client(
         &external_ca.identity("control"),
         Some(bundle.ca_certificate()),
     )
     .unwrap();
-    let (url, authority) = (format!("https://{address}"), path("authority.pem"));
+    let url = format!("https://{address}");
+    let authority = path("authority.pem");
     check_external_server(
         &fixture,
         server,
@@ -125,7 +132,8 @@ async fn external_prometheus() {
 #[ignore = "full: waits for several scrape intervals"]
 async fn external_victoria_metrics() {
     let fixture = Fixture::new().await;
-    let (dir, address) = (TempDir::new().unwrap(), address(&fixture));
+    let dir = TempDir::new().unwrap();
+    let address = address(&fixture);
     let server = Server::start(
         "victoria-metrics",
         &[
@@ -137,6 +145,7 @@ async fn external_victoria_metrics() {
             "-search.latencyOffset=0s".to_owned(),
         ],
     );
+
     let client = plain_http_client().build().unwrap();
     check_external_server(&fixture, server, &format!("http://{address}"), client, None).await;
 }

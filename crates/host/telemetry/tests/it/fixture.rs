@@ -79,8 +79,10 @@ impl Fixture {
         let received = Arc::clone(&notifications);
         let handler = async move |Json(call): Json<Value>| received.lock().unwrap().push(call);
         tokio::spawn(async { axum::serve(pager, Router::new().route("/", post(handler))).await });
+
         let (mail, smtp_address) = smtp_server().await;
         let data = tempfile::tempdir().unwrap();
+
         // Ports are fixed, so the network is derived from the PID.
         let pid = std::process::id();
         let network = |index: u32| {
@@ -90,6 +92,7 @@ impl Fixture {
                 pid % 128 * 2 + index
             )
         };
+
         let names = ["a", "b"].into_iter().zip(0..);
         let record = |(name, index)| {
             json!({"apiVersion": "dujiang/v1", "kind": "DataCenter", "metadata": {"name": name},
@@ -100,19 +103,20 @@ impl Fixture {
         };
         let records: Vec<Value> = names.map(record).collect();
         let mut data_centers = Vec::new();
+
         let host = |record: &Value| {
-            let (name, network) = (
-                &record["metadata"]["name"],
-                record["spec"]["network"].as_str().unwrap(),
-            );
+            let name = &record["metadata"]["name"];
+            let network = record["spec"]["network"].as_str().unwrap();
             json!({"apiVersion": "dujiang/v1", "kind": "Host", "metadata": {"name": name},
                 "status": {"phase": "active"}, "spec": {"dc": name, "address": network.replace("0/24", "1")}})
         };
         let hosts: Vec<Value> = records.iter().map(host).collect();
+
         for record in &records {
             let dc: DcId = serde_json::from_value(record["metadata"]["name"].clone()).unwrap();
             let dir = data.path().join("dc").join(dc.as_str());
             std::fs::create_dir_all(&dir).unwrap();
+
             let cache =
                 json!({"data_centers": records, "hosts": hosts, "applications": [], "units": []});
             std::fs::write(dir.join("resource-cache.json"), cache.to_string()).unwrap();
@@ -121,6 +125,7 @@ impl Fixture {
                 serde_json::from_value(host(record)["spec"].take()).unwrap(),
             ));
         }
+
         Self {
             data,
             authority: TestCa::default(),
@@ -144,6 +149,7 @@ impl Fixture {
             listen: spec.telemetry_address(),
             long_term_interval: LONG_TERM_INTERVAL,
         };
+
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async { run(options, async { drop(stopped.await) }).await });
         Collector { stop, task }
@@ -157,6 +163,7 @@ impl Fixture {
             .unwrap()
             .write(&file)
             .unwrap();
+
         file
     }
 
@@ -172,11 +179,13 @@ impl Fixture {
         let mut cache: Value =
             serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         let records = cache["data_centers"].as_array_mut().unwrap();
+
         let record = records
             .iter_mut()
             .find(|record| record["metadata"]["name"] == dc.as_str())
             .unwrap();
         record["spec"]["telemetry"]["metrics"] = metrics.clone();
+
         // Replace atomically, because the collector polls the file.
         dujiang_service::files::write_json(&path, &cache).unwrap();
     }
@@ -222,6 +231,7 @@ impl Fixture {
             ("end", &end),
             ("step", &step),
         ];
+
         let url = format!("https://{}", self.address(index));
         let result = query_api(&self.client("operator/li"), &url, "query_range", &range).await;
         result.first()?["values"].as_array()?.last()?[1]
@@ -274,11 +284,13 @@ impl Fixture {
             if let Some(result) = poll().await {
                 return result;
             }
+
             assert!(
                 Instant::now() < deadline,
                 "timed out waiting for {what}: {}",
                 self.log()
             );
+
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -289,6 +301,7 @@ impl Fixture {
             .data_centers
             .iter()
             .map(|(dc, _)| self.data.path().join("dc").join(dc.as_str()).join("log"));
+
         // The directory exists only if a collector was started.
         let logs = dirs
             .filter_map(|dir| std::fs::read_dir(dir).ok())
@@ -307,6 +320,7 @@ impl Fixture {
             .join(self.data_centers[index].0.as_str());
         let record = dir.join("run").join(name).with_extension("json");
         let record: Value = serde_json::from_str(&std::fs::read_to_string(record).ok()?).unwrap();
+
         record["pid"].as_i64()
     }
 }
@@ -326,6 +340,7 @@ pub(crate) async fn query_api(
     let Ok(response) = request.send().await else {
         return vec![];
     };
+
     let response: Value = response.json().await.unwrap_or_default();
     response["data"]["result"]
         .as_array()
@@ -336,10 +351,8 @@ pub(crate) async fn query_api(
 /// Starts a minimal SMTP server (RFC 5321). Returns its transcript and address.
 async fn smtp_server() -> (Arc<Mutex<String>>, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, mail) = (
-        listener.local_addr().unwrap().to_string(),
-        Arc::<Mutex<String>>::default(),
-    );
+    let address = listener.local_addr().unwrap().to_string();
+    let mail = Arc::<Mutex<String>>::default();
     let transcript = Arc::clone(&mail);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
@@ -347,6 +360,7 @@ async fn smtp_server() -> (Arc<Mutex<String>>, String) {
             tokio::spawn(async move { smtp_session(client, &transcript).await });
         }
     });
+
     (mail, address)
 }
 
@@ -354,6 +368,7 @@ async fn smtp_session(client: TcpStream, mail: &Mutex<String>) -> std::io::Resul
     let (reader, mut writer) = client.into_split();
     let mut lines = BufReader::new(reader).lines();
     writer.write_all(b"220 here\r\n").await?;
+
     let mut in_data = false;
     while let Some(line) = lines.next_line().await? {
         mail.lock().unwrap().extend([line.as_str(), "\n"]);
@@ -366,5 +381,6 @@ async fn smtp_session(client: TcpStream, mail: &Mutex<String>) -> std::io::Resul
         in_data = line == "DATA" || (in_data && line != ".");
         writer.write_all(next).await?;
     }
+
     Ok(())
 }

@@ -54,6 +54,7 @@ fn every_alert_is_tested() {
         .iter()
         .filter_map(|alert| alert["alert"].as_str())
         .collect();
+
     assert_eq!(tested, shipped);
 }
 
@@ -74,6 +75,7 @@ fn every_alert_has_severity_and_runbook() {
             alert["for"].is_string() && alert["annotations"]["summary"].is_string(),
             "{name}"
         );
+
         let runbook = alert["annotations"]["runbook_url"].as_str().unwrap();
         assert!(
             crate_dir()

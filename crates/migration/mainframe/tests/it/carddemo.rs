@@ -25,8 +25,8 @@ fn read(name: &str, copybook: &str, options: &CodecOptions) -> Vec<Value> {
 fn cents(records: &[Value], pointer: &str) -> Vec<i64> {
     records
         .iter()
-        .filter_map(|it| it.pointer(pointer)?.as_str())
-        .map(|it| it.replace('.', "").parse().unwrap())
+        .filter_map(|record| record.pointer(pointer)?.as_str())
+        .map(|amount| amount.replace('.', "").parse().unwrap())
         .collect()
 }
 
@@ -40,10 +40,8 @@ fn reproduces_the_control_totals() {
         EXPORT,
         &selecting(&["KIND=A:ACCOUNT", "KIND=T:ENTRY", "OTHERS:BODY"]),
     );
-    let (balances, amounts) = (
-        cents(&accounts, "/BALANCE"),
-        cents(&transactions, "/AMOUNT"),
-    );
+    let balances = cents(&accounts, "/BALANCE");
+    let amounts = cents(&transactions, "/AMOUNT");
     assert_eq!(
         (
             balances.iter().sum::<i64>(),
@@ -56,6 +54,7 @@ fn reproduces_the_control_totals() {
         (300, 10_480_154)
     );
     assert_eq!(cents(&export, "/ENTRY/AMOUNT"), amounts);
+
     let differences = (1..)
         .zip(balances.iter().zip(cents(&export, "/ACCOUNT/BALANCE")))
         .map(|(id, (old, new))| (id, old - new));

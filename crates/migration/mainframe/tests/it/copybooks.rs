@@ -27,6 +27,7 @@ fn reads_the_fixed_format_and_copies_members() {
         "001000     05  PIC 9(3) COMP-3.",
         "001100 66  HEAD RENAMES CUST-NAME THRU KIND.",
     ];
+
     // The continued word ends in column 72, and an identification follows.
     let text = lines.map(|line| format!("{line:72}CUST0001\r\n")).concat();
     let library = |member: &str| {
@@ -88,6 +89,7 @@ fn errors_name_the_line_and_the_cause() {
         let error = layout(copybook).unwrap_err();
         assert!(error.contains(cause), "{copybook}: {error}");
     }
+
     let error = Layout::parse("a", "COPY A.", &|_| Some("COPY A.".to_owned())).unwrap_err();
     assert!(error.message.contains("copies itself"));
 }

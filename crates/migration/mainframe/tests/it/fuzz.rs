@@ -30,7 +30,7 @@ proptest! {
     #[test]
     fn parser_does_not_panic(text in "\\PC{0,80}|[ 0-9*'=.COPY\n中-]{0,120}", entries in prop::collection::vec(ENTRY, 1..6)) {
         for text in [text, entries.concat()] {
-            let _ = layout(&text).map(|it| it.rows());
+            let _ = layout(&text).map(|layout| layout.rows());
         }
     }
 
@@ -50,10 +50,8 @@ proptest! {
 
 #[test]
 fn mixed_text_round_trips_with_any_shifts() {
-    let (dataset, alphabet) = (
-        Dataset::with("01 A PIC X(6).", 1388, &CodecOptions::default()),
-        [0x0E, 0x0F, 0x40, 0x5B, 0xCF],
-    );
+    let dataset = Dataset::with("01 A PIC X(6).", 1388, &CodecOptions::default());
+    let alphabet = [0x0E, 0x0F, 0x40, 0x5B, 0xCF];
     for number in 0..5_usize.pow(6) {
         assert_round_trips(
             &dataset,

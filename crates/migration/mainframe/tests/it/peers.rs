@@ -52,6 +52,7 @@ fn output(command: &mut Command) -> Vec<u8> {
         "{command:?}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     output.stdout
 }
 
@@ -67,8 +68,9 @@ fn iconv(bytes: &[u8], ccsid: u16) -> Vec<u8> {
 
 #[test]
 fn numbers_match_gnucobol() {
-    let (dir, mut data, mut statements) =
-        (tempfile::tempdir().unwrap(), String::new(), String::new());
+    let dir = tempfile::tempdir().unwrap();
+    let mut data = String::new();
+    let mut statements = String::new();
     for (index, picture) in PICTURES.iter().enumerate() {
         writeln!(data, "01 G{index}. 05 F{index} PIC {picture}.").unwrap();
         for value in VALUES {
@@ -79,6 +81,7 @@ fn numbers_match_gnucobol() {
             .unwrap();
         }
     }
+
     let program = format!(
         "IDENTIFICATION DIVISION. PROGRAM-ID. P. DATA DIVISION. WORKING-STORAGE SECTION.\n{data}PROCEDURE DIVISION.\n{statements}"
     );
@@ -94,6 +97,7 @@ fn numbers_match_gnucobol() {
             ])
             .current_dir(&dir),
     );
+
     let all = output(&mut Command::new(dir.path().join("p")));
     let mut rest = all.as_slice();
     for picture in PICTURES {
@@ -101,6 +105,7 @@ fn numbers_match_gnucobol() {
         let bytes = rest
             .split_off(..dataset.codec.record_length() * VALUES.len())
             .unwrap();
+
         // GnuCOBOL writes characters in ASCII.
         let is_text = !picture.contains("COMP") && !picture.contains("BINARY");
         let records = dataset.round_trip(&if is_text {
@@ -115,6 +120,7 @@ fn numbers_match_gnucobol() {
             "{picture}"
         );
     }
+
     assert!(rest.is_empty());
 }
 
@@ -133,6 +139,7 @@ fn text_matches_iconv() {
             ccsid,
             &CodecOptions::default(),
         );
+
         assert_eq!(dataset.round_trip(&bytes), [json!({"A": text})], "{ccsid}");
     }
 }

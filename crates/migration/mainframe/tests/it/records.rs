@@ -182,6 +182,7 @@ fn descriptor_words_follow_the_declared_convention() {
         ),
         (Blocked, true, true, "06000000 02000000C1C2"),
     ];
+
     let mut dataset = Dataset::new("01 A PIC XX.");
     for (format, excludes_header, is_little_endian, own) in files {
         dataset.framing = Framing {
@@ -190,7 +191,11 @@ fn descriptor_words_follow_the_declared_convention() {
             is_little_endian,
         };
         assert_eq!(dataset.round_trip(&hex(own))[0]["A"], "AB");
-        let others = files.map(|it| it.3).into_iter().filter(|it| *it != own);
+
+        let others = files
+            .map(|file| file.3)
+            .into_iter()
+            .filter(|other| *other != own);
         for other in others.chain(["C1C2C3C4", &own[..own.len() - 2]]) {
             assert!(
                 dataset
@@ -201,6 +206,7 @@ fn descriptor_words_follow_the_declared_convention() {
             );
         }
     }
+
     let error = Dataset::new("01 A PIC X(300).")
         .framing
         .check_size(15_007)
@@ -220,12 +226,16 @@ fn chinese_fields_start_unshifted() {
             &CodecOptions::default(),
         )
     };
-    let (simplified, extended, rare) = (mixed(935), mixed(1388), hex("0E88E10F4040 40404040"));
+    let simplified = mixed(935);
+    let extended = mixed(1388);
+    let rare = hex("0E88E10F4040 40404040");
+
     for dataset in [&simplified, &extended] {
         assert_eq!(
             dataset.round_trip(&hex("C10E5BCF0FC2 5BCF4040")),
             [json!({"A": "A中B", "B": "中"})]
         );
+
         let (text, rejects) = dataset
             .text(
                 &hex("C10E5BCF4040 5BCF4040 C1C2C3C4C5C6 40404040"),
@@ -237,6 +247,7 @@ fn chinese_fields_start_unshifted() {
             ("{\"A\":\"ABCDEF\",\"B\":\"\"}\n", "a shift-in is missing")
         );
     }
+
     assert_eq!(extended.round_trip(&rare)[0]["A"], "堃");
     assert_eq!(
         simplified.reject(&rare).reason,
@@ -248,6 +259,7 @@ fn chinese_fields_start_unshifted() {
             .unwrap_err()
             .contains("not a character")
     );
+
     let remapped = extended.round_trip(&hex("0ECE570F4040 40404040"))[0]["A"]
         .as_str()
         .unwrap()

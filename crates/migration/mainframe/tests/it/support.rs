@@ -37,6 +37,7 @@ impl Dataset {
         )
         .unwrap();
         let format = RecordFormat::Fixed(codec.record_length());
+
         Self {
             codec,
             framing: Framing {
@@ -61,7 +62,8 @@ impl Dataset {
         bytes: &[u8],
         format: OutputFormat,
     ) -> Result<(String, Vec<Reject>), String> {
-        let (mut out, mut rejects) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut rejects = Vec::new();
         decode(
             (&self.codec, self.framing),
             bytes,
@@ -69,6 +71,7 @@ impl Dataset {
             &mut rejects,
         )
         .map_err(|error| error.to_string())?;
+
         Ok((String::from_utf8(out).unwrap(), rejects))
     }
 
@@ -81,6 +84,7 @@ impl Dataset {
             &|_| {},
         )
         .map_err(|error| error.to_string())?;
+
         Ok(out)
     }
 
@@ -90,10 +94,11 @@ impl Dataset {
         let (text, rejects) = self.text(bytes, OutputFormat::JsonLines).unwrap();
         assert!(rejects.is_empty(), "{rejects:?}");
         assert_eq!(
-            self.encode(&text).map(|it| HEXUPPER.encode(&it)),
+            self.encode(&text).map(|bytes| HEXUPPER.encode(&bytes)),
             Ok(HEXUPPER.encode(bytes)),
             "{text}"
         );
+
         text.lines()
             .map(|line| serde_json::from_str(line).unwrap())
             .collect()

@@ -39,8 +39,8 @@ pub struct Args {
 pub(super) fn parse_member(text: &str) -> Result<(DcId, IpAddr), String> {
     let (dc, host) = text.split_once('=').ok_or("expected DC=IP")?;
     Ok((
-        DcId::new(dc).map_err(|e| e.to_string())?,
-        host.parse().map_err(|e| format!("{host}: {e}"))?,
+        DcId::new(dc).map_err(|error| error.to_string())?,
+        host.parse().map_err(|error| format!("{host}: {error}"))?,
     ))
 }
 
@@ -48,19 +48,23 @@ pub(super) fn parse_member(text: &str) -> Result<(DcId, IpAddr), String> {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
+
     let Some(dc) = args.dc.clone() else {
         return context.block_on_threads(THREADS, async {
             host::run_agent(context.data(), shutdown_signal()?).await
         });
     };
-    let (control, identity) = (context.required_controls()?, context.required_identity()?);
+
+    let control = context.required_controls()?;
+    let identity = context.required_identity()?;
     let options = Options::new(dc, control, context.data().to_owned(), identity);
-    let mut options =
-        options.map_err(|e| Failure::because("cannot locate the current executable", &e))?;
+    let mut options = options
+        .map_err(|error| Failure::because("cannot locate the current executable", &error))?;
     options.members = args.members.iter().cloned().collect();
     options
         .console_certificate
         .clone_from(&args.console_certificate);
+
     context.block_on_threads(THREADS, async {
         let shutdown = shutdown_signal()?;
         let result = if args.witness {
@@ -68,6 +72,6 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         } else {
             dujiang_agent::run(options, shutdown).await
         };
-        result.map_err(|e| Failure::because("the agent failed", &e))
+        result.map_err(|error| Failure::because("the agent failed", &error))
     })
 }

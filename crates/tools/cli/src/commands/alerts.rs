@@ -101,7 +101,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 return output::json(&response);
             }
             let alerts: Vec<Alert> = serde_json::from_value(response)
-                .map_err(|e| Failure::because("cannot decode the alerts", &e))?;
+                .map_err(|error| Failure::because("cannot decode the alerts", &error))?;
             output::bytes(render(alerts, Timestamp::now()).as_bytes())
         }
         Command::Silence {
@@ -143,6 +143,7 @@ fn silence(
     let matcher =
         |(name, value): &(String, String)| json!({"name": name, "value": value, "isRegex": false});
     let matchers: Vec<Value> = name_label.iter().chain(labels).map(matcher).collect();
+
     // The API server sets `createdBy` to the authenticated caller.
     Ok(
         json!({"matchers": matchers, "startsAt": now, "endsAt": end, "comment": reason, "createdBy": ""}),
@@ -153,6 +154,7 @@ fn render(mut alerts: Vec<Alert>, now: Timestamp) -> String {
     if alerts.is_empty() {
         return "no alerts are firing\n".to_owned();
     }
+
     let rank = |alert: &Alert| {
         (
             !alert.status.silenced_by.is_empty(),
@@ -160,6 +162,7 @@ fn render(mut alerts: Vec<Alert>, now: Timestamp) -> String {
         )
     };
     alerts.sort_by_key(|alert| (rank(alert), alert.starts_at));
+
     let mut table = Table::new(&["SEVERITY", "AGE", "ALERT", "SUMMARY", "RUNBOOK"]);
     for alert in alerts {
         let severity = match alert.status.silenced_by.first() {
@@ -175,6 +178,7 @@ fn render(mut alerts: Vec<Alert>, now: Timestamp) -> String {
             alert.annotation("runbook_url").into(),
         ]);
     }
+
     table.render(Paint::stdout())
 }
 
@@ -193,6 +197,7 @@ mod tests {
             alert("Old", "critical", &["9b1f"]),
             alert("Bad", "critical", &[])
         ]);
+
         let now = "2026-01-01T00:05:30Z".parse().unwrap();
         let text = render(serde_json::from_value(alerts).unwrap(), now);
         let names: Vec<&str> = text

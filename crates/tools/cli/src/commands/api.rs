@@ -184,6 +184,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 key_sha256,
                 requests_per_second: *rate,
             };
+
             let name = external
                 .clone()
                 .or_else(|| Some(format!("{}-{api}", application.as_ref()?)))
@@ -194,9 +195,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 (Some(key), Format::Table) => output::line(format_args!("API key: {key}"))?,
                 (None, _) => {}
             }
+
             return edit::print::<SubscriptionSpec>(response, args.output);
         }
     };
+
     edit::print::<ApiSpec>(response?, args.output)
 }
 
@@ -229,10 +232,9 @@ async fn consumers(
     format: Format,
 ) -> Result<(), Failure> {
     client.resources::<ApiSpec>().get(api).await?;
-    let (calls, seconds) = (
-        format!("dujiang_gateway_calls_total{{api=\"{api}\"}}"),
-        since.as_secs().max(1),
-    );
+    let calls = format!("dujiang_gateway_calls_total{{api=\"{api}\"}}");
+    let seconds = since.as_secs().max(1);
+
     // `increase` misses the first sample of a series, which is all there is of a rare caller.
     let new = format!("max_over_time({calls}[{seconds}s]) unless {calls} offset {seconds}s");
     let counts = query::instant(
@@ -241,21 +243,21 @@ async fn consumers(
     )
     .await?;
     let subscriptions = client.resources::<SubscriptionSpec>().list(None).await?;
-    let rows = subscriptions.iter().filter(|it| it.spec.api == api).map(|it| {
-        let caller = it.spec.application.as_ref().map_or(it.name(), AppId::as_str);
-        let count = counts.iter().find(|(labels, _)| labels.get("caller").is_some_and(|it| it == caller));
+    let rows = subscriptions.iter().filter(|subscription| subscription.spec.api == api).map(|candidate| {
+        let caller = candidate.spec.application.as_ref().map_or(candidate.name(), AppId::as_str);
+        let count = counts.iter().find(|(labels, _)| labels.get("caller").is_some_and(|label| label == caller));
         let requests = count.map_or(0.0, |(_, count)| count.ceil());
-        json!({"consumer": caller, "subscription": it.name(), "requests_per_second": it.spec.requests_per_second, "requests": requests})
+        json!({"consumer": caller, "subscription": candidate.name(), "requests_per_second": candidate.spec.requests_per_second, "requests": requests})
     });
+
     if format == Format::Json {
         return output::json(&rows.collect::<Value>());
     }
+
     let mut table = Table::new(&["CONSUMER", "SUBSCRIPTION", "LIMIT", "REQUESTS"]);
     for row in rows {
-        let (limit, requests) = (
-            format!("{}/s", row["requests_per_second"]),
-            row["requests"].as_f64().unwrap_or_default(),
-        );
+        let limit = format!("{}/s", row["requests_per_second"]);
+        let requests = row["requests"].as_f64().unwrap_or_default();
         table.row(
             [
                 text(&row["consumer"]),
@@ -266,5 +268,6 @@ async fn consumers(
             .map(Into::into),
         );
     }
+
     table.print()
 }

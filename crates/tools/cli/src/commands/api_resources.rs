@@ -31,6 +31,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .map(Cell::from),
             );
         }
+
         table.print()
     })
 }

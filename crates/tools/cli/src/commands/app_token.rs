@@ -48,6 +48,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         ttl_s: u32::try_from(args.ttl.as_secs()).unwrap_or(u32::MAX),
     };
     request.validate().map_err(Failure::usage)?;
+
     let path = format!("/v1/applications/{}/tokens", args.application);
     let token: AppToken = context.call(context.client()?.post(&path, &request))?;
     match args.output {

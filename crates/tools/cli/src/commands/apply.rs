@@ -75,7 +75,8 @@ impl Change {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (documents, mut written) = (read(&args.filename)?, Vec::new());
+    let documents = read(&args.filename)?;
+    let mut written = Vec::new();
     let suffix = if args.dry_run { " (dry run)" } else { "" };
     context.block_on(apply(
         &context.client()?,
@@ -95,6 +96,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             written.push(change.new);
         },
     ))?;
+
     args.output.print(&written, || Ok(()))
 }
 
@@ -116,18 +118,19 @@ pub(super) async fn apply(
             kind.plural
         )));
     }
+
     let validated = if documents.len() > 1 {
         validate_batch(client, &documents).await?
     } else {
         vec![None]
     };
     let mut has_unstored_changes = false;
+
     for ((document, kind), validated) in documents.iter().zip(kinds).zip(validated) {
-        let (resources, name) = (client.dynamic(&kind.plural), name(document));
-        let (key, old) = (
-            format!("{}/{name}", kind.plural),
-            resources.get_opt(name).await?,
-        );
+        let resources = client.dynamic(&kind.plural);
+        let name = name(document);
+        let key = format!("{}/{name}", kind.plural);
+        let old = resources.get_opt(name).await?;
         let revision = document["metadata"]["revision"]
             .as_u64()
             .filter(|&revision| revision > 0);
@@ -135,6 +138,7 @@ pub(super) async fn apply(
             .dry_run(dry_run)
             .put(name, document, revision.map(Precondition::Revision))
             .await;
+
         let new = match (response, validated) {
             // In a dry run, the server does not see the earlier documents on which this one may depend.
             (Err(Error::Problem(problem)), Some(new))
@@ -148,10 +152,12 @@ pub(super) async fn apply(
             }
             (response, _) => response?,
         };
+
         let change = Change { key, old, new };
         has_unstored_changes |= dry_run && change.verb() != "unchanged";
         report(change);
     }
+
     Ok(())
 }
 
@@ -162,16 +168,18 @@ pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
     let input: Box<dyn Read> = if file == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
-        Box::new(std::fs::File::open(file).map_err(|e| invalid(&e))?)
+        Box::new(std::fs::File::open(file).map_err(|error| invalid(&error))?)
     };
-    let source = std::io::read_to_string(input.take(BYTES_MAX + 1)).map_err(|e| invalid(&e))?;
+    let source =
+        std::io::read_to_string(input.take(BYTES_MAX + 1)).map_err(|error| invalid(&error))?;
     if source.len() as u64 > BYTES_MAX {
         return Err(invalid(&format_args!("larger than {BYTES_MAX} bytes")));
     }
+
     let options = serde_saphyr::options! { strict_booleans: true };
     let mut documents = Vec::new();
     for value in serde_saphyr::from_multiple_with_options::<Value>(&source, options)
-        .map_err(|e| invalid(&e))?
+        .map_err(|error| invalid(&error))?
     {
         match value {
             Value::Array(items) => documents.extend(items),
@@ -181,6 +189,7 @@ pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
             document => documents.push(document),
         }
     }
+
     match documents
         .iter()
         .position(|document| !document["kind"].is_string() || name(document).is_empty())

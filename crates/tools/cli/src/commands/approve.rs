@@ -30,12 +30,14 @@ pub fn run(Args { target, yes }: &Args, context: &Context) -> Result<(), Failure
         for event in &status.events {
             eprintln!("{}: {}", event.name, event.reason);
         }
+
         if status
             .approval
             .is_some_and(|approval| approval.data_loss.is_some())
         {
             eprintln!("WARNING: acknowledged commits may be lost.");
         }
+
         confirm("The operation starts immediately. Approve?")?;
     }
     target.send("approve", context)

@@ -116,17 +116,22 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             {
                 text += &match format {
                     ExportFormat::Cef => cef::line(entry, &host, VERSION),
-                    ExportFormat::Jsonl => serde_json::to_string(entry)
-                        .map_err(|e| Failure::because("cannot encode an audit entry", &e))?,
+                    ExportFormat::Jsonl => serde_json::to_string(entry).map_err(|error| {
+                        Failure::because("cannot encode an audit entry", &error)
+                    })?,
                 };
                 text.push('\n');
             }
+
             let Some(file) = file else {
                 return output::bytes(text.as_bytes());
             };
+
             std::path::absolute(file)
                 .and_then(|path| files::write_durably(&path, text.as_bytes(), files::MODE_SECRET))
-                .map_err(|e| Failure::because(format!("cannot write {}", file.display()), &e))?;
+                .map_err(|error| {
+                    Failure::because(format!("cannot write {}", file.display()), &error)
+                })?;
             output::line(format_args!(
                 "exported {} entries to {}",
                 text.lines().count(),
@@ -157,6 +162,7 @@ fn list(args: &List, context: &Context) -> Result<(), Failure> {
             request = request.query(name, value);
         }
     }
+
     let page: AuditPage = context.call(request.json())?;
     match args.output {
         Format::Json => page.items.iter().try_for_each(output::json_line),
@@ -180,6 +186,7 @@ fn fetch_all(context: &Context) -> Result<Vec<Entry>, Failure> {
                 .await?;
             entries.extend(page.items);
             next = page.next;
+
             if next.is_none() {
                 entries.reverse();
                 return Ok(entries);
@@ -189,24 +196,26 @@ fn fetch_all(context: &Context) -> Result<Vec<Entry>, Failure> {
 }
 
 fn read(file: &Path) -> Result<Vec<Entry>, Failure> {
-    let read_error =
-        |e: &dyn std::error::Error| Failure::because(format!("cannot read {}", file.display()), e);
-    let lines = BufReader::new(File::open(file).map_err(|e| read_error(&e))?).lines();
+    let read_error = |error: &dyn std::error::Error| {
+        Failure::because(format!("cannot read {}", file.display()), error)
+    };
+    let lines = BufReader::new(File::open(file).map_err(|error| read_error(&error))?).lines();
     let mut entries = Vec::new();
     for (number, line) in lines.enumerate() {
-        let line = line.map_err(|e| read_error(&e))?;
+        let line = line.map_err(|error| read_error(&error))?;
         let entry = serde_json::from_str(&line);
-        entries.push(entry.map_err(|e| {
+        entries.push(entry.map_err(|error| {
             Failure::because(
                 format!(
                     "line {} of {} is not an audit entry",
                     number + 1,
                     file.display()
                 ),
-                &e,
+                &error,
             )
         })?);
     }
+
     Ok(entries)
 }
 
@@ -218,6 +227,7 @@ fn verify(entries: &[Entry], format: Format) -> Result<(), Failure> {
                 .hint("earlier entries are intact; compare with a previous export")
         })?;
     }
+
     let first = entries.first().map(|entry| entry.seq);
     match (format, first) {
         (Format::Json, _) => output::json(
@@ -251,5 +261,6 @@ fn table(entries: &[Entry]) -> Table {
             Cell::new(entry.result.as_str(), tone),
         ]);
     }
+
     table
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use dujiang_client::{Client, Method, Request};
-use dujiang_install::Failure;
 use dujiang_iaas::billing::rating::CostReport;
 use dujiang_iaas::kinds::TenantSpec;
 use dujiang_iaas::money::Decimal;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::output::{self, Format};
@@ -136,6 +136,7 @@ async fn print_costs(client: &Client, report: &CostReport) -> Result<(), Failure
         ))
     };
     let mut table = Table::new(&["GROUP", "NAME", &format!("{:>12}", "COST"), "BUDGET"]);
+
     for (name, &cost) in &report.tenants {
         let budget = match tenants
             .iter()
@@ -149,6 +150,7 @@ async fn print_costs(client: &Client, report: &CostReport) -> Result<(), Failure
         };
         table.row(["tenant".into(), name.into(), amount(cost), budget]);
     }
+
     let unallocated = Some(("tenant", "(unallocated)".to_owned(), report.unallocated))
         .filter(|(.., cost)| cost.0 != 0);
     let scopes = report
@@ -162,6 +164,7 @@ async fn print_costs(client: &Client, report: &CostReport) -> Result<(), Failure
     for (group, name, cost) in unallocated.into_iter().chain(scopes).chain(meters) {
         table.row([group.into(), name.into(), amount(cost)]);
     }
+
     table.row([
         "total".into(),
         report.currency.as_str().into(),
@@ -171,5 +174,6 @@ async fn print_costs(client: &Client, report: &CostReport) -> Result<(), Failure
         "Usage from {:.0} to {:.0}",
         report.from, report.to
     ))?;
+
     table.print()
 }

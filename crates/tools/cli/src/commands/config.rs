@@ -78,11 +78,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .status
                 .history
                 .into_iter()
-                .find(|it| it.version == *number);
+                .find(|entry| entry.version == *number);
             let missing = || {
                 Failure::failed(format!("version {number} is not kept"))
                     .hint(format!("see `dujiang config history {application}`"))
             };
+
             Ok(ConfigSpec {
                 values: version.ok_or_else(missing)?.values,
             })
@@ -95,6 +96,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             if args.output == Format::Json {
                 return output::json(&history);
             }
+
             let mut table = Table::new(&["VERSION", "TIME", "BY", "VALUES"]);
             for it in history {
                 let values = format::join(
@@ -112,8 +114,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     .map(Into::into),
                 );
             }
+
             return table.print();
         }
     };
+
     edit::print::<ConfigSpec>(response?, args.output)
 }

@@ -9,9 +9,9 @@ use dujiang_api::DcId;
 use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Options, Trust};
 use dujiang_delivery::ArtifactStore;
+use dujiang_failover::Signing;
 use dujiang_install::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
 use dujiang_install::{Failure, evidence_key, host};
-use dujiang_failover::Signing;
 use dujiang_pki::{CaDirectory, Identity, Role, SpiffeId};
 use dujiang_service::logging;
 
@@ -67,6 +67,7 @@ fn trust(
     let identity = Identity::from_ca(Arc::clone(&ca), &name, &[args.listen.ip()])?;
     let [oidc_file, access_file] = [OIDC_FILE, ACCESS_FILE].map(|file| context.data().join(file));
     let token_issuer = Arc::new(dir.token_issuer()?);
+
     Ok(Trust {
         identity,
         ca,
@@ -83,17 +84,19 @@ fn trust(
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
+
     let store = args
         .store
         .clone()
         .map_or_else(|| default_store(context), Ok)?;
     let file = context.data().join("secret");
-    let secret = std::fs::read_to_string(&file).map_err(|e| {
+    let secret = std::fs::read_to_string(&file).map_err(|error| {
         Failure::because(
             format!("cannot read the platform's secret {}", file.display()),
-            &e,
+            &error,
         )
     })?;
+
     let key = evidence_key::load_or_generate(context.data(), None)?;
     let trust = trust(
         args,
@@ -101,9 +104,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Secret(secret.trim().to_owned()),
         host::control_files(context.data())?,
     )
-    .map_err(|e| Failure::because("cannot load the platform CA", &e))?;
+    .map_err(|error| Failure::because("cannot load the platform CA", &error))?;
     let platform = trust.ca.platform().to_string();
     let signing = Signing { key, platform };
+
     let options = Options {
         trust,
         name: args.name.clone(),
@@ -116,22 +120,25 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let mut extensions = dujiang_failover::extensions(signing);
     dujiang_cloud::register(
         &mut extensions,
-        engine_identity.map_err(|e| Failure::because("cannot load the engine certificate", &e))?,
+        engine_identity
+            .map_err(|error| Failure::because("cannot load the engine certificate", &error))?,
     );
     dujiang_applications::register(&mut extensions);
     dujiang_databases::register(&mut extensions);
     dujiang_billing::register(&mut extensions);
     dujiang_waves::register(&mut extensions);
+
     let release_key = CaDirectory::of(context.data())
         .release_key()
-        .map_err(|e| Failure::because("cannot load the release key", &e))?;
+        .map_err(|error| Failure::because("cannot load the release key", &error))?;
     dujiang_delivery::register(
         &mut extensions,
         ArtifactStore::new(context.data().join("artifacts"), release_key),
     );
+
     context.block_on(async {
         dujiang_apiserver::serve(options, extensions)
             .await
-            .map_err(|e| Failure::because("the control server failed", &e))
+            .map_err(|error| Failure::because("the control server failed", &error))
     })
 }

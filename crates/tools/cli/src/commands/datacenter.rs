@@ -78,6 +78,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .await?
             }
         };
+
         // The TTL is zero if no application uses DNS.
         if !drain.no_wait && drains.ttl_s > 0 {
             wait_for_gateways(
@@ -94,8 +95,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 tokio::time::sleep(Duration::from_secs(u64::from(drains.ttl_s))).await;
             }
         }
+
         Ok(drains)
     })?;
+
     progress.clear();
     match drain.output {
         Format::Json => output::json(&drains),
@@ -126,10 +129,12 @@ async fn wait_for_gateways(
                 .as_ref()
                 .is_none_or(|report| report.table < required)
         });
+
         let outdated: Vec<&str> = outdated.map(|(dc, _)| dc.as_str()).collect();
         if outdated.is_empty() {
             return Ok(());
         }
+
         if Instant::now() > deadline {
             return Err(Failure::failed(format!(
                 "the gateways of {} have not loaded the change",
@@ -137,6 +142,7 @@ async fn wait_for_gateways(
             ))
             .hint("the change is stored and will still take effect; check `dujiang status`"));
         }
+
         progress.update(format_args!(
             "waiting for the gateways of {}",
             outdated.join(", ")

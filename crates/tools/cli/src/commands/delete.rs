@@ -41,6 +41,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }
             return delete(&args.options, &client, &kind.plural, name, args.revision).await;
         }
+
         let items = args.selection.fetch(&client, &kind).await?;
         if items.is_empty() {
             eprintln!("no {} found", kind.plural);
@@ -51,10 +52,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 format::join(items.iter().map(name))
             ))?;
         }
+
         for item in &items {
             if args.options.output == ResourceFormat::Yaml {
                 output::line("---")?;
             }
+
             // The revision ensures that the resource still has the selected labels.
             delete(
                 &args.options,
@@ -65,6 +68,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             )
             .await?;
         }
+
         Ok(())
     })
 }

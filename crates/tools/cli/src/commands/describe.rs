@@ -36,6 +36,7 @@ pub fn run(Args { selection }: &Args, context: &Context) -> Result<(), Failure> 
     if items.is_empty() {
         eprintln!("no resources found");
     }
+
     let descriptions: Vec<String> = items
         .into_iter()
         .map(|item| describe(item, Paint::stdout()))
@@ -49,17 +50,21 @@ fn describe(mut resource: Value, paint: Paint) -> String {
         let Some(Value::Array(rows)) = resource["status"].get_mut(field).map(Value::take) else {
             continue;
         };
+
         let mut table = Table::new(&[]);
         table.row(columns.iter().map(|column| column.to_uppercase().into()));
         for row in rows {
             table.row(columns.iter().map(|column| text(&row[column]).into()));
         }
+
         sections.push(format!("\n{}\n{}", paint.bold(field), table.render(paint)));
     }
+
     let mut fields = Table::new(&[]);
     for section in ["metadata", "spec", "status"] {
         add_fields(&mut fields, 0, section, &resource[section]);
     }
+
     let title = paint.bold(format_args!(
         "{} {}",
         text(&resource["kind"]),
@@ -89,12 +94,14 @@ fn add_fields(table: &mut Table, depth: usize, label: &str, value: &Value) {
         Value::Array(items) => (format::join(items.iter().map(text)), Vec::new()),
         scalar => (text(scalar), Vec::new()),
     };
+
     if !summary.is_empty() || !children.is_empty() {
         table.row([
             format!("{}{label}:", "  ".repeat(depth)).into(),
             summary.into(),
         ]);
     }
+
     for (label, child) in children {
         add_fields(table, depth + 1, &label, child);
     }

@@ -23,7 +23,9 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (documents, paint, mut lines) = (apply::read(&args.filename)?, Paint::stdout(), Vec::new());
+    let documents = apply::read(&args.filename)?;
+    let paint = Paint::stdout();
+    let mut lines = Vec::new();
     context.block_on(apply::apply(
         &context.client()?,
         documents,
@@ -40,6 +42,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         },
     ))?;
     lines.iter().try_for_each(output::line)?;
+
     if lines.is_empty() {
         Ok(())
     } else {
@@ -60,6 +63,7 @@ fn diff(path: &str, old: &Value, new: &Value, paint: Paint) -> Vec<String> {
             .flat_map(|key| diff(&format!("{path}.{key}"), &old[key], &new[key], paint))
             .collect();
     }
+
     let path = path.trim_start_matches('.');
     let lines = [
         (old, paint.red(format!("- {path}: {old}"))),

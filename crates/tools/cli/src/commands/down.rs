@@ -40,14 +40,17 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let Some(data) = DataDir::find(context.data())? else {
         return print(context.data(), false, false, "there is no platform in");
     };
+
     if args.purge && !args.yes {
         confirm(&format!(
             "Stop the platform and permanently delete {}?",
             data.path().display()
         ))?;
     }
+
     let progress = Progress::new();
     progress.update(supervisor::STOPPING);
+
     let (_lock, stopped) = context.block_on(supervisor::shut_down(&data))?;
     if args.purge {
         progress.update(format_args!("deleting {}", data.path().display()));
@@ -55,6 +58,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         data.check_intact()?;
     }
+
     progress.clear();
     let state = if stopped {
         "platform stopped"
@@ -66,6 +70,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         "its data remains in"
     };
+
     print(
         data.path(),
         stopped,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use dujiang_api::Kind as _;
-use dujiang_install::Failure;
 use dujiang_iaas::allocation::Quota;
 use dujiang_iaas::kinds::{EnvironmentSpec, MachineSpec};
+use dujiang_install::Failure;
 use jiff::Timestamp;
 
 use crate::context::Context;
@@ -45,20 +45,19 @@ enum Command {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (
-        Command::Create {
-            name,
-            zone,
-            template,
-            ttl,
-            options,
-        },
-        client,
-    ) = (&args.command, &context.client()?);
+    let Command::Create {
+        name,
+        zone,
+        template,
+        ttl,
+        options,
+    } = &args.command;
+    let client = &context.client()?;
     let expires_at = ttl
         .map(|ttl| Timestamp::from_second(Timestamp::now().as_second() + 1)?.checked_add(ttl))
         .transpose();
     let expires_at = expires_at.map_err(|error| Failure::usage(format!("--ttl: {error}")))?;
+
     let spec = EnvironmentSpec {
         zone: zone.clone(),
         template: template.clone(),
@@ -76,6 +75,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 options.wait(client, MachineSpec::PLURAL, machine).await?;
             }
         }
+
         options
             .finish(client, EnvironmentSpec::PLURAL, response)
             .await

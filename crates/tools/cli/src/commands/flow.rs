@@ -1,8 +1,8 @@
 //! `dujiang flow check`: explains whether the flow policy allows a connection.
 
 use dujiang_client::Method;
-use dujiang_install::Failure;
 use dujiang_iaas::flow::FlowVerdict;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::output::{self, Format, Paint};
@@ -51,10 +51,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .request(Method::GET, "/v1/flows/check")
         .query("from", from)
         .query("to", to);
+
     let request = request
         .query("port", port.to_string())
         .query("protocol", if *udp { "udp" } else { "tcp" });
-    let (verdict, paint): (FlowVerdict, _) = (context.call(request.json())?, Paint::stdout());
+    let verdict: FlowVerdict = context.call(request.json())?;
+    let paint = Paint::stdout();
     if *output == Format::Json {
         output::json(&verdict)?;
     } else {
@@ -73,6 +75,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             )
         })?;
     }
+
     if verdict.allowed {
         Ok(())
     } else {

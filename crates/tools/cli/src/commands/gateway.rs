@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use dujiang_api::HostId;
 use dujiang_api::loss::RESPONSES_FILE;
-use dujiang_install::Failure;
 use dujiang_gateway::{AccessLog, Options};
+use dujiang_install::Failure;
 use dujiang_service::logging;
 
 use crate::context::Context;
@@ -92,5 +92,6 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             args.cache.clone(),
         )
     };
-    dujiang_gateway::run(options).map_err(|e| Failure::because("the gateway failed", &e))
+
+    dujiang_gateway::run(options).map_err(|error| Failure::because("the gateway failed", &error))
 }

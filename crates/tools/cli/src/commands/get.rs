@@ -44,6 +44,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         if args.watch {
             return watch(args, &client, &kind).await;
         }
+
         let items = args.selection.fetch(&client, &kind).await?;
         let value = if args.selection.name.is_some() {
             json!(items[0])
@@ -55,6 +56,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 eprintln!("no {} found", kind.plural);
                 return Ok(());
             }
+
             let mut table = Table::new(&[]);
             for cells in [headings(&kind)]
                 .into_iter()
@@ -62,6 +64,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             {
                 table.row(cells.into_iter().map(Cell::from));
             }
+
             table.print()
         })
     })
@@ -101,7 +104,10 @@ async fn watch(args: &Args, client: &Client, kind: &KindInfo) -> Result<(), Fail
             .events()
             .await
     };
-    let (mut events, mut resources, mut widths) = (connect().await?, BTreeMap::new(), Vec::new());
+
+    let mut events = connect().await?;
+    let mut resources = BTreeMap::new();
+    let mut widths = Vec::new();
     loop {
         while let Ok(event) = events.next().await {
             let mut changes = update(&mut resources, &event)?;
@@ -144,6 +150,7 @@ fn update(
         "delete" => (Vec::new(), vec![event.json::<Deleted>()?.name]),
         _ => return Ok(Vec::new()),
     };
+
     let mut changes: Vec<_> = deleted
         .iter()
         .filter_map(|name| Some(("deleted", resources.remove(name)?)))
@@ -155,6 +162,7 @@ fn update(
             Some(_) => {}
         }
     }
+
     Ok(changes)
 }
 
@@ -174,10 +182,8 @@ fn print_changes(
             documents.try_for_each(|document| output::line("---").and(output::yaml(&document)))
         }
         ResourceFormat::Table => {
-            let (header, mut table) = (
-                widths.is_empty().then(|| ("EVENT", headings(kind))),
-                Table::new(&[]),
-            );
+            let header = widths.is_empty().then(|| ("EVENT", headings(kind)));
+            let mut table = Table::new(&[]);
             for (event, cells) in header.into_iter().chain(
                 changes
                     .iter()
@@ -195,6 +201,7 @@ fn print_changes(
                         .map(Cell::from),
                 );
             }
+
             table.print()
         }
     }
@@ -220,6 +227,7 @@ mod tests {
                     .map(|(e, item)| format!("{e} {}", name(item))),
             )
         };
+
         assert_eq!(
             snapshot([("a", 1), ("b", 1), ("c", 1)]),
             "added a, added b, added c"

@@ -17,6 +17,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     if !matches!(stage, "guard" | "exec-postgres") {
         return None;
     }
+
     let rest: Vec<&str> = args.iter().skip(2).filter_map(|arg| arg.to_str()).collect();
     let result = match (stage, rest.as_slice()) {
         ("guard", ["--spec", spec]) => guard::run(Path::new(spec)).map(drop),
@@ -28,6 +29,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         }
         _ => return Some(usage_error()),
     };
+
     Some(match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -123,25 +123,26 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn add(args: &Add, context: &Context) -> Result<(), Failure> {
-    let (name, capacity) = (
-        &args.host,
-        HostCapacity {
-            databases: args.databases,
-            ..HostCapacity::default()
-        },
-    );
+    let name = &args.host;
+    let capacity = HostCapacity {
+        databases: args.databases,
+        ..HostCapacity::default()
+    };
     let spec = HostSpec {
         dc: args.dc.clone(),
         address: args.address,
         control: args.control_host,
         capacity,
     };
-    let (client, document) = (context.client()?, json!({"spec": spec}));
+
+    let client = context.client()?;
+    let document = json!({"spec": spec});
     let host = context.call(client.dynamic(HostSpec::PLURAL).put(
         name.as_str(),
         &document,
         Some(Precondition::Absent),
     ))?;
+
     match args.output {
         Format::Json => output::json(&host),
         Format::Table => output::line(format_args!(

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use dujiang_install::Failure;
 use dujiang_iaas::kinds::{ImageSpec, PoolSpec};
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::output::{self, Format};
@@ -44,20 +44,17 @@ enum Command {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (
-        Command::Upload {
-            name,
-            from,
-            pool,
-            output,
-        },
-        client,
-    ) = (&args.command, context.client()?);
+    let Command::Upload {
+        name,
+        from,
+        pool,
+        output,
+    } = &args.command;
+    let client = context.client()?;
+
     context.block_on(async {
-        let (images, pools) = (
-            client.resources::<ImageSpec>(),
-            client.resources::<PoolSpec>(),
-        );
+        let images = client.resources::<ImageSpec>();
+        let pools = client.resources::<PoolSpec>();
         let mut selected = if pool.is_empty() {
             pools.list(None).await?
         } else {
@@ -66,10 +63,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         for name in pool {
             selected.push(pools.get(name).await?);
         }
+
         if selected.is_empty() {
             return Err(Failure::rejected("there is no pool to store the image")
                 .hint("create a Pool first"));
         }
+
         let converted = disk_image::convert(from, images.get(name).await?.spec.kind, GIB_MAX)?;
         for pool in &selected {
             provision::upload(
@@ -82,6 +81,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 output::line(format_args!("images/{name} uploaded to {}", pool.name()))?;
             }
         }
+
         if *output == Format::Json {
             output::json(&images.get(name).await?)
         } else {

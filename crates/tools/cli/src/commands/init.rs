@@ -47,6 +47,7 @@ pub fn run(
     if let Some(file) = secret {
         DataDir::import_secret(context.data(), file)?;
     }
+
     let progress = Progress::new();
     let (manifest, first_user) = context.block_on(host::init(
         file,
@@ -56,22 +57,27 @@ pub fn run(
         &progress,
     ))?;
     progress.clear();
-    let (platform, console) = (&manifest.platform, manifest.console_urls());
+
+    let platform = &manifest.platform;
+    let console = manifest.console_urls();
     if options.output == Format::Json {
         return output::json(
             &json!({"platform": platform, "host": host, "console": console, "first_user": first_user}),
         );
     }
+
     output::line(format_args!("{platform} is running on {host}"))?;
     if let Some(url) = console.first() {
         output::line(format_args!("console: {url}"))?;
     }
+
     if let Some(user) = first_user {
         output::line(format_args!(
             "first user: {}, one-time password: {}",
             user.name, user.one_time_password
         ))?;
     }
+
     output::line(
         "for each other host, run `dujiang token create --host NAME --out NAME.token` here",
     )

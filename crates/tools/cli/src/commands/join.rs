@@ -31,11 +31,9 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (token, control, progress) = (
-        token::read(&args.token)?,
-        context.required_controls()?,
-        Progress::new(),
-    );
+    let token = token::read(&args.token)?;
+    let control = context.required_controls()?;
+    let progress = Progress::new();
     let absolute =
         |file: &PathBuf| std::fs::canonicalize(file).map_err(Failure::file("read", file));
     let certificate = args
@@ -43,6 +41,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .as_ref()
         .map(absolute)
         .transpose()?;
+
     let service = args.options.service();
     let host = context.block_on(host::join(
         &token,
@@ -53,6 +52,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         &progress,
     ))?;
     progress.clear();
+
     match args.options.output {
         Format::Json => {
             output::json(&json!({"platform": host.platform, "host": host.name, "spec": host.spec}))

@@ -55,12 +55,15 @@ fn parse_time(text: &str) -> Result<Timestamp, String> {
     if let Ok(time) = text.parse() {
         return Ok(time);
     }
+
     let ago = crate::format::parse_duration(text).map_err(|_| {
         format!(
             "{text:?} is neither a timestamp (2026-12-18T19:20:00Z) nor a duration (10m, 2h, 3d)"
         )
     })?;
-    Timestamp::now().checked_sub(ago).map_err(|e| e.to_string())
+    Timestamp::now()
+        .checked_sub(ago)
+        .map_err(|error| error.to_string())
 }
 
 /// Prints the last `count` matching lines and, with `follow`, streams new ones.
@@ -79,7 +82,9 @@ pub(super) fn run(
         } else {
             None
         };
-        let (mut lines, mut before) = (Vec::new(), None);
+        let mut lines = Vec::new();
+        let mut before = None;
+
         while lines.len() < count {
             let paging = [
                 (
@@ -93,10 +98,12 @@ pub(super) fn run(
                 .await?;
             lines.extend(page.lines);
             before = page.next;
+
             if before.is_none() {
                 break;
             }
         }
+
         lines.iter().rev().try_for_each(|line| show(line, format))?;
         let Some(mut tail) = tail else { return Ok(()) };
         loop {

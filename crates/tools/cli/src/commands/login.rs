@@ -63,7 +63,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let login = if args.with_token {
         let mut token = String::new();
         let read = io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut token);
-        read.map_err(|e| Failure::because("cannot read the token", &e))?;
+        read.map_err(|error| Failure::because("cannot read the token", &error))?;
+
         let token = token.trim().to_owned();
         let login = Login {
             console,
@@ -73,6 +74,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             expires_at: Timestamp::UNIX_EPOCH,
         };
         let session: Session = context.call(login.client()?.get("/v1/session"))?;
+
         Login {
             user: session.user,
             expires_at: session.expires_at.unwrap_or_default(),
@@ -85,6 +87,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         };
         context.block_on(sign_in(console, ca_file, user, args.ttl))?
     };
+
     login.write()?;
     output::line(format_args!(
         "signed in as {} until {:.0}",
@@ -101,11 +104,12 @@ fn resolve_ca_file(args: &Args) -> Result<Option<PathBuf>, Failure> {
         || host
             .parse()
             .is_ok_and(|address: IpAddr| address.is_loopback());
+
     match (parsed.as_ref().map(Url::scheme), &args.ca_file) {
         // Later commands may run in another working directory.
         (Some("https"), Some(file)) => std::path::absolute(file)
             .map(Some)
-            .map_err(|e| Failure::because(format!("cannot resolve {}", file.display()), &e)),
+            .map_err(|error| Failure::because(format!("cannot resolve {}", file.display()), &error)),
         (Some("https"), None) => Err(Failure::usage(format!("no CA certificate was given for {url}"))
             .hint("pass one, for example --ca-file /etc/ssl/ca.pem")),
         (Some("http"), _) if is_loopback => Ok(None),
@@ -119,7 +123,8 @@ fn prompt_password(label: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         return prompt(label);
     }
-    rpassword::prompt_password(label).map_err(|e| Failure::because("cannot read the password", &e))
+    rpassword::prompt_password(label)
+        .map_err(|error| Failure::because("cannot read the password", &error))
 }
 
 /// Opens a console session, uses it to create a token, and closes it.
@@ -130,7 +135,7 @@ async fn sign_in(
     ttl: Duration,
 ) -> Result<Login, Failure> {
     let http = login::http(ca_file.as_deref())?.build();
-    let http = http.map_err(|e| Failure::because("cannot create an HTTP client", &e))?;
+    let http = http.map_err(|error| Failure::because("cannot create an HTTP client", &error))?;
     let client = Client::with_http(std::slice::from_ref(&console), http);
     let password = prompt_password("Password: ")?;
     let open_session = async |code: String| {
@@ -142,6 +147,7 @@ async fn sign_in(
             .send()
             .await
     };
+
     let response = match open_session(String::new()).await {
         Err(dujiang_client::Error::Problem(problem)) if problem.code == Code::CodeRequired => {
             open_session(prompt("TOTP code: ")?).await?
@@ -151,6 +157,7 @@ async fn sign_in(
         }
         response => response?,
     };
+
     let cookie = response
         .headers()
         .get("set-cookie")
@@ -159,11 +166,12 @@ async fn sign_in(
     let session: Session = response
         .json()
         .await
-        .map_err(|e| Failure::because("cannot decode the session", &e))?;
+        .map_err(|error| Failure::because("cannot decode the session", &error))?;
     if session.must_change_password {
         return Err(Failure::rejected(format!("{user} has a one-time password"))
             .hint(format!("change it in the console first: {console}")));
     }
+
     let request = AccessTokenRequest {
         label: format!("dujiang login on {}", dujiang_service::proc::hostname()),
         roles: session.roles,
@@ -175,11 +183,13 @@ async fn sign_in(
             .header("cookie", &cookie)
             .header("x-csrf-token", &session.csrf)
     };
+
     let created = in_session(Method::POST, &format!("/v1/users/{user}/tokens"))
         .body(&request)
         .json()
         .await;
     drop(in_session(Method::DELETE, "/v1/session").send().await);
+
     let AccessTokenResponse { token, secret } = created?;
     Ok(Login {
         console,

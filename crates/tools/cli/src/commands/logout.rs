@@ -17,6 +17,7 @@ pub fn run(_: &Args, context: &Context) -> Result<(), Failure> {
     let Some(login) = Login::find().or_else(|_| Login::delete().map(|()| None))? else {
         return output::line("not signed in");
     };
+
     let revoked = context.block_on(async {
         match login
             .client()?
@@ -29,6 +30,7 @@ pub fn run(_: &Args, context: &Context) -> Result<(), Failure> {
         }
     });
     Login::delete()?;
+
     let expiry = login.expires_at;
     let hint = format!(
         "the token stays valid until {expiry:.0}; revoke it with `dujiang user token delete`"

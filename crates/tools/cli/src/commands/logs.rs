@@ -85,6 +85,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         ]);
         return log_search::run(&filters, args.lines, args.follow, args.output, context);
     }
+
     let mut logs = find(context.data(), args.name.as_deref(), args.dc.as_ref());
     if logs.is_empty() {
         let dc = args
@@ -102,13 +103,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         ))
         .hint("run `dujiang logs` without a name, or select another platform with --data DIR"));
     }
+
     for log in &mut logs {
         let text = log.tail(args.lines)?;
         show(log, &text, args.output)?;
     }
+
     if !args.follow {
         return Ok(());
     }
+
     loop {
         std::thread::sleep(POLL_INTERVAL);
         // Pick up the logs of processes that have started since.
@@ -117,6 +121,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 logs.push(candidate);
             }
         }
+
         for log in &mut logs {
             let text = log.read_new()?;
             show(log, &text, args.output)?;
@@ -142,6 +147,7 @@ fn find(data: &Path, name: Option<&str>, dc: Option<&DcId>) -> Vec<LogFile> {
     if dc.is_none() {
         logs.extend(logs_in(&data.join("log"), None));
     }
+
     for dir in entries(&data.join("dc")) {
         let dc_name = dir
             .file_name()
@@ -151,6 +157,7 @@ fn find(data: &Path, name: Option<&str>, dc: Option<&DcId>) -> Vec<LogFile> {
             logs.extend(logs_in(&dir.join("log"), Some(&dc_name)));
         }
     }
+
     logs.retain(|log| name.is_none_or(|name| log.label().contains(name)));
     logs
 }
@@ -168,6 +175,7 @@ fn logs_in(dir: &Path, dc: Option<&str>) -> Vec<LogFile> {
             offset: 0,
         })
     });
+
     files.collect()
 }
 
@@ -190,12 +198,14 @@ impl LogFile {
     fn tail(&mut self, lines: usize) -> Result<String, Failure> {
         let size = self.size();
         self.offset = size.saturating_sub(CHUNK_BYTES);
+
         let from_middle = self.offset > 0;
         let text = self.read_new()?;
         let mut all: Vec<&str> = text.split_inclusive('\n').collect();
         if from_middle && !all.is_empty() {
             all.remove(0); // The first line is incomplete.
         }
+
         Ok(all[all.len().saturating_sub(lines)..].concat())
     }
 
@@ -204,8 +214,9 @@ impl LogFile {
         if self.size() < self.offset {
             self.offset = 0; // The file was rotated.
         }
-        let read_error = |e: &std::io::Error| {
-            Failure::because(format!("cannot read {}", self.path.display()), e)
+
+        let read_error = |error: &std::io::Error| {
+            Failure::because(format!("cannot read {}", self.path.display()), error)
         };
         let mut file = match File::open(&self.path) {
             Ok(file) => file,
@@ -216,13 +227,15 @@ impl LogFile {
         let read = file
             .seek(SeekFrom::Start(self.offset))
             .and_then(|_| file.take(CHUNK_BYTES).read_to_end(&mut bytes));
-        read.map_err(|e| read_error(&e))?;
+
+        read.map_err(|error| read_error(&error))?;
         // Leave a partially written line for the next read.
         let end = bytes
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |end| end + 1);
         self.offset += u64::try_from(end).unwrap_or_default();
+
         Ok(String::from_utf8_lossy(&bytes[..end]).into_owned())
     }
 
@@ -243,6 +256,7 @@ mod tests {
         std::fs::create_dir_all(dir.path().join("dc/chengdu-1/log")).unwrap();
         std::fs::write(dir.path().join("log/control.log"), "a\nb\nc\nhalf").unwrap();
         std::fs::write(dir.path().join("dc/chengdu-1/log/gateway.log"), "g\n").unwrap();
+
         let labels =
             |logs: Vec<LogFile>| logs.into_iter().map(|log| log.label()).collect::<Vec<_>>();
         assert_eq!(
@@ -261,11 +275,14 @@ mod tests {
             )
             .is_empty()
         );
+
         let mut log = find(dir.path(), Some("control"), None).remove(0);
         assert_eq!(log.tail(2).unwrap(), "b\nc\n");
+
         let mut file = File::options().append(true).open(&log.path).unwrap();
         file.write_all(b" done\nnext").unwrap();
         assert_eq!(log.read_new().unwrap(), "half done\n");
+
         std::fs::write(&log.path, "new\n").unwrap();
         assert_eq!(log.read_new().unwrap(), "new\n");
     }

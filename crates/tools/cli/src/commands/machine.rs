@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use dujiang_api::Kind as _;
 use dujiang_client::{Client, Method};
-use dujiang_install::Failure;
 use dujiang_iaas::kinds::{FlavorSpec, MachineSpec, MachineType, Power};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::disk_image;
@@ -170,6 +170,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     .map(read)
                     .transpose()?
                     .unwrap_or_default();
+
                 let spec = MachineSpec {
                     image: Some(image.clone()),
                     ssh_keys,
@@ -177,6 +178,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     ..machine.spec()
                 };
                 announce_cost(client, Some(&machine.flavor), 0).await;
+
                 machine.options.create(client, &machine.name, &spec).await
             }
             Command::Import { machine, from } => import(client, machine, from).await,
@@ -206,20 +208,18 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<(), Failure> {
-    let (
-        NewMachine {
-            name,
-            flavor,
-            options,
-            ..
-        },
-        spec,
-    ) = (machine, machine.spec());
+    let NewMachine {
+        name,
+        flavor,
+        options,
+        ..
+    } = machine;
+    let spec = machine.spec();
     let machines = client.dynamic(MachineSpec::PLURAL);
-    let existing = machines
-        .get_opt(name)
-        .await?
-        .filter(|it| it["spec"]["image"].is_null() && it["status"]["provisioned"].is_null());
+    let existing = machines.get_opt(name).await?.filter(|machine| {
+        machine["spec"]["image"].is_null() && machine["status"]["provisioned"].is_null()
+    });
+
     let disk_gib = client
         .resources::<FlavorSpec>()
         .get(flavor)
@@ -228,6 +228,7 @@ async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<
         .disk_gib;
     let converted = disk_image::convert(source, spec.kind, disk_gib)?;
     announce_cost(client, Some(flavor), 0).await;
+
     let is_new = existing.is_none();
     let response = match existing {
         Some(existing) => existing,
@@ -236,6 +237,7 @@ async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<
     if options.dry_run || awaits_approval(&response) {
         return options.finish(client, MachineSpec::PLURAL, response).await;
     }
+
     if let Err(failure) = provision::upload(
         client,
         &format!("/v1/machines/{name}/content"),
@@ -250,6 +252,7 @@ async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<
             "{name} still waits for its disk; run the command again, or delete it"
         )));
     }
+
     options
         .finish(client, MachineSpec::PLURAL, machines.get(name).await?)
         .await
@@ -271,12 +274,14 @@ async fn exec(
         })
         .json()
         .await?;
+
     if format == Format::Json {
         output::json(&response)?;
     } else {
         output::bytes(response.stdout.as_bytes())?;
         eprint!("{}", response.stderr);
     }
+
     match response.exit_code {
         0 => Ok(()),
         code => Err(Failure::silent(u8::try_from(code).unwrap_or(u8::MAX))),

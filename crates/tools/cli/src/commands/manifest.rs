@@ -35,14 +35,13 @@ enum Command {
 /// Runs the command.
 pub fn run(args: &Args, _: &Context) -> Result<(), Failure> {
     let Command::Check { file, output } = &args.command;
-    let (result, file) = (
-        Manifest::read(file, Checks::Strict),
-        file.display().to_string(),
-    );
+    let result = Manifest::read(file, Checks::Strict);
+    let file = file.display().to_string();
     if let (Err(invalid), Format::Json) = (&result, output) {
         output::json(&json!({"file": file, "errors": invalid.errors}))?;
         return Err(Failure::silent(2));
     }
+
     let Manifest {
         platform,
         data_centers,
@@ -51,6 +50,7 @@ pub fn run(args: &Args, _: &Context) -> Result<(), Failure> {
         documents,
         ..
     } = result?;
+
     match output {
         Format::Table => output::line(format_args!(
             "{file} is valid: {platform}, {} resources",

@@ -72,6 +72,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Types { output } => {
             let mut workflows: Vec<Value> = context.get("/v1/workflows")?;
             workflows.retain(|workflow| workflow["requestable"] == true);
+
             let mut table = Table::new(&["TYPE", "PARAMETERS", "STEPS"]);
             for workflow in &workflows {
                 let params = workflow["schema"]["properties"]
@@ -85,6 +86,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     .map(|step| text(&step["name"]));
                 table.row([text(&workflow["type"]), join(params), join(steps)].map(Cell::from));
             }
+
             output.print(&workflows, || table.print())
         }
         Command::Start {

@@ -60,6 +60,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .hint("choose another file with --out"),
         );
     }
+
     let name = create(args, context).map_err(|error| {
         Failure::because("cannot issue the certificate", &error)
             .hint("run this on the host with the data directory, as the user who runs the platform")

@@ -107,7 +107,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 let found = runs(pipeline)
                     .await?
                     .into_iter()
-                    .rfind(|it| run.as_ref().is_none_or(|name| it.name() == name));
+                    .rfind(|operation| run.as_ref().is_none_or(|name| operation.name() == name));
                 follow(
                     client,
                     found.ok_or_else(|| Failure::failed(format!("{pipeline} has no such run")))?,
@@ -120,10 +120,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 for run in runs(pipeline)
                     .await?
                     .iter()
-                    .filter(|it| !it.status.state.is_finished())
+                    .filter(|run| !run.status.state.is_finished())
                 {
                     cancelled.push(control(client, run, "cancel").await?);
                 }
+
                 if options.output == Format::Json {
                     output::json(&cancelled)
                 } else {
@@ -150,6 +151,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                         .extend(value.clone().map(|value| (key.clone(), value)));
                     Ok(spec)
                 });
+
                 edit::print::<PipelineSecretSpec>(response.await?, *output)
             }
         }
@@ -162,8 +164,10 @@ async fn follow(
     mut run: Operation,
     options: &FollowOptions,
 ) -> Result<(), Failure> {
-    let (name, started, progress, mut offset) =
-        (run.name().to_owned(), Instant::now(), Progress::new(), 0);
+    let name = run.name().to_owned();
+    let started = Instant::now();
+    let progress = Progress::new();
+    let mut offset = 0;
     while options.output == Format::Table && started.elapsed() < options.timeout {
         let path = format!(
             "/v1/pipelines/{}/operations/{name}/log?offset={offset}",
@@ -178,11 +182,17 @@ async fn follow(
             },
             Err(error) => return Err(error.into()),
         };
+
         if log.next > offset {
             progress.clear();
             output::bytes(
                 log.text
-                    .replace(|it: char| it.is_control() && !it.is_ascii_whitespace(), "")
+                    .replace(
+                        |character: char| {
+                            character.is_control() && !character.is_ascii_whitespace()
+                        },
+                        "",
+                    )
                     .as_bytes(),
             )?;
             offset = log.next;
@@ -208,6 +218,7 @@ async fn follow(
                 .unwrap_or(run);
         }
     }
+
     operations::follow(
         client,
         run,
@@ -223,37 +234,36 @@ async fn status(client: &Client, name: &str, format: Format) -> Result<(), Failu
     let pipeline = client.resources::<PipelineSpec>().get(name).await?;
     let metrics: DeliveryMetrics = client.get(&format!("/v1/pipelines/{name}/metrics")).await?;
     let rollouts = operations_of(client, name, |spec| rollout_of(spec).is_some()).await?;
-    let (mut table, mut stages) = (
-        Table::new(&[
-            "STAGE",
-            "APPLICATION",
-            "RELEASE",
-            "PREVIOUS",
-            "LAST ROLLOUT",
-            "HELD BY",
-        ]),
-        BTreeMap::new(),
-    );
+    let mut table = Table::new(&[
+        "STAGE",
+        "APPLICATION",
+        "RELEASE",
+        "PREVIOUS",
+        "LAST ROLLOUT",
+        "HELD BY",
+    ]);
+
+    let mut stages = BTreeMap::new();
     for stage in &pipeline.spec.stages {
         let application = client
             .resources::<ApplicationSpec>()
             .get_opt(stage.application.as_str())
             .await?;
-        let (release, state) = (
-            application.and_then(|it| Some(it.spec.release?.name)),
-            pipeline
-                .status
-                .stages
-                .get(&stage.name)
-                .cloned()
-                .unwrap_or_default(),
-        );
-        let last = rollouts.iter().rev().find_map(|it| {
-            rollout_of(&it.spec)
-                .filter(|it| it.stage == stage.name)
-                .map(|rollout| format!("{}: {}", rollout.release, operations::state(it)))
+        let release = application.and_then(|application| Some(application.spec.release?.name));
+        let state = pipeline
+            .status
+            .stages
+            .get(&stage.name)
+            .cloned()
+            .unwrap_or_default();
+
+        let last = rollouts.iter().rev().find_map(|operation| {
+            rollout_of(&operation.spec)
+                .filter(|rollout| rollout.stage == stage.name)
+                .map(|rollout| format!("{}: {}", rollout.release, operations::state(operation)))
         });
         stages.insert(&stage.name, json!({"application": stage.application, "release": release, "previous": state.previous, "rollout": last, "held_by": state.held_by}));
+
         let cells = [
             Some(stage.name.clone()),
             Some(stage.application.to_string()),
@@ -264,25 +274,27 @@ async fn status(client: &Client, name: &str, format: Format) -> Result<(), Failu
         ];
         table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()).into()));
     }
+
     if format == Format::Json {
         return output::json(
             &json!({"stages": stages, "metrics": metrics, "poll_error": pipeline.status.poll_error}),
         );
     }
+
     table.print()?;
     let time = |seconds: Option<i64>| {
         seconds.map_or_else(
             || "-".to_owned(),
-            |it| format!("{:#}", SignedDuration::from_secs(it)),
+            |seconds| format!("{:#}", SignedDuration::from_secs(seconds)),
         )
     };
-    let (deployments, failures) = (
-        metrics.deployments,
-        metrics
-            .failure_percent
-            .map_or_else(|| "-".to_owned(), |it| format!("{it} %")),
-    );
-    let (lead_time, recovery) = (time(metrics.lead_time_s), time(metrics.recovery_s));
+    let deployments = metrics.deployments;
+    let failures = metrics
+        .failure_percent
+        .map_or_else(|| "-".to_owned(), |percent| format!("{percent} %"));
+    let lead_time = time(metrics.lead_time_s);
+    let recovery = time(metrics.recovery_s);
+
     output::line(format_args!(
         "\nLast 30 days: {deployments} deployments, lead time {lead_time}, change failure rate {failures}, recovery time {recovery}"
     ))?;

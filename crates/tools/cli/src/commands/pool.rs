@@ -2,8 +2,8 @@
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_client::Method;
-use dujiang_install::Failure;
 use dujiang_iaas::requests::{DrainMember, UndrainMember};
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::{self, StartOptions};
@@ -52,7 +52,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             .request(Method::GET, "/v1/engine-certificate");
         return context.block_on(async { output::response(request.send().await?).await });
     };
-    let (pool, member) = (target.pool.clone(), target.member.clone());
+
+    let pool = target.pool.clone();
+    let member = target.member.clone();
     let spec = match args.command {
         Command::Drain(_) => OperationSpec::new(&DrainMember { pool, member }),
         _ => OperationSpec::new(&UndrainMember { pool, member }),

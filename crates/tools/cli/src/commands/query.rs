@@ -83,6 +83,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let mut request = client
         .request(Method::GET, path)
         .query("query", &args.expression);
+
     for (name, seconds) in args
         .range
         .into_iter()
@@ -90,12 +91,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     {
         request = request.query(name, seconds.to_string());
     }
+
     let response: Value = context.call(request.json())?;
     if args.output == Format::Json {
         return output::json(&response);
     }
+
     let response: QueryResponse = serde_json::from_value(response)
-        .map_err(|e| Failure::because("cannot decode the query result", &e))?;
+        .map_err(|error| Failure::because("cannot decode the query result", &error))?;
     output::bytes(render(response.data).as_bytes())
 }
 
@@ -123,6 +126,7 @@ pub(super) async fn instant(
     let Data::Vector(series) = response.data else {
         return Ok(Vec::new());
     };
+
     let value = |series: Series| Some((series.metric, series.value?.1.parse().ok()?));
     Ok(series.into_iter().filter_map(value).collect())
 }
@@ -143,6 +147,7 @@ fn render(data: Data) -> String {
                     .map_or("-", |(_, value)| value.as_str());
                 table.row([value.into(), selector(&series.metric).into()]);
             }
+
             table.render(paint)
         }
         Data::Matrix(series) => {
@@ -166,6 +171,7 @@ fn render(data: Data) -> String {
                     selector(&series.metric).into(),
                 ]);
             }
+
             table.render(paint)
         }
     }
@@ -225,14 +231,17 @@ mod tests {
             render(serde_json::from_value(now).unwrap()),
             "VALUE  SERIES\n1      up{dc=\"a\"}\n"
         );
+
         let values = json!([[0, "0"], [1, "4"], [2, "8"], [3, "NaN"], [4, "0"]]);
         let matrix =
             json!({"resultType": "matrix", "result": [{"metric": metric, "values": values}]});
         assert!(
             render(serde_json::from_value(matrix).unwrap()).contains("8.0000  0.0000  ▁▅█▁▁  up")
         );
+
         let flat = json!({"resultType": "matrix", "result": [{"metric": {}, "values": [[0, "2"], [1, "2"]]}]});
         assert!(render(serde_json::from_value(flat).unwrap()).contains("▁▁"));
+
         let none = json!({"resultType": "vector", "result": []});
         assert_eq!(
             render(serde_json::from_value(none).unwrap()),

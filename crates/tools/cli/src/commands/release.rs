@@ -106,6 +106,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     .list(Some(&format!("pipeline={pipeline}"))),
             )?;
             releases.sort_by_key(|release| release.spec.number);
+
             if *output == Format::Json {
                 output::json(&releases)
             } else {
@@ -118,7 +119,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             emergency,
             options,
         } => {
-            let (release, stage) = (release.clone(), to.clone());
+            let release = release.clone();
+            let stage = to.clone();
             let spec = match emergency.clone() {
                 Some(reason) => OperationSpec::new(&PromoteInEmergency {
                     release,
@@ -127,6 +129,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 }),
                 None => OperationSpec::new(&Promote { release, stage }),
             };
+
             operations::start(&spec, options, context)
         }
         Command::Key { output } => context.block_on(async {
@@ -139,6 +142,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .text()
                 .await
                 .map_err(|error| Failure::because("cannot read the response", &error))?;
+
             if *output == Format::Json {
                 output::json(&json!({"public_key": key}))
             } else {
@@ -149,11 +153,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
-    let (project, client, progress) = (
-        project::read(&args.dir)?,
-        context.client()?,
-        Progress::new(),
-    );
+    let project = project::read(&args.dir)?;
+    let client = context.client()?;
+    let progress = Progress::new();
     let no_commit = |cause| {
         Failure::usage(format!("cannot determine the commit: {cause}"))
             .hint("a release is built from a Git checkout")
@@ -163,6 +165,7 @@ fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
         return Err(Failure::rejected("the project has uncommitted changes")
             .hint("commit them, so that the release matches its commit"));
     }
+
     let sbom = args
         .sbom
         .clone()
@@ -175,6 +178,7 @@ fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
         junit: args.junit.clone(),
         sbom,
     };
+
     progress.update("packaging");
     let package = tempfile::NamedTempFile::new()
         .map_err(|error| Failure::because("cannot create a temporary file", &error))?;
@@ -182,6 +186,7 @@ fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
         .and_then(|metadata| pack(&args.dir, &project, &metadata, &package))
         .map_err(Failure::usage)?;
     progress.update("uploading");
+
     let path = format!(
         "/v1/pipelines/{}/content",
         args.pipeline.as_ref().unwrap_or(&project.name)
@@ -194,6 +199,7 @@ fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
             .json(),
     )?;
     progress.clear();
+
     if args.output == Format::Json {
         output::json(&release)
     } else {
@@ -216,16 +222,15 @@ fn print(releases: &[Release]) -> Result<(), Failure> {
     {
         let mut stages: Vec<_> = status.stages.iter().collect();
         stages.sort_by_key(|(_, record)| record.at);
+
         let stages = join(stages.iter().map(|(stage, record)| {
             format!(
                 "{stage}: {}",
                 json!(record.outcome).as_str().unwrap_or_default()
             )
         }));
-        let (commit, digest) = (
-            format!("{:.12}", spec.provenance.commit),
-            format!("{:.19}", spec.digest),
-        );
+        let commit = format!("{:.12}", spec.provenance.commit);
+        let digest = format!("{:.19}", spec.digest);
         table.row(
             [
                 metadata.name.clone(),
@@ -238,5 +243,6 @@ fn print(releases: &[Release]) -> Result<(), Failure> {
             .map(Into::into),
         );
     }
+
     table.print()
 }

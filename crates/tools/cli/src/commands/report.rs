@@ -41,7 +41,8 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (client, application) = (context.client()?, args.application.as_str());
+    let client = context.client()?;
+    let application = args.application.as_str();
     let Some(name) = &args.name else {
         let resource = context.call(client.resources::<ApplicationSpec>().get(application))?;
         let items = resource.spec.reports.unwrap_or_default().items;
@@ -53,12 +54,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 item.parameters.join(", ").into(),
             ]);
         }
+
         return if args.output == Format::Json {
             output::json(&items)
         } else {
             table.print()
         };
     };
+
     let mut request = client
         .request(
             Method::GET,
@@ -68,6 +71,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     for (name, value) in &args.parameter {
         request = request.query(name, value);
     }
+
     let (age_s, report): (u64, AppReport) = context.block_on(async {
         let response = request.send().await?;
         let age_s = response
@@ -80,9 +84,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             response
                 .json()
                 .await
-                .map_err(|e| Failure::because("the application's report is invalid", &e))?,
+                .map_err(|error| Failure::because("the application's report is invalid", &error))?,
         ))
     })?;
+
     if args.output == Format::Json {
         let mut json = serde_json::json!(report);
         json["age_s"] = age_s.into();
@@ -90,6 +95,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         output::line(render(&report, age_s, Paint::stdout()))?;
     }
+
     if report.status == ReportStatus::Ok {
         Ok(())
     } else {
@@ -113,12 +119,14 @@ fn render(report: &AppReport, age_s: u64, paint: Paint) -> String {
             .enumerate()
             .map(|(index, column)| if column.numeric { width(index) } else { 0 })
             .collect();
+
         let headings: Vec<_> = data
             .columns
             .iter()
             .map(|column| column.title.en().to_uppercase())
             .collect();
         let mut table = Table::new(&headings.iter().map(String::as_str).collect::<Vec<_>>());
+
         for row in rows() {
             table.row(
                 row.iter()
@@ -126,8 +134,10 @@ fn render(report: &AppReport, age_s: u64, paint: Paint) -> String {
                     .map(|(cell, width)| format!("{:>width$}", cell.en()).into()),
             );
         }
+
         lines.extend([paint.bold(data.title.en()), table.render(paint)]);
     }
+
     lines.extend(report.notes.iter().map(|note| note.en().to_owned()));
     lines.extend((age_s > FRESH_S).then(|| format!("as of {age_s} s ago")));
     lines.push(match report.status {
@@ -135,6 +145,7 @@ fn render(report: &AppReport, age_s: u64, paint: Paint) -> String {
         ReportStatus::Unknown => paint.yellow(report.summary.en()),
         ReportStatus::Failed => paint.red(report.summary.en()),
     });
+
     lines.join("\n")
 }
 

@@ -70,39 +70,42 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     | Command::Resume(target)
     | Command::Promote(target)
     | Command::Undo(target)) = &args.command;
-    let (
-        Target {
-            pipeline,
-            stage,
-            options,
-        },
-        client,
-    ) = (target, &context.client()?);
+    let Target {
+        pipeline,
+        stage,
+        options,
+    } = target;
+
+    let client = &context.client()?;
     context.block_on(async {
         let is_selected = |spec: &OperationSpec| {
-            rollout_of(spec).is_some_and(|it| stage.as_ref().is_none_or(|stage| it.stage == *stage))
+            rollout_of(spec)
+                .is_some_and(|rollout| stage.as_ref().is_none_or(|stage| rollout.stage == *stage))
         };
         let all = operations_of(client, pipeline.as_str(), is_selected).await?;
         let active: Vec<&Operation> = all
             .iter()
-            .filter(|it| {
+            .filter(|operation| {
                 matches!(
-                    it.status.state,
+                    operation.status.state,
                     OperationState::Pending | OperationState::Running
                 )
             })
             .collect();
-        let stage_of = |operation: &Operation| rollout_of(&operation.spec).map(|it| it.stage);
+
+        let stage_of =
+            |operation: &Operation| rollout_of(&operation.spec).map(|rollout| rollout.stage);
         let current = active.last().copied();
         if active
             .iter()
-            .any(|it| stage_of(it) != current.and_then(stage_of))
+            .any(|operation| stage_of(operation) != current.and_then(stage_of))
         {
             return Err(
                 Failure::usage(format!("{pipeline} has rollouts in several stages"))
                     .hint("pass --stage"),
             );
         }
+
         let none = || Failure::rejected(format!("{pipeline} has no rollout in progress"));
         let named_stage = || {
             stage
@@ -112,6 +115,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let start = async |spec: OperationSpec| {
             operations::follow(client, client.post("/v1/operations", &spec).await?, options).await
         };
+
         match (&args.command, current) {
             (Command::Status { watch, .. }, _) => {
                 let latest = current.or(all.last()).ok_or_else(none)?;
@@ -129,7 +133,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     || progress(current)
                         .steps
                         .last()
-                        .is_none_or(|it| !it.is_passed) =>
+                        .is_none_or(|step| !step.is_passed) =>
             {
                 Err(Failure::rejected(format!(
                     "the current step of {} has not passed its analysis, or has no pause",
@@ -157,7 +161,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     .status
                     .stages
                     .remove(&stage)
-                    .and_then(|it| it.previous);
+                    .and_then(|state| state.previous);
+
                 let release = previous.ok_or_else(|| {
                     Failure::rejected(format!("{stage} has no previous release"))
                         .hint("promote an earlier one")
@@ -205,6 +210,7 @@ fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
     let Some(rollout) = rollout_of(&operation.spec).filter(|_| format == Format::Table) else {
         return output::json(operation);
     };
+
     output::line(format_args!(
         "{} to {}: {} ({})",
         rollout.release,
@@ -218,18 +224,18 @@ fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
         .last()
         .iter()
         .try_for_each(|event| output::line(format_args!("{}: {}", event.name, event.reason)))?;
-    let (steps, mut table) = (
-        progress(operation).steps,
-        Table::new(&["STEP", "CUSTOMERS", "CANARY", "STABLE", "ANALYSIS"]),
-    );
-    let sample = |it: &TrackSample| {
+
+    let steps = progress(operation).steps;
+    let mut table = Table::new(&["STEP", "CUSTOMERS", "CANARY", "STABLE", "ANALYSIS"]);
+    let sample = |sample: &TrackSample| {
         format!(
             "{}/{} failed, p95 ≤ {} ms",
-            it.errors,
-            it.requests(),
-            it.p95_ms()
+            sample.errors,
+            sample.requests(),
+            sample.p95_ms()
         )
     };
+
     for (number, step) in (1..).zip(&steps) {
         let analysis = if step.note.is_empty() && step.is_passed {
             "passed"
@@ -249,9 +255,11 @@ fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
             .map(Into::into),
         );
     }
+
     if !steps.is_empty() {
         table.print()?;
     }
+
     let preview =
         (operation.status.state == OperationState::Running).then_some(&operation.metadata.uid);
     preview.iter().try_for_each(|uid| {

@@ -59,6 +59,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .extend(value.clone().map(|value| (key.clone(), value)));
             Ok(spec)
         }))?;
+
     edit::print::<SecretSpec>(response, args.output)
 }
 

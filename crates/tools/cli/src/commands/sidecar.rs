@@ -37,6 +37,7 @@ pub struct Args {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
+
     let template = serde_json::from_str(&std::env::var(ENV_TEMPLATE).unwrap_or_default());
     let options = Options {
         listen: Some(args.listen),
@@ -51,8 +52,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }),
         }),
         template: template
-            .map_err(|e| Failure::because(format!("{ENV_TEMPLATE} is invalid"), &e))?,
+            .map_err(|error| Failure::because(format!("{ENV_TEMPLATE} is invalid"), &error))?,
     };
+
     context.block_on(serve(options, drop))
 }
 
@@ -63,6 +65,7 @@ pub(super) async fn serve(options: Options, on_start: impl FnOnce(u16)) -> Resul
     let Some(status) = result.map_err(|error| Failure::failed(error.to_string()))? else {
         return Ok(());
     };
+
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     Err(Failure::silent(
         code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1),

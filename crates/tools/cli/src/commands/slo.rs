@@ -57,6 +57,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         async { tokio::try_join!(instant(&client, target), instant(&client, &error_ratio)) };
     let (target, error_ratio) = context.block_on(queries)?;
     let statuses = evaluate(target, &error_ratio);
+
     if args.output == Format::Json {
         output::json(&statuses)
     } else {
@@ -90,6 +91,7 @@ fn evaluate(target: Vec<(Labels, f64)>, error_ratio: &[(Labels, f64)]) -> Vec<Sl
             }
         })
         .collect();
+
     statuses.sort_by(|a, b| (&a.unit, &a.objective).cmp(&(&b.unit, &b.objective)));
     statuses
 }
@@ -99,6 +101,7 @@ fn render(statuses: &[SloStatus]) -> String {
         return "no SLO metrics yet; they appear a few seconds after the platform starts\n"
             .to_owned();
     }
+
     let mut table = Table::new(&[
         "UNIT",
         "APPLICATION",
@@ -106,6 +109,7 @@ fn render(statuses: &[SloStatus]) -> String {
         "ACTUAL",
         "ERROR BUDGET LEFT",
     ]);
+
     for status in statuses {
         let target = match status.threshold_s {
             Some(seconds) => format!("{} within {seconds} s", percent(status.target)),
@@ -118,6 +122,7 @@ fn render(statuses: &[SloStatus]) -> String {
             }
             Some(budget) => Cell::new(format!("exceeded by {:.0}%", -budget * 100.0), Tone::Bad),
         };
+
         let actual = status
             .actual
             .map_or_else(|| "no requests".to_owned(), percent);
@@ -129,6 +134,7 @@ fn render(statuses: &[SloStatus]) -> String {
             budget,
         ]);
     }
+
     table.render(Paint::stdout())
 }
 
@@ -159,6 +165,7 @@ mod tests {
         };
         let mut latency = of("u", "latency");
         latency.insert("le".to_owned(), "0.25".to_owned());
+
         let target = vec![
             (latency, 0.99),
             (of("u", "availability"), 0.999),
@@ -169,6 +176,7 @@ mod tests {
             (of("u", "latency"), 0.015),
             (of("v", "availability"), f64::NAN),
         ];
+
         let text = render(&evaluate(target, &error_ratio));
         let lines: Vec<&str> = text.lines().collect();
         assert!(

@@ -1,9 +1,9 @@
 //! `dujiang snapshot`: takes and restores snapshots of machines and volumes.
 
 use dujiang_api::operation::OperationSpec;
-use dujiang_install::Failure;
 use dujiang_iaas::kinds::SnapshotSpec;
 use dujiang_iaas::requests::RestoreSnapshot;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::{self, StartOptions};

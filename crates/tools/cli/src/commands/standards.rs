@@ -145,14 +145,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             dry_run,
             output,
         } => context.block_on(async {
-            let (client, mut responses) = (context.client()?, Vec::new());
+            let client = context.client()?;
+            let mut responses = Vec::new();
             for (id, spec) in read_standards(dir).map_err(Failure::usage)? {
                 let (plural, name) = tenant.as_ref().map_or_else(
                     || (StandardSpec::PLURAL, id.clone()),
-                    |it| (TenantStandardSpec::PLURAL, format!("{it}-{id}")),
+                    |tenant| (TenantStandardSpec::PLURAL, format!("{tenant}-{id}")),
                 );
                 responses.push(publish(&client, plural, &name, spec, *dry_run, *output).await?);
             }
+
             if *output == Format::Json {
                 output::json(&responses)
             } else {
@@ -164,15 +166,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             enforcement,
             output,
         } => context.block_on(async {
-            let (client, enforcement) = (
-                context.client()?,
-                serde_json::from_value(json!(enforcement)).unwrap_or_default(),
-            );
+            let client = context.client()?;
+            let enforcement = serde_json::from_value(json!(enforcement)).unwrap_or_default();
             if client
                 .resources::<TenantStandardSpec>()
                 .get_opt(standard)
                 .await
-                .is_ok_and(|it| it.is_some())
+                .is_ok_and(|found| found.is_some())
             {
                 let change = |old| {
                     Ok(TenantStandardSpec(StandardSpec {
@@ -185,6 +185,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     *output,
                 );
             }
+
             let change = |old| {
                 Ok(StandardSpec {
                     enforcement,
@@ -209,6 +210,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 reason: reason.clone(),
                 expires_at,
             };
+
             let name = format!("{:.63}", format!("{standard}-{}", subjects[0]));
             edit::print::<WaiverSpec>(
                 context.block_on(edit(&context.client()?, name.trim_end_matches('-'), |_| {
@@ -233,18 +235,18 @@ async fn published(client: &Client) -> Result<Rulebook, Failure> {
             .list(None)
             .await?
             .into_iter()
-            .map(|it| (it.metadata.name, it.spec))
+            .map(|standard| (standard.metadata.name, standard.spec))
             .collect(),
         tenant_standards: client
             .resources::<TenantStandardSpec>()
             .list(None)
             .await?
             .into_iter()
-            .map(|it| (it.metadata.name, it.spec.0))
+            .map(|standard| (standard.metadata.name, standard.spec.0))
             .collect(),
         waivers: waivers
             .into_iter()
-            .map(|it| (it.metadata.name, it.spec))
+            .map(|waiver| (waiver.metadata.name, waiver.spec))
             .collect(),
         is_partial: false,
     })
@@ -262,6 +264,7 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
             ..Rulebook::default()
         },
     };
+
     let previous_openapi = args
         .baseline
         .as_ref()
@@ -272,6 +275,7 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
         previous_openapi,
         ..SourceOptions::default()
     };
+
     let mut report = rulebook.check_project(
         &subjects_of_files(&read_project(&args.dir).map_err(Failure::usage)?, &options),
         Timestamp::now(),
@@ -284,6 +288,7 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
     {
         *file = args.dir.join(&file).display().to_string();
     }
+
     let violations = report
         .findings
         .iter()
@@ -303,6 +308,7 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
             ))?;
         }
     }
+
     if violations == 0 {
         Ok(())
     } else {
@@ -324,6 +330,7 @@ fn print_finding(finding: &Finding, is_chinese: bool) -> Result<(), Failure> {
         (_, Level::Should) => paint.yellow("should:"),
         (_, Level::May) => paint.cyan("may:"),
     };
+
     output::line(format_args!(
         "{label} {finding}\n  {}",
         if is_chinese {
@@ -341,6 +348,7 @@ fn test(dir: &Path, format: Format) -> Result<(), Failure> {
         .map(|(id, spec)| (id, test_examples(id, spec, false)))
         .collect();
     let failed = errors.values().filter(|errors| !errors.is_empty()).count();
+
     if format == Format::Json {
         output::json(&errors)?;
     } else {
@@ -354,6 +362,7 @@ fn test(dir: &Path, format: Format) -> Result<(), Failure> {
             standards.len() - failed
         ))?;
     }
+
     if failed == 0 {
         Ok(())
     } else {
@@ -377,6 +386,7 @@ async fn publish(
     spec.enforcement = old
         .filter(|old| old.has_same_rule(&spec))
         .map_or(Enforcement::Audit, |old| old.enforcement);
+
     let request = client
         .request(Method::PUT, &format!("/v1/{plural}/{name}"))
         .query("dry_run", dry_run.to_string());
@@ -393,6 +403,7 @@ async fn publish(
             json!(spec.enforcement).as_str().unwrap_or_default()
         ))?;
     }
+
     Ok(response)
 }
 
@@ -411,6 +422,7 @@ fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<()
     if format == Format::Json {
         return output::json(&teams);
     }
+
     let mut table = Table::new(&["TEAM", "SCORE", "PASSED", "FINDINGS"]);
     for (
         team,
@@ -432,9 +444,10 @@ fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<()
             .map(Into::into),
         );
     }
+
     table.print()?;
     teams
         .values()
-        .flat_map(|it| &it.findings)
+        .flat_map(|team| &team.findings)
         .try_for_each(|finding| print_finding(finding, false))
 }

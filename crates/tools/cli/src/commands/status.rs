@@ -54,11 +54,13 @@ enum StatusFormat {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (client, paint) = (context.client()?, Paint::stdout());
+    let client = context.client()?;
+    let paint = Paint::stdout();
     let print = |status: Status| {
         if args.output == StatusFormat::Json {
             return output::json(&status);
         }
+
         let clear_screen = if args.watch && io::stdout().is_terminal() {
             "\x1b[H\x1b[2J"
         } else {
@@ -71,11 +73,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .as_bytes(),
         )
     };
+
     context.block_on(async {
         print(client.get("/v1/status").await?)?;
         if !args.watch {
             return Ok(());
         }
+
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
             match client.get("/v1/status").await.map_err(Failure::from) {
@@ -100,6 +104,7 @@ fn witness(context: &Context) -> Option<Cell> {
         proc::stat(record.pid)
             .is_ok_and(|stat| stat.is_alive() && stat.start_ticks == record.start_ticks)
     });
+
     Some(if is_running {
         format!("the witness {name} is running").into()
     } else {
@@ -135,6 +140,7 @@ fn units(status: &Status) -> Table {
         "REPLICATION",
         "IF THE HOME FAILS",
     ]);
+
     for (name, view) in &status.units {
         let unit = &view.unit.status;
         let tone = match unit.phase {
@@ -150,6 +156,7 @@ fn units(status: &Status) -> Table {
             }
             ConditionStatus::False => Cell::new("degraded", Tone::Bad),
         };
+
         table.row([
             name.as_str().into(),
             unit.home.as_str().into(),
@@ -159,6 +166,7 @@ fn units(status: &Status) -> Table {
             failover_outcome(view),
         ]);
     }
+
     table
 }
 
@@ -170,6 +178,7 @@ fn failover_outcome(UnitView { unit, rpo, .. }: &UnitView) -> Cell {
     let at_risk = rpo
         .at_risk
         .map_or_else(|| "an unknown amount".to_owned(), format::lag);
+
     match (rpo.automatic, rpo.at_risk_bytes) {
         _ if unit.status.phase != Phase::Serving => "-".into(),
         (true, Some(0)) => Cell::new(format!("{failover}, no data loss"), Tone::Good),
@@ -199,6 +208,7 @@ fn replicas(status: &Status, wide: bool) -> Table {
                     .filter(|_| replica.reporting)
                     .map(format::bytes)
             };
+
             let (sync, lag) = if *dc == view.unit.status.home {
                 ("-", "-")
             } else {
@@ -216,6 +226,7 @@ fn replicas(status: &Status, wide: bool) -> Table {
             ]);
         }
     }
+
     table
 }
 
@@ -257,6 +268,7 @@ fn data_centers(status: &Status) -> Table {
             (false, Some(age)) => Cell::new(format!("unreachable for {} s", age / 1000), Tone::Bad),
             (false, None) => Cell::new("unknown", Tone::Bad),
         };
+
         table.row([
             dc.as_str().into(),
             health,
@@ -264,6 +276,7 @@ fn data_centers(status: &Status) -> Table {
             format::join(instances).into(),
         ]);
     }
+
     table
 }
 
@@ -297,9 +310,11 @@ fn notes(status: &Status) -> Vec<Cell> {
             format!("control plane leader: {}", status.leader),
         );
     }
+
     if let Some(alarm) = status.store.as_ref().and_then(|store| store.alarm.as_ref()) {
         add(Tone::Bad, format!("store alarm: {alarm}"));
     }
+
     for (name, host) in &status.hosts {
         // The table of data centers shows those without any reporting host.
         if !host.reporting
@@ -321,6 +336,7 @@ fn notes(status: &Status) -> Vec<Cell> {
             add(Tone::Warning, format!("host {name} is {}", host.phase));
         }
     }
+
     for view in status.units.values() {
         for condition in view
             .unit
@@ -338,11 +354,13 @@ fn notes(status: &Status) -> Vec<Cell> {
                 ),
             );
         }
+
         unit_warnings(view, status.at, &mut add);
         for (dc, replica) in &view.replicas {
             replica_warnings(&format!("{} in {dc}", view.unit.name()), replica, &mut add);
         }
     }
+
     for operation in &status.operations {
         let event = operation
             .status
@@ -358,14 +376,18 @@ fn notes(status: &Status) -> Vec<Cell> {
             ),
         );
     }
+
     for (key, error) in &status.unreadable {
         add(Tone::Bad, format!("unreadable record {key}: {error}"));
     }
+
     notes
 }
 
 fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, String)) {
-    let (name, unit, durability) = (view.unit.name(), &view.unit.status, &view.rpo.durability);
+    let name = view.unit.name();
+    let unit = &view.unit.status;
+    let durability = &view.rpo.durability;
     match (durability.fully_replicated, view.unit.spec.durability) {
         (ConditionStatus::Unknown, _) => {
             add(
@@ -388,6 +410,7 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
         }
         _ => {}
     }
+
     for interval in &unit.unverified {
         if interval
             .until
@@ -401,17 +424,21 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
             );
         }
     }
+
     if let Some(last) = unit
         .last_failover
         .as_ref()
         .filter(|last| last.consecutive > 1)
     {
-        let (count, from, at) = (last.consecutive, &last.from, last.at);
+        let count = last.consecutive;
+        let from = &last.from;
+        let at = last.at;
         add(
             Tone::Bad,
             format!("{name} has failed over {count} times in a row, last from {from} at {at:.0}"),
         );
     }
+
     let home_reports = view
         .replicas
         .get(&unit.home)
@@ -435,6 +462,7 @@ fn replica_warnings(name: &str, replica: &ReplicaView, add: &mut impl FnMut(Tone
     if let Some(error) = &report.error {
         add(Tone::Bad, format!("{name}: {error}"));
     }
+
     for drift in &report.drift {
         add(
             Tone::Bad,
@@ -444,9 +472,11 @@ fn replica_warnings(name: &str, replica: &ReplicaView, add: &mut impl FnMut(Tone
             ),
         );
     }
+
     let Some(health) = replica.reporting.then_some(&report.health) else {
         return;
     };
+
     if let Some(cause) = &health.damage {
         add(Tone::Bad, format!("damaged {name}: {cause}"));
         add(
@@ -471,14 +501,13 @@ fn replica_warnings(name: &str, replica: &ReplicaView, add: &mut impl FnMut(Tone
         );
         add(Tone::Plain, format!("the old files are in {}", old.path));
     }
+
     if let Some(replay) = health
         .replay
         .filter(|replay| replay.mode != ReplayMode::Running || replay.lag_ms >= 1000)
     {
-        let (bytes, seconds) = (
-            format::bytes(replay.lag_bytes),
-            format::seconds(replay.lag_ms),
-        );
+        let bytes = format::bytes(replay.lag_bytes);
+        let seconds = format::seconds(replay.lag_ms);
         add(
             Tone::Warning,
             format!(

@@ -108,19 +108,22 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             exclude_unit,
             yes,
         } => {
-            let (backup, data) = (read_backup(file)?, DataDir::open(context.data())?);
+            let backup = read_backup(file)?;
+            let data = DataDir::open(context.data())?;
             let Header {
                 platform,
                 taken_at,
                 revision,
                 ..
             } = &backup.header;
+
             if !yes {
                 confirm(&format!(
                     "Restore the control store of {platform} to {taken_at:.0} (revision {revision})? \
                      Later resource changes are lost; databases are not changed."
                 ))?;
             }
+
             let restore = store::restore(&data, &backup, exclude_unit.iter().cloned().collect());
             replace(restore, args.output, context)
         }
@@ -137,6 +140,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                     break;
                 }
             }
+
             result?;
             match args.output {
                 Format::Json => output::json(&json!({"compacted": true})),
@@ -152,17 +156,18 @@ fn back_up(file: &Path, format: Format, context: &Context) -> Result<(), Failure
     let backup = Backup::new(content, platform.as_str(), VERSION, Timestamp::now());
     let bytes = backup
         .encode()
-        .map_err(|e| Failure::because("cannot encode the backup", &e))?;
-    Backup::decode(&bytes).map_err(|e| Failure::because("the backup failed verification", &e))?;
+        .map_err(|error| Failure::because("cannot encode the backup", &error))?;
+    Backup::decode(&bytes)
+        .map_err(|error| Failure::because("the backup failed verification", &error))?;
+
     let file = std::path::absolute(file).map_err(Failure::file("resolve", file))?;
     files::write_durably(&file, &bytes, files::MODE_SECRET)
         .map_err(Failure::file("write", &file))?;
-    let (
-        Header {
-            revision, entries, ..
-        },
-        file,
-    ) = (backup.header, file.to_string_lossy());
+
+    let Header {
+        revision, entries, ..
+    } = backup.header;
+    let file = file.to_string_lossy();
     match format {
         Format::Json => output::json(
             &json!({"file": file, "platform": platform, "revision": revision, "entries": entries, "bytes": bytes.len()}),
@@ -197,11 +202,13 @@ fn replace(
 ) -> Result<(), Failure> {
     let progress = Progress::new();
     progress.update("replacing the control store");
+
     let result = context.block_on(workflow)?;
     progress.clear();
     if format == Format::Json {
         return output::json(&result);
     }
+
     output::line(format_args!(
         "restored {} records; revisions continue from {}",
         result.entries, result.revision
@@ -212,11 +219,13 @@ fn replace(
             path.display()
         ))?;
     }
+
     output::line("run `dujiang up`; each unit serves once all of its replicas have reported")
 }
 
 fn recover(args: &RecoverArgs, format: Format, context: &Context) -> Result<(), Failure> {
-    let (data, now) = (DataDir::open(context.data())?, Timestamp::now());
+    let data = DataDir::open(context.data())?;
+    let now = Timestamp::now();
     let operator = context.block_on(store::authenticate(&context.operator()?, &data))?;
     if let Some(id) = &args.approve {
         return replace(
@@ -225,11 +234,13 @@ fn recover(args: &RecoverArgs, format: Format, context: &Context) -> Result<(), 
             context,
         );
     }
+
     let (Some(from), Some(reason)) = (&args.from, args.reason.clone()) else {
         return Err(Failure::usage(
             "--request requires --from DC and --reason TEXT",
         ));
     };
+
     let status = |path| {
         context
             .call(context.local_client().ok()?.get::<Status>(path))
@@ -242,17 +253,17 @@ fn recover(args: &RecoverArgs, format: Format, context: &Context) -> Result<(), 
             "the control plane is healthy and needs no recovery; its leader is {leader}"
         )));
     }
-    let (params, last_status) = (
-        RecoverStore {
-            from: from.clone(),
-            reason,
-        },
-        status("/v1/status?last=true"),
-    );
+
+    let params = RecoverStore {
+        from: from.clone(),
+        reason,
+    };
+    let last_status = status("/v1/status?last=true");
     let request = recovery::request(&data, &params, &operator, last_status.as_ref(), now)?;
     if format == Format::Json {
         return output::json(&request);
     }
+
     for (unit, lag) in request
         .lag
         .iter()
@@ -263,6 +274,7 @@ fn recover(args: &RecoverArgs, format: Format, context: &Context) -> Result<(), 
             format::lag(lag)
         ))?;
     }
+
     output::line(format_args!(
         "another operator must approve it: dujiang store recover --approve {}",
         request.id

@@ -35,6 +35,7 @@ pub struct Args {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
+
     let identity_file = context
         .identity()
         .map(ToOwned::to_owned)
@@ -53,15 +54,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         listen: args.listen,
         long_term_interval: LONG_TERM_INTERVAL,
     };
+
     context.block_on(async {
         let shutdown = shutdown_signal()?;
         let result = dujiang_telemetry::run(options, shutdown).await;
-        result.map_err(|e| Failure::because("the telemetry collector failed", &e))
+        result.map_err(|error| Failure::because("the telemetry collector failed", &error))
     })
 }
 
 fn address(url: &str) -> Result<SocketAddr, Failure> {
     let host = url.trim_start_matches("https://").trim_end_matches('/');
     host.parse()
-        .map_err(|e| Failure::usage(format!("--control {url}: {e}")))
+        .map_err(|error| Failure::usage(format!("--control {url}: {error}")))
 }

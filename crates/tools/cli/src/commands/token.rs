@@ -108,6 +108,7 @@ fn create(args: &Create, context: &Context, client: &Client) -> Result<(), Failu
         return Err(Failure::usage(format!("{} already exists", out.display()))
             .hint("choose another file with --out"));
     }
+
     let pki_error = |error: dujiang_pki::Error| Failure::because("cannot create the token", &error);
     let key = SigningRequest::new().map_err(pki_error)?;
     let ttl_s = u32::try_from(args.ttl.as_secs()).unwrap_or(u32::MAX);
@@ -117,6 +118,7 @@ fn create(args: &Create, context: &Context, client: &Client) -> Result<(), Failu
         request: key.pem().to_owned(),
     };
     let reply: JoinTokenResponse = context.call(client.post("/v1/tokens", &request))?;
+
     let bundle = Bundle::from_response(
         &key,
         reply.certificate.certificate,
@@ -128,6 +130,7 @@ fn create(args: &Create, context: &Context, client: &Client) -> Result<(), Failu
     if let Some(out) = &args.out {
         token::write(&secret, out)?;
     }
+
     let JoinToken {
         id,
         host,
@@ -138,12 +141,14 @@ fn create(args: &Create, context: &Context, client: &Client) -> Result<(), Failu
     if let Some(operation) = awaits {
         eprintln!("the token requires approval by another user: dujiang approve {operation}");
     }
+
     if args.output == Format::Table {
         eprintln!(
             "on {host}, run: dujiang join TOKEN_FILE --control {}",
             reply.control.join(",")
         );
     }
+
     match (args.output, &args.out) {
         (Format::Json, Some(out)) => output::json(&json!({"token": reply.token, "file": out})),
         (Format::Json, None) => {
@@ -181,5 +186,6 @@ fn table(tokens: &[JoinToken], now: Timestamp) -> Table {
             used,
         ]);
     }
+
     table
 }

@@ -49,11 +49,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let Some(trace) = &args.trace else {
         return slowest(args.output, context);
     };
+
     let lines = lines(context, &[("trace", trace)])?;
     let spans = depth_first(lines.iter().filter_map(Span::from_line).collect());
     if args.output == Format::Json {
         return output::json(&spans.iter().map(|(_, span)| span).collect::<Vec<_>>());
     }
+
     if spans.is_empty() {
         let failure = Failure::failed(format!("no spans were recorded for trace {trace}"));
         return Err(failure.hint(match lines.len() {
@@ -61,6 +63,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             _ => "the request was not sampled; `dujiang logs --trace ID` shows its log lines",
         }));
     }
+
     output::bytes(render(&spans, Paint::stdout()).as_bytes())
 }
 
@@ -73,6 +76,7 @@ fn lines(context: &Context, filters: &[(&'static str, &str)]) -> Result<Vec<Line
         .iter()
         .fold(request, |request, (name, value)| request.query(name, value));
     let page: Page = context.call(request.json())?;
+
     Ok(page.lines)
 }
 
@@ -93,6 +97,7 @@ fn slowest(format: Format, context: &Context) -> Result<(), Failure> {
     if format == Format::Json {
         return output::json(&spans);
     }
+
     let mut table = Table::new(&["DURATION", "START", "DATA CENTER", "SPAN", "TRACE"]);
     for span in spans {
         table.row([
@@ -103,6 +108,7 @@ fn slowest(format: Format, context: &Context) -> Result<(), Failure> {
             span.trace.into(),
         ]);
     }
+
     table.print()
 }
 
@@ -117,6 +123,7 @@ fn depth_first(mut spans: Vec<Span>) -> Vec<(usize, Span)> {
         .partition(|span| !span.parent.as_ref().is_some_and(is_known));
     let mut stack: Vec<(usize, Span)> = roots.into_iter().rev().map(|span| (0, span)).collect();
     let mut ordered = Vec::with_capacity(spans.len());
+
     while let Some((depth, span)) = stack.pop() {
         let (children, others) = rest
             .into_iter()
@@ -129,6 +136,7 @@ fn depth_first(mut spans: Vec<Span>) -> Vec<(usize, Span)> {
         );
         ordered.push((depth, span));
     }
+
     ordered
 }
 
@@ -145,6 +153,7 @@ fn render(spans: &[(usize, Span)], paint: Paint) -> String {
         .map(|(_, span)| since(span.start) + span.duration_us)
         .max()
         .unwrap_or_default();
+
     let mut table = Table::new(&["OFFSET", "DURATION", "", "PROCESS", "SPAN"]);
     for (depth, span) in spans {
         let offset = since(span.start);
@@ -161,6 +170,7 @@ fn render(spans: &[(usize, Span)], paint: Paint) -> String {
             format!("{}{}{unit}", "  ".repeat(*depth), span.name).into(),
         ]);
     }
+
     table.render(paint)
 }
 
@@ -171,7 +181,8 @@ fn format_micros(micros: u64) -> String {
 /// Draws a span's bar in the waterfall.
 fn bar(offset: u64, duration: u64, total: u64) -> String {
     let column = |time: u64| usize::try_from(time * WIDTH / total.max(1)).unwrap_or_default();
-    let (from, to) = (column(offset), column(offset + duration));
+    let from = column(offset);
+    let to = column(offset + duration);
     format!("{}{}", " ".repeat(from), "━".repeat((to - from).max(1)))
 }
 
@@ -208,6 +219,7 @@ mod tests {
             .iter()
             .map(|(depth, span)| (*depth, span.name.as_str()))
             .collect();
+
         assert_eq!(
             names,
             [
@@ -218,6 +230,7 @@ mod tests {
                 (2, "message")
             ]
         );
+
         let text = render(&ordered, Paint::none());
         assert!(text.contains("0.60 ms  0.30 ms      ━ "), "{text}");
         assert!(text.contains("chengdu-1/shop      commit"), "{text}");

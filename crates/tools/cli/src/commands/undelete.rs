@@ -1,8 +1,8 @@
 //! `dujiang undelete`: cancels a deletion within its retention period.
 
 use dujiang_api::operation::OperationSpec;
-use dujiang_install::Failure;
 use dujiang_iaas::requests::Undelete;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::operations::{self, StartOptions};

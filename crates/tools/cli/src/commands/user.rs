@@ -133,6 +133,7 @@ async fn execute(command: &Command, client: &Client) -> Result<(), Failure> {
                     "change roles with `dujiang user roles`, or the password with `dujiang user reset`",
                 ));
             }
+
             let roles = roles.iter().cloned().collect();
             let request = UserRequest {
                 display: display.clone(),
@@ -146,6 +147,7 @@ async fn execute(command: &Command, client: &Client) -> Result<(), Failure> {
                 .precondition(Some(Precondition::Absent))
                 .json()
                 .await?;
+
             print(&created, target.output.output)
         }
         Command::Roles(Roles { target, roles }) => {
@@ -197,6 +199,7 @@ async fn change(
         disabled,
         service,
     };
+
     change(&mut request);
     let precondition = Precondition::Revision(revision.0);
     print(
@@ -218,6 +221,7 @@ fn print(outcome: &ChangeResponse, format: Format) -> Result<(), Failure> {
     if format == Format::Json {
         return output::json(user);
     }
+
     let state = match user {
         User { disabled: true, .. } => "is disabled",
         User { service: true, .. } => {
@@ -230,6 +234,7 @@ fn print(outcome: &ChangeResponse, format: Format) -> Result<(), Failure> {
         user.name,
         join(&user.roles)
     ))?;
+
     match &user.one_time_password {
         Some(password) => output::line(format_args!(
             "one-time password, shown only now: {password}"
@@ -266,5 +271,6 @@ fn table(users: &[User]) -> Table {
             state,
         ]);
     }
+
     table
 }

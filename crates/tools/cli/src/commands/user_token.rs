@@ -95,6 +95,7 @@ pub(super) async fn execute(args: &Args, client: &Client) -> Result<(), Failure>
             if *output == Format::Json {
                 return output::json(&created);
             }
+
             // Only the token goes to standard output, so that it can be piped.
             eprintln!(
                 "{} is valid until {:.0} and is shown only once",
@@ -131,6 +132,7 @@ fn table(list: &AccessTokenList) -> Table {
         "LAST USED",
         "EXPIRES",
     ]);
+
     for token in &list.items {
         let used = token.used_at > token.created_at;
         table.row([
@@ -147,5 +149,6 @@ fn table(list: &AccessTokenList) -> Table {
             format!("{:.0}", token.expires_at).into(),
         ]);
     }
+
     table
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use dujiang_install::Failure;
 use dujiang_drill::environment::Environment;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::output::{self, Format};
@@ -31,14 +31,17 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (client, spinner) = (context.client()?, Progress::new());
+    let client = context.client()?;
+    let spinner = Progress::new();
     spinner.update("running the checker");
+
     let findings = context.block_on(async {
         let environment =
             Environment::fetch(&client, context.data(), Some(&args.application)).await?;
         dujiang_drill::check(&environment, args.journal.clone(), BTreeSet::new()).await
     });
     spinner.clear();
+
     let findings = findings?;
     if args.output == Format::Json {
         output::json(&findings)?;
@@ -46,12 +49,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         for measurement in &findings.measurements {
             output::line(format_args!("{}: {}", measurement.name, measurement.value))?;
         }
+
         if args.journal.is_some() {
             output::line(format_args!(
                 "acknowledged writes found: {}",
                 findings.writes.acknowledged
             ))?;
         }
+
         findings
             .notes
             .iter()
@@ -59,6 +64,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             .try_for_each(output::line)?;
         output::line(format_args!("violations: {}", findings.violation_count))?;
     }
+
     if findings.violation_count == 0 {
         Ok(())
     } else {

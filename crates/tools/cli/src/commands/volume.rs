@@ -1,7 +1,7 @@
 //! `dujiang volume`: creates, attaches, detaches and grows volumes.
 
-use dujiang_install::Failure;
 use dujiang_iaas::kinds::{Attachment, VolumeSpec};
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::provision::{WriteOptions, announce_cost};

@@ -69,6 +69,7 @@ impl Goal {
                 let condition = conditions
                     .find(|condition| text(&condition["type"]).eq_ignore_ascii_case(kind));
                 let actual = condition.map(|condition| &condition["status"]);
+
                 (
                     kind,
                     actual,
@@ -103,7 +104,9 @@ pub fn run(
     }: &Args,
     context: &Context,
 ) -> Result<(), Failure> {
-    let (client, progress, started) = (context.client()?, Progress::new(), Instant::now());
+    let client = context.client()?;
+    let progress = Progress::new();
+    let started = Instant::now();
     context.block_on(async {
         let kind = selection.kind(&client).await?;
         loop {
@@ -122,12 +125,14 @@ pub fn run(
                 progress.clear();
                 return output::line("condition met");
             }
+
             if started.elapsed() >= *timeout {
                 return Err(Failure::failed(format!(
                     "timed out after {} s: {unmet}",
                     timeout.as_secs()
                 )));
             }
+
             progress.update(unmet);
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -48,6 +48,7 @@ async fn handle(method: Method, uri: Uri) -> (StatusCode, Json<Value>) {
             (StatusCode::INTERNAL_SERVER_ERROR, json!({}))
         }
     };
+
     log(&format!("{method} {uri} {}", status.as_u16()));
     (status, Json(document))
 }

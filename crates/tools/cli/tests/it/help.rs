@@ -50,6 +50,7 @@ fn examples_parse() {
             .get_after_help()
             .map(ToString::to_string)
             .unwrap_or_default();
+
         // Strip trailing remarks (after several spaces), pipes and redirections.
         let invocation = examples(&after_help).filter(|example| example.starts_with("dujiang "));
         for example in invocation.filter(|example| !example.ends_with('\\')) {
@@ -76,6 +77,7 @@ fn groups_commands_and_hides_internal_ones() {
     ] {
         assert!(help.contains(expected), "{help}");
     }
+
     assert!(
         !help.contains("\n  agent ") && help.lines().all(|line| line.len() <= 100),
         "{help}"
@@ -98,6 +100,7 @@ fn cli_reference_is_current() {
         if let Some(about) = command.get_long_about().cloned() {
             command = command.about(about);
         }
+
         let help = command.disable_help_flag(true).render_help().to_string();
         let help: Vec<&str> = help.lines().map(str::trim_end).collect();
         let heading = "#".repeat(name.split(' ').count().max(2));
@@ -106,6 +109,7 @@ fn cli_reference_is_current() {
             help.join("\n")
         ));
     });
+
     let file = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../../docs/reference/cli.md"
@@ -113,6 +117,7 @@ fn cli_reference_is_current() {
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(file, sections.join("\n")).unwrap();
     }
+
     let is_current = std::fs::read_to_string(file).is_ok_and(|text| text == sections.join("\n"));
     assert!(
         is_current,

@@ -48,6 +48,7 @@ impl TestServer {
             .args(["join", "--no-start", "--control", &self.control])
             .arg(token);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
+
         command
     }
 }

@@ -38,6 +38,7 @@ fn dujiang(data: &Path, path: Option<&Path>, args: &[&str]) -> (Option<i32>, Str
     if let Some(path) = path {
         command.env("PATH", path);
     }
+
     let output = command.output().unwrap();
     (
         output.status.code(),
@@ -59,6 +60,7 @@ fn down_reports_stopped_and_removed() {
         (Some(0), nothing.clone()),
         "there is no platform"
     );
+
     DataDir::prepare(&data).unwrap();
     let (code, text) = dujiang(&data, None, &["down", "-o", "json"]);
     assert_eq!(
@@ -66,6 +68,7 @@ fn down_reports_stopped_and_removed() {
         (Some(0), nothing),
         "the platform exists and is stopped"
     );
+
     let (code, text) = dujiang(&data, None, &["down", "--purge", "--yes", "-o", "json"]);
     assert_eq!(
         (code, value(&text)),
@@ -83,6 +86,7 @@ fn manifest_check_lists_resources_or_errors() {
     let bank = dir.path().join("dujiang-bank");
     fs::write(&bank, "#!/bin/sh\n").unwrap();
     fs::set_permissions(&bank, Permissions::from_mode(0o755)).unwrap();
+
     let file = dir.path().join("m.yaml");
     let check = |text: &str| {
         fs::write(&file, text).unwrap();
@@ -95,6 +99,7 @@ fn manifest_check_lists_resources_or_errors() {
         "applications": ["bank"], "units": ["unit-1", "unit-2", "unit-3"], "errors": [],
     });
     assert_eq!(check(EXAMPLE), (Some(0), valid));
+
     let line = 1 + EXAMPLE
         .lines()
         .position(|line| line.starts_with("    durability: synchronous"))
@@ -116,6 +121,7 @@ fn logs_print_json_lines() {
     fs::create_dir_all(data.join("dc/chengdu-1/log")).unwrap();
     fs::write(data.join("log/control.log"), "a \"b\"\nc\n").unwrap();
     fs::write(data.join("dc/chengdu-1/log/gateway.log"), "g\n").unwrap();
+
     let (code, text) = dujiang(&data, None, &["logs", "-o", "json"]);
     let lines: Vec<Value> = text.lines().map(value).collect();
     let expected = [
@@ -136,6 +142,7 @@ async fn read(stream: &mut (impl AsyncBufRead + Unpin)) -> String {
             "the head has an end"
         );
     }
+
     let length = head
         .lines()
         .find_map(|line| line.strip_prefix("content-length: "));
@@ -158,6 +165,7 @@ async fn serve(control: TcpListener, acceptor: Acceptor, responses: Vec<String>)
             .unwrap();
         stream.shutdown().await.unwrap();
     }
+
     requests
 }
 
@@ -170,6 +178,7 @@ fn json_response(status: &str, body: &Value) -> String {
         "application/problem+json"
     };
     let length = body.len();
+
     format!(
         "{status}\r\ncontent-type: {kind}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
     )
@@ -189,6 +198,7 @@ async fn run_scripted(args: &[&str], responses: Vec<String>) -> (Option<i32>, Ve
     let (dir, data) = scratch();
     let identity = dir.path().join("zhang.pem");
     ca.bundle("operator/zhang").write(&identity).unwrap();
+
     let args = [
         args,
         &["--control", &url, "--identity", identity.to_str().unwrap()],
@@ -198,6 +208,7 @@ async fn run_scripted(args: &[&str], responses: Vec<String>) -> (Option<i32>, Ve
     let requests = tokio::time::timeout(DEADLINE, server)
         .await
         .expect("every scripted response is requested");
+
     (code, requests.unwrap(), text)
 }
 
@@ -218,6 +229,7 @@ async fn new_kind_needs_only_discovery() {
     let (dir, _) = scratch();
     let file = dir.path().join("widget.json");
     fs::write(&file, widget.to_string()).unwrap();
+
     for (args, requests, expected) in [
         (
             &["get", "w", "m"][..],
@@ -247,6 +259,7 @@ async fn new_kind_needs_only_discovery() {
             "{args:?}: {text}"
         );
     }
+
     let deleted = "204 No Content\r\nconnection: close\r\n\r\n".to_owned();
     let (_, requests, text) = run_scripted(
         &["delete", "w", "m", "-o", "json"],
@@ -271,6 +284,7 @@ async fn query_encodes_expression() {
         request,
         "GET /api/v1/query?query=up%7Bdc%3D%22a%22%7D+%2B+1 HTTP/1.1"
     );
+
     let (request, _) = run_single(&args, json_response("200 OK", &json!({}))).await;
     assert!(
         request.starts_with("GET /api/v1/query_range?") && request.contains("&step=60 "),
@@ -298,6 +312,7 @@ async fn log_search_prints_oldest_first() {
         "-n",
         "5",
     ];
+
     let (request, text) = run_single(&args, page.clone()).await;
     assert_eq!(
         request,
@@ -308,6 +323,7 @@ async fn log_search_prints_oldest_first() {
         "chengdu-1/bank | 2026-12-18T10:00:01.000Z  WARN refused 1 status=422\n\
          chengdu-1/bank | 2026-12-18T10:00:02.000Z  WARN refused 2 status=422\n"
     );
+
     let (request, text) = run_single(
         &["logs", "--level", "warn", "--since", "10m", "-o", "json"],
         page,
@@ -359,6 +375,7 @@ async fn report_includes_cache_age() {
         "-o",
         "json",
     ];
+
     let (request, text) = run_single(&args, json_response("200 OK\r\nage: 90", &report)).await;
     assert_eq!(
         request,

@@ -28,6 +28,7 @@ impl TestServer {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         let mut child = command.spawn().unwrap();
         // The command may exit without reading its input.
         drop(
@@ -38,6 +39,7 @@ impl TestServer {
                 .write_all(input.as_bytes())
                 .await,
         );
+
         tokio::time::timeout(DEADLINE, child.wait_with_output())
             .await
             .unwrap()
@@ -65,6 +67,7 @@ impl TestServer {
             .next()
             .unwrap()
             .to_owned();
+
         let csrf = response.json::<Session>().await.unwrap().csrf;
         let change = http
             .post(format!("{session}/password"))
@@ -212,10 +215,8 @@ async fn login_verifies_console_certificate() {
         std::fs::write(&file, authority.ca().certificate()).unwrap();
         file.display().to_string()
     };
-    let (right, wrong) = (
-        authority("bank.pem", &ca),
-        authority("other.pem", &TestCa::new("bank")),
-    );
+    let right = authority("bank.pem", &ca);
+    let wrong = authority("other.pem", &TestCa::new("bank"));
     let created = server
         .as_operator(&["user", "create", "li", "--role", "auditor", "-o", "json"])
         .await;
@@ -293,6 +294,7 @@ async fn service_account_logs_in_with_token() {
         ])
         .await;
     assert!(created.status.success(), "{}", printed(&created));
+
     let token = server
         .as_operator(&[
             "user", "token", "create", "deploy", "--ttl", "90d", "--for", "a test",
@@ -308,6 +310,7 @@ async fn service_account_logs_in_with_token() {
         printed(&done)
     );
     assert!(server.run(&["get", "units"], "").await.status.success());
+
     let listed = printed(
         &server
             .as_operator(&["user", "token", "list", "deploy"])

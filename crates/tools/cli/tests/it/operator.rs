@@ -27,6 +27,7 @@ fn issues_operator_certificate() {
         Some(1),
         "there is no CA yet"
     );
+
     CaDirectory::of(dir.path())
         .prepare(&PlatformId::new("demo").unwrap(), IssuancePolicy::default())
         .unwrap();
@@ -37,11 +38,13 @@ fn issues_operator_certificate() {
     );
     assert!(!out.exists());
     assert_eq!(create(dir.path(), "zhang", &out), Some(0));
+
     let bundle = Bundle::read(&out).unwrap();
     assert_eq!(
         bundle.name().unwrap().to_string(),
         "spiffe://demo/operator/zhang"
     );
+
     let validity = bundle
         .not_after()
         .unwrap()

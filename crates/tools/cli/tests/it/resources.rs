@@ -190,6 +190,7 @@ async fn status_fits_100_columns() {
     server
         .expect("wait unit unit-3 --for status.epoch=1", 0, "")
         .await;
+
     for command in ["status", "status -o wide"] {
         let text = server.expect(command, 0, "unitxxx").await;
         assert!(

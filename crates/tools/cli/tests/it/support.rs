@@ -72,7 +72,8 @@ impl TestServer {
                 .success()
         );
 
-        let (control, console) = (free_address().to_string(), free_address().to_string());
+        let control = free_address().to_string();
+        let console = free_address().to_string();
         let mut command = dujiang();
         command
             .args([
@@ -122,6 +123,7 @@ impl TestServer {
                 Instant::now() < deadline,
                 "the control server does not respond"
             );
+
             sleep(Duration::from_millis(50)).await;
         }
         server
@@ -143,6 +145,7 @@ impl TestServer {
             ".",
         ]);
         command.current_dir(self.dir.path());
+
         command
     }
 
@@ -162,6 +165,7 @@ impl TestServer {
             "{line}: {}\n{text}",
             output.status
         );
+
         text
     }
 

@@ -23,6 +23,7 @@ fn crafted(members: Members) -> Fixture {
         header.set_cksum();
         builder.append(&header, std::io::empty()).unwrap();
     }
+
     let fixture = Fixture::new(":");
     std::fs::write(fixture.path("source"), builder.into_inner().unwrap()).unwrap();
     fixture

@@ -84,6 +84,7 @@ fn converts_disks_for_virtual_machines() {
             [Some(os), Some(Warning)],
             "{script}"
         );
+
         fixture.shell(&format!(
             "qemu-img compare -f raw -F qcow2 fs {}",
             prepared.file.display()

@@ -57,6 +57,7 @@ impl Fixture {
             .arg("-ec")
             .arg(format!("PATH=$PATH:/usr/sbin:/sbin{FUNCTIONS}{script}"))
             .current_dir(&self.0);
+
         let output = command.output().unwrap();
         assert!(
             output.status.success(),
@@ -82,6 +83,7 @@ impl Fixture {
             fs::read_dir(self.path("work")).unwrap().count(),
             before + usize::from(result.is_ok())
         );
+
         result
     }
 
@@ -101,12 +103,14 @@ impl Fixture {
             (format, Some("Example Linux 1")),
             "{case}"
         );
+
         let members = members(&prepared);
         let links = ["./usr/bin/su", "./usr/bin/sudo"].map(|name| members[name].0.entry_type());
         assert!(
             links.contains(&EntryType::Link) && links.contains(&EntryType::Regular),
             "{case}"
         );
+
         self.shell(&format!(
             "mkdir out; tar -C out -xpf {}; diff -r --no-dereference -x fifo -x lost+found root out >&2
             test -u out/usr/bin/su; test -p out/fifo",
@@ -130,10 +134,12 @@ pub(crate) fn members(prepared: &Prepared) -> BTreeMap<String, (Header, Vec<u8>)
             "{name}"
         );
         assert_eq!(entry.header().as_gnu().unwrap().username_bytes(), b"");
+
         let mut data = Vec::new();
         entry.read_to_end(&mut data).unwrap();
         members.insert(name, (entry.header().clone(), data));
     }
+
     members
 }
 

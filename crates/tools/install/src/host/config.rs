@@ -49,6 +49,7 @@ impl HostConfig {
     ) -> Self {
         let mut nearest_first = Vec::from_iter(&members);
         nearest_first.sort_by_key(|(dc, _)| **dc != spec.dc);
+
         let url = |(_, address): (_, &IpAddr)| {
             format!(
                 "https://{}",
@@ -56,6 +57,7 @@ impl HostConfig {
             )
         };
         let control = nearest_first.into_iter().map(url).collect();
+
         Self {
             platform,
             name,
@@ -102,12 +104,14 @@ impl HostConfig {
                 self.name
             ))
         })?;
+
         if self.spec.control && !Path::new(ETCD).exists() {
             return Err(
                 Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
                     .hint("install it with `apt-get install etcd-server etcd-client`"),
             );
         }
+
         Ok(())
     }
 }
@@ -140,6 +144,7 @@ impl Service {
         if self == Self::External {
             return Ok(());
         }
+
         let hint =
             "install the dujiang package, or pass --no-start and run `dujiang agent` yourself";
         let output = Command::new("systemctl")
@@ -151,6 +156,7 @@ impl Service {
         let failed = || {
             Failure::failed(format!("cannot start dujiang.service: {}", reason.trim())).hint(hint)
         };
+
         output.status.success().then_some(()).ok_or_else(failed)
     }
 }
@@ -171,10 +177,12 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
             failure
         }
     })?;
+
     let config = HostConfig::find(&data)?.ok_or_else(not_installed)?;
     let _lock = data
         .lock()?
         .map_err(|pid| Failure::failed(format!("the agent is already running (process {pid})")))?;
+
     // A control host needs no other server to renew its certificates, so the platform starts after any outage.
     let issuer = config
         .spec
@@ -184,18 +192,22 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
     if let Some(issuer) = &issuer {
         issuer.renew_host(&data, &config.name, &config.spec)?;
     }
+
     let options = Options::new(
         config.spec.dc.clone(),
         config.control.clone(),
         data.path().to_owned(),
         config.identity(&data)?,
     );
-    let mut options =
-        options.map_err(|e| Failure::because("cannot locate the current executable", &e))?;
+    let mut options = options
+        .map_err(|error| Failure::because("cannot locate the current executable", &error))?;
+
     if config.spec.control {
-        (options.members, options.initial_members) = (config.members, config.initial_members);
+        options.members = config.members;
+        options.initial_members = config.initial_members;
         options.console_certificate = config.console_certificate;
     }
+
     let state = RunState {
         version: VERSION.to_owned(),
         program: options.program.clone(),
@@ -204,6 +216,7 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
         platform: config.platform.to_string(),
     };
     data.write(RUN_STATE_FILE, &state)?;
+
     let renew_operator = async {
         loop {
             if let Some(Err(error)) = issuer.as_ref().map(Issuer::renew_operator) {
@@ -212,8 +225,9 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
             tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
     };
+
     tokio::select! {
-        result = dujiang_agent::run(options, shutdown) => result.map_err(|e| Failure::because("the agent failed", &e)),
+        result = dujiang_agent::run(options, shutdown) => result.map_err(|error| Failure::because("the agent failed", &error)),
         never = renew_operator => never,
     }
 }
@@ -234,5 +248,6 @@ pub fn control_files(data: &Path) -> Result<BTreeMap<String, Secret>, Failure> {
             Secret(text),
         ))
     };
+
     paths.filter(|path| path.is_file()).map(read).collect()
 }

@@ -78,7 +78,7 @@ pub async fn init(
     let elected = readiness::wait(
         &client,
         readiness::SERVING_TIMEOUT,
-        |it| reporter.progress(it),
+        |message| reporter.progress(message),
         readiness::leader,
     );
     elected.await.map_err(|reason| {

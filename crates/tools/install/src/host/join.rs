@@ -44,7 +44,7 @@ pub async fn join(
     let is_valid = |config: &&HostConfig| {
         config
             .identity(&data)
-            .is_ok_and(|it| it.not_after() > SystemTime::now())
+            .is_ok_and(|identity| identity.not_after() > SystemTime::now())
     };
     let mut config = if let Some(config) = old.as_ref().filter(is_valid) {
         config.clone()
@@ -82,7 +82,7 @@ pub async fn join(
     let reported = readiness::wait(
         &client,
         readiness::SERVING_TIMEOUT,
-        |it| reporter.progress(it),
+        |message| reporter.progress(message),
         |status| {
             let is_reporting = status
                 .hosts
@@ -115,16 +115,19 @@ async fn redeem(
     files::write_durably(&ca, token.ca_certificate().as_bytes(), files::MODE_PUBLIC)
         .map_err(Failure::file("write", &ca))?;
     write_control_files(data, &reply.files)?;
+
     let mut config = HostConfig::new(
         token.name().platform().clone(),
         name,
         reply.host,
         reply.members,
     );
+
     // A single control server runs on no host.
     if config.control.is_empty() {
         config.control = control.to_vec();
     }
+
     Ok(config)
 }
 
@@ -138,6 +141,7 @@ fn write_control_files(data: &DataDir, contents: &BTreeMap<String, Secret>) -> R
                 "the server sent a file outside the data directory: {name}"
             )));
         }
+
         let path = data.join(name);
         std::fs::create_dir_all(files::parent(&path))
             .and_then(|()| files::write_durably(&path, text.as_bytes(), files::MODE_SECRET))

@@ -72,12 +72,14 @@ impl Cluster {
                     .trim_start_matches("https://")
                     .parse::<SocketAddr>()
                     .ok()
-                    .map(|it| it.ip());
+                    .map(|address| address.ip());
+
                 if member.name.as_ref() == Some(&self.dc) || address == Some(self.address) {
                     self.member(&["remove", &format!("{:x}", member.id)])
                         .await?;
                     continue;
                 }
+
                 let joining = || {
                     Failure::failed(format!(
                         "the member at {url} is joining; finish that join first"
@@ -85,6 +87,7 @@ impl Cluster {
                 };
                 members.extend([member.name.zip(address).ok_or_else(joining)?]);
             }
+
             self.member(&[
                 "add",
                 self.dc.as_str(),
@@ -93,6 +96,7 @@ impl Cluster {
                 &peer_url(self.address),
             ])
             .await?;
+
             Ok(members)
         })
         .await

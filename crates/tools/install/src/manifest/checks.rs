@@ -51,6 +51,7 @@ impl Checker {
         let Some(first) = self.paths.get(&key) else {
             return self.paths.insert(key, path.to_owned()).is_none();
         };
+
         self.add(
             format!("{path}.name"),
             format!("{key} is already defined at {first}; choose another name"),
@@ -101,6 +102,7 @@ impl Checker {
         {
             self.add(format!("auth.oidc.{}", error.field), error.message);
         }
+
         for (name, _) in manifest
             .applications
             .iter()
@@ -113,9 +115,11 @@ impl Checker {
                 message,
             );
         }
+
         if checks != Checks::Portable {
             self.check_host_files(manifest, checks);
         }
+
         self.errors
     }
 
@@ -135,6 +139,7 @@ impl Checker {
                 format!("etcd needs {MEMBERS_MIN} members and would have {count}; {remedy}"),
             );
         }
+
         if let Some(ip) = file.control.listen.as_ref().map(SocketAddr::ip) {
             if !ip.is_loopback() && !file.allow_non_loopback {
                 self.add(
@@ -148,6 +153,7 @@ impl Checker {
                 );
             }
         }
+
         let console_ip = file.console.listen.as_ref().map(SocketAddr::ip);
         if let Some(ip) = console_ip.filter(|ip| file.console.tls.is_none() && !ip.is_loopback()) {
             let remedy = "set `console.tls`, so that passwords are encrypted";
@@ -156,6 +162,7 @@ impl Checker {
                 format!("{ip} is not a loopback address; {remedy}"),
             );
         }
+
         let listeners = manifest.listeners();
         for (field, address) in [
             ("control.listen", file.control.listen),
@@ -186,6 +193,7 @@ impl Checker {
                 )
             })
             .collect();
+
         if let Some(witness) = &file.witness {
             networks.push(("witness.network".to_owned(), witness.network));
             if file.regions.len() != 2 {
@@ -197,6 +205,7 @@ impl Checker {
                     ),
                 );
             }
+
             for (dc, spec) in &manifest.data_centers {
                 if *dc == witness.name {
                     self.add(
@@ -212,6 +221,7 @@ impl Checker {
                 }
             }
         }
+
         for (field, network) in networks {
             if !network.is_loopback() && !file.allow_non_loopback {
                 self.add(
@@ -233,12 +243,14 @@ impl Checker {
         if manifest.witness.is_some() {
             self.add("witness", "is supported only without `hosts`; remove it");
         }
+
         if hosts.clone().filter(|host| host.control).count() < MEMBERS_MIN {
             self.add(
                 "hosts",
                 format!("set `control: true` on {MEMBERS_MIN} hosts in different data centers"),
             );
         }
+
         for dc in manifest
             .data_centers
             .keys()
@@ -259,6 +271,7 @@ impl Checker {
         {
             return; // Any gap would only be a consequence of an error that is already reported.
         }
+
         let mut ranges_by_app = BTreeMap::<_, Vec<_>>::new();
         for unit in manifest.units.values() {
             let ranges = unit
@@ -270,6 +283,7 @@ impl Checker {
                 .or_default()
                 .extend(ranges);
         }
+
         for (app, mut ranges) in ranges_by_app {
             ranges.sort_unstable();
             let mut next = 0;
@@ -299,6 +313,7 @@ impl Checker {
                 message,
             );
         }
+
         for (dc, spec) in &manifest.data_centers {
             for error in spec
                 .gateway
@@ -312,6 +327,7 @@ impl Checker {
                 );
             }
         }
+
         // Control servers deny every request while their policies are invalid.
         self.check_file(
             "access.policies",
@@ -327,6 +343,7 @@ impl Checker {
                     file.display()
                 ));
             }
+
             Ok(())
         });
     }

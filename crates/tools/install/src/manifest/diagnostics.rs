@@ -47,6 +47,7 @@ impl InvalidManifest {
         let mut errors: Vec<_> = errors.into_iter().map(locate).collect();
         errors.sort();
         errors.dedup();
+
         Self {
             file: file.to_owned(),
             source: source.to_owned(),
@@ -99,6 +100,7 @@ impl From<InvalidManifest> for Failure {
                 Renderer::plain().render(&[Level::ERROR.primary_title(title).element(snippet)]),
             );
         }
+
         Self::usage(sections.join("\n\n"))
     }
 }

@@ -42,6 +42,7 @@ impl Manifest {
             Ok(_) => format!("the file is larger than {BYTES_MAX} bytes"),
             Err(error) => format!("cannot read the file: {error}"),
         };
+
         Err(InvalidManifest::at(file, "", 0, message))
     }
 
@@ -57,6 +58,7 @@ impl Manifest {
                 let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
                 InvalidManifest::at(file, source, offset, format!("invalid YAML: {message}"))
             })?;
+
         load(&root, source, checks).map_err(|errors| InvalidManifest::new(file, source, errors))
     }
 }
@@ -150,10 +152,9 @@ impl Loader {
                 format!("regions/{}", region.name),
                 &format!("regions[{index}]"),
             );
-            let (path, mut entries) = (
-                format!("regions[{index}].data_centers"),
-                region.data_centers.clone(),
-            );
+
+            let path = format!("regions[{index}].data_centers");
+            let mut entries = region.data_centers.clone();
             for (index, entry) in entries.iter_mut().enumerate() {
                 if entry
                     .insert("region".to_owned(), json!(region.name))
@@ -164,9 +165,11 @@ impl Loader {
                         "is set by the enclosing region; remove it",
                     );
                 }
+
                 let Some(launcher) = entry.remove("launcher") else {
                     continue;
                 };
+
                 let launcher = self.decode(
                     &format!("{path}[{index}].launcher"),
                     &stringify_numbers(launcher),
@@ -176,12 +179,14 @@ impl Loader {
                     .and_then(|name| name.as_str()?.parse().ok());
                 self.launchers.extend(name.zip(launcher));
             }
+
             specs.append(&mut self.list(
                 &path,
                 &entries,
                 &json!({"telemetry": file.telemetry, "timing": file.timing}),
             ));
         }
+
         self.launchers.extend(
             file.witness
                 .iter()
@@ -200,6 +205,7 @@ impl Loader {
         if entries.is_empty() {
             self.checker.add(path, "must not be empty");
         }
+
         let registry = kinds::registry();
         let load = |(index, entry)| {
             let document = self.entry(
@@ -213,6 +219,7 @@ impl Loader {
                 document.typed::<K>().ok()?.spec,
             ))
         };
+
         let specs: BTreeMap<I, K> = entries.iter().enumerate().filter_map(load).collect();
         self.checker.has_skipped_entries |= specs.len() < entries.len();
         specs
@@ -231,8 +238,10 @@ impl Loader {
                 .is_some_and(|kind| kind == BackupRepositorySpec::KIND)
                 == repositories
         };
+
         let load = |(index, entry): (usize, &Entry)| {
-            let (path, mut entry) = (format!("resources[{index}]"), entry.clone());
+            let path = format!("resources[{index}]");
+            let mut entry = entry.clone();
             let word = entry.remove("kind").unwrap_or_default();
             let Some(kind) = allowed.clone().find(|kind| word == kind.info.kind) else {
                 let names = join(allowed.clone().map(|kind| &kind.info.kind));
@@ -240,8 +249,10 @@ impl Loader {
                     .add(format!("{path}.kind"), format!("must be one of {names}"));
                 return None;
             };
+
             self.entry(kind, &path, &entry, &Value::Null)
         };
+
         entries
             .iter()
             .enumerate()
@@ -271,6 +282,7 @@ impl Loader {
                 },
             );
         }
+
         let name: String = self.decode(
             &format!("{path}.name"),
             &spec.remove("name").unwrap_or_default(),
@@ -281,6 +293,7 @@ impl Loader {
         if !self.checker.define(kind.key(&name), path) {
             return None;
         }
+
         // Translates a path in the API document into a path in the manifest.
         let relocate = |FieldError { field, message }| {
             let field = field.split_once('.').map_or("", |(_, field)| field);
@@ -291,11 +304,13 @@ impl Loader {
             } else {
                 format!("{path}.{field}")
             };
+
             FieldError {
                 field: field.trim_end_matches('.').to_owned(),
                 message,
             }
         };
+
         let metadata = json!({"name": name});
         let document = json!({"apiVersion": API_VERSION, "kind": kind.info.kind, "metadata": metadata, "spec": spec});
         let errors = kinds::registry()
@@ -304,14 +319,16 @@ impl Loader {
         self.checker
             .errors
             .extend(errors.into_iter().flatten().map(relocate));
+
         let admitted = self
             .admitted
             .document(&kind.info.kind, &name)
-            .filter(|it| !it.spec.is_null())?
+            .filter(|document| !document.spec.is_null())?
             .clone();
         self.checker
             .check_discarded(path, &document["spec"], &admitted.spec);
         self.documents.push(document);
+
         Some(admitted)
     }
 

@@ -95,6 +95,7 @@ impl Manifest {
         if !self.declared_hosts.is_empty() {
             return self.declared_hosts.clone();
         }
+
         let members = self.all_member_names();
         let is_member = |dc| self.control == ControlPlane::Replicated && members.contains(dc);
         self.data_centers
@@ -119,6 +120,7 @@ impl Manifest {
         if let ControlPlane::Single(address) = self.control {
             return vec![format!("https://{address}")];
         }
+
         let mut dcs: Vec<_> = self.control_hosts().collect();
         dcs.sort_by_key(|host| Some(&host.dc) != preferred);
         dcs.into_iter()
@@ -139,6 +141,7 @@ impl Manifest {
         let Some(port) = addresses.first().map(SocketAddr::port) else {
             return Vec::new();
         };
+
         let port = if port == 443 {
             String::new()
         } else {
@@ -148,6 +151,7 @@ impl Manifest {
             .console_tls
             .as_ref()
             .and_then(|file| read_certificate(file).ok());
+
         let hosts = certificate
             .iter()
             .flat_map(ServerCertificate::hosts)
@@ -156,6 +160,7 @@ impl Manifest {
         if !urls.is_empty() {
             return urls;
         }
+
         let scheme = if tls { "https" } else { "http" };
         addresses
             .iter()
@@ -168,10 +173,11 @@ impl Manifest {
         let witness = self
             .witness
             .iter()
-            .map(|it| simulated_host(&it.name, it.network, true));
-        let witness = witness.filter(|it| {
-            self.control == ControlPlane::Replicated && self.member_names.contains(&it.dc)
+            .map(|witness| simulated_host(&witness.name, witness.network, true));
+        let witness = witness.filter(|witness| {
+            self.control == ControlPlane::Replicated && self.member_names.contains(&witness.dc)
         });
+
         self.control_hosts()
             .chain(witness)
             .map(|host| (host.dc, host.address))
@@ -183,10 +189,12 @@ impl Manifest {
         let Some(witness) = &self.witness else {
             return self.data_centers.keys().cloned().collect();
         };
+
         let mut regions = BTreeMap::new();
         for (dc, spec) in &self.data_centers {
             regions.entry(&spec.region).or_insert(dc);
         }
+
         regions
             .into_values()
             .chain([&witness.name])
@@ -211,6 +219,7 @@ impl Manifest {
                     .map(|address| (address, "the console".to_owned())),
             );
         }
+
         let mut add = |dc: &DcId, purpose: &str, addresses: &[SocketAddr]| {
             if !self.launchers.contains_key(dc) {
                 listeners.extend(
@@ -220,6 +229,7 @@ impl Manifest {
                 );
             }
         };
+
         for (dc, host) in self.members() {
             let ports = [HostSpec::PORT_ETCD, HostSpec::PORT_ETCD_PEER];
             add(
@@ -227,6 +237,7 @@ impl Manifest {
                 "etcd member",
                 &ports.map(|port| SocketAddr::new(host, port)),
             );
+
             if self.data_centers.contains_key(&dc) {
                 add(
                     &dc,
@@ -240,6 +251,7 @@ impl Manifest {
                 );
             }
         }
+
         for spec in self.hosts().values() {
             let dc = &spec.dc;
             let clients = self
@@ -255,6 +267,7 @@ impl Manifest {
             );
             add(dc, "telemetry collector", &[spec.telemetry_address()]);
             add(dc, "Prometheus or Alertmanager", &spec.engine_addresses());
+
             for (name, unit) in self
                 .units
                 .iter()
@@ -266,6 +279,7 @@ impl Manifest {
                     unit.port.map(|port| spec.socket(port)).as_slice(),
                 );
             }
+
             for (name, app) in self
                 .applications
                 .iter()
@@ -282,6 +296,7 @@ impl Manifest {
                 }
             }
         }
+
         listeners
     }
 }

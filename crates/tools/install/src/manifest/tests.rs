@@ -43,7 +43,7 @@ pub(crate) fn parse(source: &str) -> Manifest {
 fn errors(source: &str) -> Vec<Diagnostic> {
     Manifest::parse(Path::new("m.yaml"), source, Checks::Strict)
         .err()
-        .map(|e| e.errors)
+        .map(|error| error.errors)
         .unwrap_or_default()
 }
 
@@ -72,6 +72,7 @@ fn parses_example() {
         ControlPlane::Single("127.0.1.1:7000".parse().unwrap())
     );
     assert_eq!(manifest.control_urls(None), ["https://127.0.1.1:7000"]);
+
     let guiyang = &manifest.data_centers[&dc("guiyang-1")];
     assert_eq!(
         (
@@ -82,6 +83,7 @@ fn parses_example() {
         ),
         ("guiyang", "127.0.21.1:8080")
     );
+
     let homes: Vec<_> = manifest
         .units
         .values()
@@ -91,6 +93,7 @@ fn parses_example() {
         homes,
         [("chengdu-1", 3), ("chengdu-2", 3), ("guiyang-1", 3)]
     );
+
     parse(&with(
         "instances: 1",
         "instances: 1\n    env: { WORKERS: 4 }",
@@ -178,6 +181,7 @@ fn reports_field_position_and_remedy() {
             let key = field.rsplit('.').next().unwrap();
             text.starts_with(if key.ends_with(']') { &to[1..] } else { key })
         };
+
         if errors.len() != count
             || !is_error(&errors[0], field, message)
             || !is_at_field(&errors[0])
@@ -185,6 +189,7 @@ fn reports_field_position_and_remedy() {
             mismatches.push(format!("{to:?}: {errors:?}"));
         }
     }
+
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
@@ -200,6 +205,7 @@ fn reports_all_errors_with_snippets() {
             .position(|line| line.trim_start().starts_with(text))
             .unwrap()
     };
+
     let lines = [
         "network: 10.",
         "command: no-such",
@@ -216,6 +222,7 @@ fn reports_all_errors_with_snippets() {
             .collect::<Vec<_>>(),
         lines
     );
+
     let text = Failure::from(invalid).to_string();
     for expected in [
         "4 errors in m.yaml",
@@ -249,6 +256,7 @@ fn rejects_other_files_with_one_error() {
                 .starts_with("1 error in m.yaml")
         );
     }
+
     let missing =
         Failure::from(Manifest::read(Path::new("nowhere.yaml"), Checks::Host).unwrap_err());
     assert!(
@@ -270,6 +278,7 @@ fn secures_client_traffic_by_default() {
             "https://127.0.21.1:8080"
         ]
     );
+
     let production = in_production(&example());
     assert_error(
         &plus("production: true"),
@@ -286,6 +295,7 @@ fn secures_client_traffic_by_default() {
         "applications[0].auth.ca_file",
         "is required",
     );
+
     let field = "regions[0].data_centers[0].gateway.certificates";
     assert_error(
         &gateway("certificates: [/dev/null]"),
@@ -303,12 +313,14 @@ fn secures_client_traffic_by_default() {
 fn etcd_needs_three_members() {
     let manifest = parse(&with(LISTEN, "store: etcd"));
     assert_eq!(manifest.control, ControlPlane::Replicated);
+
     let urls = [
         "https://127.0.21.1:7000",
         "https://127.0.11.1:7000",
         "https://127.0.12.1:7000",
     ];
     assert_eq!(manifest.control_urls(Some(&dc("guiyang-1"))), urls);
+
     let one = "{platform: p, control: {store: etcd}, applications: [], units: [], regions: [{name: r, data_centers: [{name: a}]}]}";
     assert_error(one, "control.store", "needs 3 members and would have 1");
     assert_error(one, "units", "must not be empty");
@@ -401,6 +413,7 @@ fn validates_custom_policies() {
     let file = dir.path().join("access.cedar");
     let source = plus(&format!("access: {{ policies: {} }}", file.display()));
     assert_error(&source, "access.policies", "access.cedar: No such file");
+
     for (policies, message) in [
         ("", "empty"),
         (
@@ -412,14 +425,17 @@ fn validates_custom_policies() {
         std::fs::write(&file, policies).unwrap();
         assert_error(&source, "access.policies", message);
     }
+
     let valid = r#"forbid (principal, action, resource) when { resource has zone && resource.zone == "core" };"#;
     std::fs::write(&file, valid).unwrap();
     assert_eq!(parse(&source).access.policies, Some(file));
+
     let access = parse(&example()).access;
     assert_eq!(
         (access.policies, access.production, access.approve_moves),
         (None, false, false)
     );
+
     let access = parse(&in_production(&plus("approve_moves: true"))).access;
     assert!(access.production && access.approve_moves);
     assert_error(
@@ -456,10 +472,8 @@ fn console_needs_loopback_or_certificate() {
     ));
     assert_error(&source, "console.tls", "No such file");
     let ca = TestCa::new("bank");
-    let (valid, other) = (
-        ca.bundle("control").to_pem(),
-        TestCa::new("bank").bundle("control").to_pem(),
-    );
+    let valid = ca.bundle("control").to_pem();
+    let other = TestCa::new("bank").bundle("control").to_pem();
     let key_at = |pem: &str| pem.find("-----BEGIN PRIVATE KEY").unwrap();
     let expired = ca
         .ca()
@@ -506,6 +520,7 @@ fn each_application_has_its_own_slots() {
     )
     .replace("  - { name: lists", "\n  - { name: lists");
     parse(&source);
+
     let errors = errors(&source.replace("[0-16383]", "[0-16000]"));
     assert!(
         errors.len() == 1 && is_error(&errors[0], "units", "slots 16001-16383 of lists"),
@@ -544,6 +559,7 @@ fn witness_joins_one_member_per_region() {
         .len(),
         1
     );
+
     for (from, to, field, message) in [
         (
             "name: vote",
@@ -590,6 +606,7 @@ fn production_defaults_to_strict_failover() {
             .collect::<Vec<_>>()
     };
     assert_eq!(policies(&example()), [Automatic; 3]);
+
     let overridden = with("port: 5402", "port: 5402\n    failover: automatic");
     assert_eq!(
         policies(&in_production(&overridden)),

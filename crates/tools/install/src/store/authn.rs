@@ -37,5 +37,6 @@ async fn handshake(identity: &Identity, data: &DataDir) -> Result<SpiffeId, AnyE
         acceptor.accept(server)
     );
     connected?;
+
     Ok(accepted?.1.name)
 }

@@ -29,12 +29,14 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Reads all records of a stopped member. Works on a copy, so that the member's data stays unchanged.
 pub(super) async fn read_member(data: &DataDir, dc: &DcId) -> Result<Snapshot, Failure> {
-    let (member, scratch) = (data.etcd_dir(dc), data.join("run/recover"));
+    let member = data.etcd_dir(dc);
+    let scratch = data.join("run/recover");
     let copy = scratch.join("etcd");
     files::remove_dir(&scratch)
         .and_then(|()| files::create_private_dir(&scratch))
         .and_then(|()| files::copy_dir(&member, &copy))
         .map_err(Failure::file("copy", &member))?;
+
     let etcd = Box::pin(TemporaryEtcd::start(data, &copy, dc)).await?;
     let listing = etcd
         .store
@@ -43,6 +45,7 @@ pub(super) async fn read_member(data: &DataDir, dc: &DcId) -> Result<Snapshot, F
         .map_err(Failure::file("read", &member))?;
     etcd.stop().await?;
     files::remove_dir(&scratch).map_err(Failure::file("remove", &scratch))?;
+
     Snapshot::of(&listing).map_err(Failure::file("read", &member))
 }
 
@@ -58,7 +61,8 @@ pub(super) async fn create_cluster(
         .keys()
         .next()
         .ok_or_else(|| Failure::failed("the new cluster has no members"))?;
-    let (seed, snapshot) = (staging.join("seed.etcd"), staging.join("snapshot.db"));
+    let seed = staging.join("seed.etcd");
+    let snapshot = staging.join("snapshot.db");
     let mut etcd = Box::pin(TemporaryEtcd::start(data, &seed, first)).await?;
     etcd.store
         .fill(revision, entries)
@@ -105,6 +109,7 @@ pub(super) async fn create_cluster(
                 &cluster.join(","),
             ]);
             restore.args(["--initial-advertise-peer-urls", &peer_url(host)]);
+
             // A new cluster token keeps members of the replaced cluster from joining.
             restore.args(["--initial-cluster-token", &format!("dujiang-{revision}")])
         })
@@ -125,12 +130,14 @@ impl TemporaryEtcd {
     /// Starts etcd on `dir`. Existing data becomes a new cluster without the other members.
     async fn start(data: &DataDir, dir: &Path, name: &DcId) -> Result<Self, Failure> {
         let (files, identity) = identities(data, dir, name)
-            .map_err(|e| Failure::because("cannot load the store CA", &e))?;
+            .map_err(|error| Failure::because("cannot load the store CA", &error))?;
         let free_url = || {
-            let port = ports::reserve().map_err(|e| Failure::because("cannot reserve a port", &e));
+            let port =
+                ports::reserve().map_err(|error| Failure::because("cannot reserve a port", &error));
             port.map(|port| format!("https://127.0.0.1:{port}"))
         };
-        let (endpoint, peer) = (free_url()?, free_url()?);
+        let endpoint = free_url()?;
+        let peer = free_url()?;
         let mut command = Command::new(ETCD);
         command
             .args(["--name", name.as_str(), "--data-dir"])
@@ -160,8 +167,9 @@ impl TemporaryEtcd {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .kill_on_drop(true);
-        let mut child = command.spawn().map_err(|e| {
-            Failure::because(format!("cannot run {ETCD}"), &e)
+
+        let mut child = command.spawn().map_err(|error| {
+            Failure::because(format!("cannot run {ETCD}"), &error)
                 .hint("install it with `apt-get install etcd-server`")
         })?;
         let deadline = Instant::now() + START_TIMEOUT;
@@ -172,6 +180,7 @@ impl TemporaryEtcd {
                     dir.display()
                 )));
             }
+
             if let Ok(store) = EtcdStore::connect(&[endpoint.as_str()], &identity).await {
                 return Ok(Self {
                     child,
@@ -180,8 +189,10 @@ impl TemporaryEtcd {
                     store,
                 });
             }
+
             sleep(POLL_INTERVAL).await;
         }
+
         Err(Failure::failed(format!(
             "etcd timed out while opening {}",
             dir.display()
@@ -192,7 +203,7 @@ impl TemporaryEtcd {
         self.child
             .kill()
             .await
-            .map_err(|e| Failure::because("cannot stop the temporary etcd", &e))
+            .map_err(|error| Failure::because("cannot stop the temporary etcd", &error))
     }
 }
 
@@ -220,16 +231,18 @@ pub(crate) async fn etcdctl(
         .env("ETCDCTL_API", "3")
         .stdin(Stdio::null())
         .kill_on_drop(true);
+
     let output = timeout(SNAPSHOT_TIMEOUT, command.output()).await;
     let output = output
         .map_err(|_| Failure::failed("etcdctl timed out"))?
-        .map_err(|e| {
-            Failure::because(format!("cannot run {ETCDCTL}"), &e)
+        .map_err(|error| {
+            Failure::because(format!("cannot run {ETCDCTL}"), &error)
                 .hint("install it with `apt-get install etcd-client`")
         })?;
     if output.status.success() {
         return Ok(output.stdout);
     }
+
     Err(Failure::failed(format!(
         "etcdctl failed: {}",
         String::from_utf8_lossy(&output.stderr).trim()

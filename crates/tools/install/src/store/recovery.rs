@@ -48,6 +48,7 @@ pub fn request(
     );
     let operation = dujiang_workflow::request(&id, spec, &summary, Some(APPROVAL_TTL), now);
     let units = last_status.into_iter().flat_map(|status| &status.units);
+
     let request = Request {
         id,
         lag: units
@@ -56,6 +57,7 @@ pub fn request(
         operation,
     };
     data.write(RECOVERY_FILE, &request)?;
+
     Ok(request)
 }
 
@@ -73,6 +75,7 @@ pub async fn approve(
     {
         return Ok(resumed);
     }
+
     let not_found = || {
         Failure::usage(format!("recovery request {id} was not found"))
             .hint("create one with `dujiang store recover --from DC --reason TEXT --request`")
@@ -86,6 +89,7 @@ pub async fn approve(
     let RecoverStore { from, reason } = operation.spec.parse().ok_or_else(not_found)?;
     dujiang_workflow::approve(&mut operation, operator, now)
         .map_err(|error| Failure::rejected(error.to_string()))?;
+
     let manifest = single_member_manifest(data, &from)?;
     let content = etcd::read_member(data, &from).await?;
     let restored = Restored {
@@ -96,6 +100,7 @@ pub async fn approve(
         approved_by: Some(operator.to_owned()),
         lag,
     };
+
     let plan = RestorePlan {
         restored,
         operation,
@@ -112,6 +117,7 @@ fn single_member_manifest(data: &DataDir, dc: &DcId) -> Result<Manifest, Failure
             Failure::usage("this platform does not use etcd").hint("use `dujiang store restore`")
         );
     }
+
     if manifest
         .witness
         .as_ref()
@@ -122,12 +128,14 @@ fn single_member_manifest(data: &DataDir, dc: &DcId) -> Result<Manifest, Failure
                 .hint("choose a data center"),
         );
     }
+
     if !manifest.members().contains_key(dc) || !data.etcd_dir(dc).exists() {
         return Err(Failure::usage(format!(
             "{dc} has no etcd member in {}",
             data.etcd_dir(dc).display()
         )));
     }
+
     Ok(Manifest {
         member_names: [dc.clone()].into(),
         ..manifest
@@ -145,6 +153,7 @@ fn lag(view: &UnitView) -> BTreeMap<DcId, ReplicationLag> {
             ..ReplicationLag::default()
         },
     );
+
     lag
 }
 

@@ -77,14 +77,17 @@ pub async fn restore(
 ) -> Result<Replacement, Failure> {
     let _lock = lock_stopped(data)?;
     resume(data).await?;
+
     let mut manifest = data.manifest()?;
     manifest.member_names = manifest.all_member_names();
     if backup.header.platform != manifest.platform.as_str() {
-        let (source, target) = (&backup.header.platform, &manifest.platform);
+        let source = &backup.header.platform;
+        let target = &manifest.platform;
         return Err(Failure::usage(format!(
             "the backup is of platform {source}, not {target}"
         )));
     }
+
     run(
         data,
         &manifest,
@@ -95,11 +98,9 @@ pub async fn restore(
 }
 
 fn restore_plan(backup: &Backup, excluded_units: BTreeSet<UnitId>) -> RestorePlan {
-    let (at, taken_at, revision) = (
-        Timestamp::now(),
-        backup.header.taken_at,
-        backup.header.revision,
-    );
+    let at = Timestamp::now();
+    let taken_at = backup.header.taken_at;
+    let revision = backup.header.revision;
     let spec = OperationSpec::new(&RestoreStore { taken_at, revision }).by(&current_user());
     let name = format!("restore-store-{}", at.as_millisecond());
     let operation = dujiang_workflow::request(
@@ -109,6 +110,7 @@ fn restore_plan(backup: &Backup, excluded_units: BTreeSet<UnitId>) -> RestorePla
         None,
         at,
     );
+
     let restored = Restored {
         at,
         taken_at,
@@ -117,6 +119,7 @@ fn restore_plan(backup: &Backup, excluded_units: BTreeSet<UnitId>) -> RestorePla
         approved_by: None,
         lag: BTreeMap::new(),
     };
+
     RestorePlan {
         restored,
         operation,
@@ -151,6 +154,7 @@ pub(crate) async fn resume(data: &DataDir) -> Result<Option<Replacement>, Failur
     let Some((mut operation, job)) = data.read::<(Operation, Job)>(JOURNAL_FILE)? else {
         return Ok(None);
     };
+
     if !operation
         .status
         .step
@@ -159,6 +163,7 @@ pub(crate) async fn resume(data: &DataDir) -> Result<Option<Replacement>, Failur
     {
         operation.status.abort = Some("the command was interrupted".to_owned());
     }
+
     let mut driver = Replacer {
         data: data.clone(),
         job,
@@ -182,8 +187,8 @@ impl Replacer {
         records: &[BackupEntry],
         plan: &RestorePlan,
     ) -> Result<Self, Failure> {
-        let entries = restore::entries(records, plan).map_err(|e| {
-            Failure::because("cannot restore the records", &e).hint("nothing was changed")
+        let entries = restore::entries(records, plan).map_err(|error| {
+            Failure::because("cannot restore the records", &error).hint("nothing was changed")
         })?;
         let mut old: Vec<PathBuf> = data
             .etcd_members()
@@ -191,6 +196,7 @@ impl Replacer {
             .map(|dc| data.etcd_dir(dc))
             .collect();
         old.extend(Some(data.join(REDB_FILE)).filter(|file| file.exists()));
+
         let Restored { at, revision, .. } = plan.restored;
         let result = Replacement {
             operation: plan.operation.name().to_owned(),
@@ -201,6 +207,7 @@ impl Replacer {
                 .map(|path| path.with_extension(format!("replaced-{}", at.as_millisecond())))
                 .collect(),
         };
+
         let complete = manifest.member_names == manifest.all_member_names();
         let job = Job {
             result,
@@ -208,6 +215,7 @@ impl Replacer {
             members: manifest.members(),
             complete,
         };
+
         Ok(Self {
             data: data.clone(),
             job,
@@ -230,17 +238,16 @@ impl Driver for Replacer {
     }
 
     async fn run(&mut self, step: &Step<Action>, _: &mut Operation) -> Result<Progress, Failure> {
-        let (
-            data,
-            Job {
-                result,
-                old,
-                members,
-                complete,
-            },
-        ) = (&self.data, &self.job);
+        let data = &self.data;
+        let Job {
+            result,
+            old,
+            members,
+            complete,
+        } = &self.job;
         let staging = data.join(STAGING_DIR);
         let staged_redb = staging.join("store.redb");
+
         match step.id {
             Action::Stage => {
                 let entries = self
@@ -249,6 +256,7 @@ impl Driver for Replacer {
                     .ok_or_else(|| Failure::failed("the restore was interrupted"))?;
                 self.remove_staging()?;
                 files::create_private_dir(&staging).map_err(Failure::file("create", &staging))?;
+
                 if members.is_empty() {
                     let created =
                         RedbStore::create_with(&staged_redb, result.revision, entries.clone())
@@ -257,6 +265,7 @@ impl Driver for Replacer {
                 } else {
                     etcd::create_cluster(data, &staging, members, result.revision, entries).await?;
                 }
+
                 files::sync_dir(&staging).map_err(Failure::file("sync", &staging))?;
             }
             Action::Retire => {
@@ -268,6 +277,7 @@ impl Driver for Replacer {
                 if members.is_empty() {
                     rename_once(&staged_redb, &data.join(REDB_FILE))?;
                 }
+
                 members.keys().try_for_each(|dc| {
                     rename_once(&staging.join(dc.as_str()), &data.etcd_dir(dc))
                 })?;
@@ -276,10 +286,12 @@ impl Driver for Replacer {
                 } else {
                     data.write(MEMBERS_FILE, &members.keys().collect::<Vec<_>>())?;
                 }
+
                 data.remove(RECOVERY_FILE)?;
                 self.remove_staging()?;
             }
         }
+
         Ok(Progress::Done)
     }
 
@@ -324,6 +336,7 @@ pub(super) mod tests {
         let (dir, path) = crate::data_dir::tests::scratch();
         let data = DataDir::prepare(&path).unwrap();
         fs::write(data.join(MANIFEST_FILE), crate::manifest::tests::example()).unwrap();
+
         let manifest = data.manifest().unwrap();
         if etcd {
             dujiang_pki::CaDirectory::of(&path)
@@ -338,6 +351,7 @@ pub(super) mod tests {
             fs::create_dir(data.join("control")).unwrap();
             fs::write(data.join(REDB_FILE), "old").unwrap();
         }
+
         (dir, data)
     }
 
@@ -389,6 +403,7 @@ pub(super) mod tests {
         for past_point_of_no_return in [false, true] {
             let (_dir, data) = platform(false);
             let (mut driver, mut operation) = replacer(&data);
+
             // A file in place of the staging directory fails both that step and its undo.
             let obstacle = data.join(if past_point_of_no_return {
                 MEMBERS_FILE
@@ -405,6 +420,7 @@ pub(super) mod tests {
                 .await
                 .unwrap_err();
             assert!(data.join(JOURNAL_FILE).exists());
+
             fs::remove_dir(&obstacle)
                 .or_else(|_| fs::remove_file(&obstacle))
                 .unwrap();

@@ -51,16 +51,16 @@ impl Children {
     /// Creates the set without starting a process.
     pub(super) fn new(data: &DataDir, identity: &Identity) -> Result<Self, Failure> {
         let program = std::env::current_exe()
-            .map_err(|e| Failure::because("cannot locate the current executable", &e))?;
+            .map_err(|error| Failure::because("cannot locate the current executable", &error))?;
         let build = build_id(&program);
         let http = http_client(identity, AllowedPeers::roles(&[Role::Control]))
-            .map_err(|e| Failure::because("cannot load the supervisor's identity", &e))?
+            .map_err(|error| Failure::because("cannot load the supervisor's identity", &error))?
             .build();
         Ok(Self {
             data: data.clone(),
             program,
             build,
-            http: http.map_err(|e| Failure::because("cannot create an HTTP client", &e))?,
+            http: http.map_err(|error| Failure::because("cannot create an HTTP client", &error))?,
             control: None,
             agents: BTreeMap::new(),
         })
@@ -80,6 +80,7 @@ impl Children {
                 .map(|address| format!("--console={address}")),
         );
         args.extend(certificate_argument(manifest));
+
         let mut spec = self.spec("control", args, BTreeMap::new());
         spec.log = data.join("log/control.log");
         spec.ready = Some(format!("https://{listen}/readyz"));
@@ -103,15 +104,18 @@ impl Children {
                 Role::Agent,
             ));
             args.extend(["--identity".to_owned(), identity.display().to_string()]);
+
             if manifest.control == ControlPlane::Replicated {
                 let members = manifest.members().into_iter();
                 let members = members.map(|(dc, host)| format!("--member={dc}={host}"));
                 args.extend(members);
                 args.extend(certificate_argument(manifest));
             }
+
             if Some(dc) == witness {
                 args.push("--witness".to_owned());
             }
+
             let env = BTreeMap::from([(ENV_DC.to_owned(), dc.to_string())]);
             let mut spec = self.spec(&format!("agent-{dc}"), args, env);
             spec.log = self
@@ -120,6 +124,7 @@ impl Children {
                 .join("dc")
                 .join(dc.as_str())
                 .join("log/agent.log");
+
             if let Some([launcher, launcher_args @ ..]) =
                 manifest.launchers.get(dc).map(Vec::as_slice)
             {
@@ -132,8 +137,10 @@ impl Children {
                     .chain(agent)
                     .collect();
             }
+
             self.agents.insert(dc.clone(), Agent::Off(spec));
         }
+
         self.reconcile_power();
     }
 
@@ -163,6 +170,7 @@ impl Children {
                 Agent::Running(..) => {}
             }
         }
+
         self.agents = agents;
     }
 
@@ -194,6 +202,7 @@ impl Children {
         if let Some(control) = self.control.take() {
             control.stop(CONTROL_GRACE).await;
         }
+
         let orphans = processes::sweep(self.data.path(), SWEEP_GRACE).await;
         if orphans > 0 {
             tracing::warn!(orphans, "stopped orphaned processes");
@@ -235,6 +244,7 @@ pub(super) async fn stop_removed_agents(data: &DataDir, manifest: &Manifest) {
         let Some(dc) = name.strip_prefix("agent-") else {
             continue;
         };
+
         let witness = manifest.witness.iter().map(|witness| &witness.name);
         if !manifest
             .data_centers
@@ -272,6 +282,7 @@ pub(super) async fn stop_orphans(data: &Path) -> bool {
     )
     .await;
     processes::sweep(data, SWEEP_GRACE).await;
+
     any_running
 }
 
@@ -280,6 +291,7 @@ fn records(data: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(data.join("run")) else {
         return Vec::new();
     };
+
     let paths = entries.flatten().map(|entry| entry.path());
     let is_record = |path: &PathBuf| {
         path.file_name().is_some_and(|name| {
@@ -287,6 +299,7 @@ fn records(data: &Path) -> Vec<PathBuf> {
             name == "control.json" || name.starts_with("agent-") && name.ends_with(".json")
         })
     };
+
     paths.filter(is_record).collect()
 }
 

@@ -33,6 +33,7 @@ pub async fn create(client: &Client, production: bool) -> Result<Option<FirstUse
     if !users.items.is_empty() {
         return Ok(None);
     }
+
     let roles: &[Role] = if production {
         &[Role::Administrator]
     } else {
@@ -44,6 +45,7 @@ pub async fn create(client: &Client, production: bool) -> Result<Option<FirstUse
         disabled: false,
         service: false,
     };
+
     let put = client
         .request(Method::PUT, &format!("/v1/users/{NAME}"))
         .body(&request);

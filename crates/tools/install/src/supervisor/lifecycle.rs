@@ -81,16 +81,20 @@ impl Supervisor {
                 .hint("pass a manifest, for example -f examples/two-regions.yaml"));
             }
         };
+
         let mut manifest = Manifest::read(&file, Checks::Host)?;
         if !manifest.declared_hosts.is_empty() || options.data.join(HOST_FILE).exists() {
             return Err(Failure::usage("`up` simulates its own hosts, but this platform is installed on real ones")
                 .hint("use `dujiang init` and `systemctl start dujiang`, or a manifest without `hosts` and another --data DIR"));
         }
+
         let data = DataDir::prepare(&options.data)?;
         preflight::check_postgres(&data.join("dc"))?;
+
         let Ok(lock) = data.lock()? else {
             return Ok(None);
         };
+
         let log = data.join(SUPERVISOR_LOG);
         logging::to_file(
             File::options()
@@ -104,12 +108,15 @@ impl Supervisor {
         if options.ha {
             manifest.control = ControlPlane::Replicated;
         }
+
         data.adopt_control_plane(&mut manifest)?;
         preflight::check_store(&manifest, &data)?;
         preflight::check_ports(&manifest, data.path())?;
+
         let issuer = Issuer::prepare(&data, &manifest)?;
         issuer.renew_operator()?;
         issuer.renew_agents(&data, &manifest)?;
+
         let identity = issuer.supervisor_identity()?;
         let children = RefCell::new(Children::new(&data, &identity)?);
         let client = Client::new(&manifest.control_urls(None), &identity)?;
@@ -138,14 +145,17 @@ impl Supervisor {
             control: client.endpoints().to_vec(),
             platform: manifest.platform.to_string(),
         };
+
         data.write(RUN_STATE_FILE, &state)?;
         merge::write_settings(manifest, data)?;
         self.start_control(reporter).await?;
         reporter.progress("applying the manifest");
+
         let effective = merge::apply(client, manifest, data, |line| reporter.note(line)).await?;
         if manifest.control != ControlPlane::Replicated {
             self.start_agents().await;
         }
+
         Ok(effective)
     }
 
@@ -165,6 +175,7 @@ impl Supervisor {
             self.start_agents().await;
             "dc/*/log/{control,etcd}.log"
         };
+
         let progress = |message: &str| reporter.progress(message);
         let elected = readiness::wait(
             &self.client,
@@ -172,6 +183,7 @@ impl Supervisor {
             progress,
             readiness::leader,
         );
+
         elected.await.map(drop).map_err(|reason| {
             let reason = self.children.borrow().control_error().unwrap_or(reason);
             Failure::failed(format!("the control plane did not start: {reason}"))
@@ -201,6 +213,7 @@ impl Supervisor {
                 )
             },
         );
+
         serving.await.map(drop)
     }
 
@@ -231,7 +244,8 @@ impl Supervisor {
 /// Stops the directory's supervisor, or the processes that a killed one has left.
 /// Returns the directory's lock and whether anything was running.
 pub async fn shut_down(data: &DataDir) -> Result<(Lock, bool), Failure> {
-    let (deadline, mut signalled) = (Instant::now() + STOP_TIMEOUT, None);
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let mut signalled = None;
     while Instant::now() < deadline {
         match data.lock()? {
             Ok(lock) => {
@@ -254,6 +268,7 @@ pub async fn shut_down(data: &DataDir) -> Result<(Lock, bool), Failure> {
             Err(_) => sleep(readiness::POLL_INTERVAL).await,
         }
     }
+
     let log = data.join(SUPERVISOR_LOG);
     Err(Failure::failed(format!(
         "the platform did not stop within {} s",

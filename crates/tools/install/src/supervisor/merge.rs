@@ -51,7 +51,7 @@ pub(crate) async fn apply(
     let others: Vec<_> = manifest
         .resources
         .iter()
-        .filter_map(|it| Some((&registry.find(&it.kind)?.info, it)))
+        .filter_map(|resource| Some((&registry.find(&resource.kind)?.info, resource)))
         .collect();
     let plurals = [
         DataCenterSpec::PLURAL,
@@ -203,9 +203,10 @@ impl Plan<'_> {
                 continue;
             };
             let spec = serde_json::from_value(merged)
-                .map_err(|e| Failure::because(format!("cannot merge {name}"), &e))?;
+                .map_err(|error| Failure::because(format!("cannot merge {name}"), &error))?;
             effective.insert(name.clone(), spec);
         }
+
         Ok(effective)
     }
 
@@ -213,7 +214,9 @@ impl Plan<'_> {
     fn add_one(&mut self, kind: &str, plural: &str, name: String, file: &Value) -> Option<Value> {
         let key = format!("{plural}/{name}");
         self.applied.specs.insert(key.clone(), file.clone());
-        let (base, live) = (self.base.specs.get(&key), self.live.get(&key));
+
+        let base = self.base.specs.get(&key);
+        let live = self.live.get(&key);
         let spec = if let Some(live) = live {
             merge(
                 &format!("{key} spec"),
@@ -232,6 +235,7 @@ impl Plan<'_> {
             self.notes.push(format!("created {key}"));
             file.clone()
         };
+
         if live != Some(&spec) {
             let document = json!({"kind": kind, "metadata": {"name": name}, "spec": spec});
             let precondition = live.is_none().then_some(Precondition::Absent);
@@ -242,6 +246,7 @@ impl Plan<'_> {
                 precondition,
             });
         }
+
         Some(spec)
     }
 
@@ -251,6 +256,7 @@ impl Plan<'_> {
             if self.applied.specs.contains_key(key) || !self.live.contains_key(key) {
                 continue;
             }
+
             if let Some(dc) = key.strip_prefix(&DataCenterSpec::key("")) {
                 return Err(Failure::rejected(format!(
                     "the manifest omits data center {dc}, which still exists"
@@ -259,6 +265,7 @@ impl Plan<'_> {
                     "start without -f, vacate it, and run `dujiang delete host {dc}` and `dujiang delete datacenter {dc}` first"
                 )));
             }
+
             // Still the base if a later manifest has the resource again.
             self.applied.specs.insert(key.clone(), spec.clone());
             self.notes.push(format!(
@@ -286,6 +293,7 @@ fn merge(path: &str, base: &Value, file: &Value, live: &Value, notes: &mut Vec<S
                 ),
             )
         });
+
         return fields.filter(|(_, value)| !value.is_null()).collect();
     }
     if file == live {
@@ -352,6 +360,7 @@ mod tests {
         let live = BTreeMap::new();
         let mut plan = plan(&base, &live);
         assert_eq!(plan.add_one("Unit", "units", "u".to_owned(), &spec), None);
+
         plan.applied.restored_at = Some(Timestamp::UNIX_EPOCH);
         assert_eq!(
             plan.add_one("Unit", "units", "u".to_owned(), &spec),
@@ -374,6 +383,7 @@ mod tests {
                 .message()
                 .contains("omits data center a")
         );
+
         plan(&base, &BTreeMap::new()).check_omitted().unwrap();
     }
 }

@@ -31,11 +31,15 @@ pub(super) fn check_store(manifest: &Manifest, data: &DataDir) -> Result<(), Fai
                 .hint("set `control: { store: etcd }`, or start with --ha"),
         );
     }
-    let (path, existing) = (data.path().display(), data.etcd_members());
+
+    let path = data.path().display();
+    let existing = data.etcd_members();
     let defined = manifest.members().into_keys().collect();
+
     // After an interrupted first start, some members have no data yet.
     if !existing.is_subset(&defined) {
-        let (existing, defined) = (join(&existing), join(&defined));
+        let existing = join(&existing);
+        let defined = join(&defined);
         return Err(Failure::usage(format!(
             "{path} has etcd members in {existing}; the manifest defines {defined}"
         ))
@@ -43,34 +47,40 @@ pub(super) fn check_store(manifest: &Manifest, data: &DataDir) -> Result<(), Fai
             "members cannot change; revert the manifest, or start a new platform with --data DIR",
         ));
     }
+
     if data.join(REDB_FILE).exists() {
         return Err(Failure::usage(format!(
             "the platform in {path} uses redb and cannot switch to etcd"
         ))
         .hint("start a new platform with --data DIR"));
     }
+
     if manifest.witness.is_none() && manifest.data_centers.len() < MEMBERS_MIN {
         return Err(Failure::usage(format!(
             "--ha needs {MEMBERS_MIN} data centers, or two regions and a witness"
         )));
     }
+
     if !Path::new(ETCD).exists() {
         return Err(
             Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
                 .hint("install it with `apt-get install etcd-server`"),
         );
     }
+
     Ok(())
 }
 
 /// Tries to bind every listen address. Ignores this platform's own processes, which are adopted or replaced.
 pub(super) fn check_ports(manifest: &Manifest, data: &Path) -> Result<(), Failure> {
-    let (mut conflicts, mut other_platform) = (Vec::new(), None);
+    let mut conflicts = Vec::new();
+    let mut other_platform = None;
     let mut sockets = None;
     for (address, purpose) in manifest.listeners() {
         let Err(error) = TcpListener::bind(address) else {
             continue;
         };
+
         let sockets = sockets.get_or_insert_with(listening_sockets);
         let owner = sockets
             .iter()
@@ -90,11 +100,14 @@ pub(super) fn check_ports(manifest: &Manifest, data: &Path) -> Result<(), Failur
             (ErrorKind::PermissionDenied, _) => "a privileged port".to_owned(),
             _ => format!("unavailable: {error}"),
         };
+
         conflicts.push(format!("\n  {address} for {purpose} is {reason}"));
     }
+
     if conflicts.is_empty() {
         return Ok(());
     }
+
     let remedy = other_platform.map_or_else(
         || "stop the conflicting processes".to_owned(),
         |data| {
@@ -104,6 +117,7 @@ pub(super) fn check_ports(manifest: &Manifest, data: &Path) -> Result<(), Failur
             )
         },
     );
+
     Err(Failure::failed(format!(
         "cannot bind {} of the manifest's addresses:{}",
         conflicts.len(),
@@ -156,12 +170,14 @@ mod tests {
     fn reports_owner_and_purpose_of_used_port() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
+
         // A platform may be running in the example's own networks.
         let manifest = parse(
             &with("127.0.1.1:7000", &address.to_string())
                 .replace("network: 127.0.", "network: 127.77."),
         );
         assert_eq!(manifest.listeners().len(), 2 + 3 * (5 + 4 + 3 + 1));
+
         let error = check_ports(&manifest, Path::new("/nowhere")).unwrap_err();
         let line = format!(
             "  {address} for the control plane is in use by process {} (",

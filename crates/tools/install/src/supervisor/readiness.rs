@@ -25,11 +25,12 @@ pub(super) fn missing(
         .data_centers
         .keys()
         .filter(on)
-        .filter(|dc| !status.agents.get(*dc).is_some_and(|a| a.reporting));
+        .filter(|dc| !status.agents.get(*dc).is_some_and(|agent| agent.reporting));
     let agents = join(agents);
     if !agents.is_empty() {
         return Some(format!("the agents of {agents}"));
     }
+
     let units: Vec<String> = manifest
         .units
         .keys()
@@ -38,6 +39,7 @@ pub(super) fn missing(
     if !units.is_empty() {
         return Some(units.join("; "));
     }
+
     let mut instances = Vec::new();
     for dc in manifest.data_centers.keys().filter(on) {
         let reported = status.agents.get(dc).map(|agent| &agent.instances);
@@ -52,21 +54,24 @@ pub(super) fn missing(
             .applications
             .iter()
             .filter(|(_, app)| app.data_centers.contains(dc));
+
         let names = apps.map(|(name, _)| name.as_str()).chain(["gateway"]);
         instances.extend(
             names
                 .filter(|name| !ready(name))
                 .map(|name| format!("{name} in {dc}")),
         );
+
         let routes = status
             .gateways
             .get(dc)
-            .and_then(|g| g.report.as_ref())
-            .is_some_and(|r| r.table >= status.routing);
+            .and_then(|gateway| gateway.report.as_ref())
+            .is_some_and(|report| report.table >= status.routing);
         if !routes {
             instances.push(format!("the routing table in {dc}"));
         }
     }
+
     (!instances.is_empty()).then(|| instances.join(", "))
 }
 
@@ -93,6 +98,7 @@ pub async fn wait(
         if expired {
             return Err(message);
         }
+
         progress(&message);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -117,6 +123,7 @@ pub fn starting(status: &Status) -> Option<String> {
     if instances.peek().is_none() {
         return Some("the agents".to_owned());
     }
+
     let unit = status
         .units
         .keys()
@@ -138,7 +145,7 @@ fn of_application(instance: &str, application: &str) -> bool {
         rest.is_empty()
             || rest
                 .strip_prefix('-')
-                .is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()))
+                .is_some_and(|suffix| suffix.bytes().all(|byte| byte.is_ascii_digit()))
     })
 }
 

@@ -32,6 +32,7 @@ pub(super) async fn probe_gateways(
         let Some(zone) = dns_table.borrow().clone() else {
             continue;
         };
+
         let others = zone
             .gateways
             .iter()
@@ -46,6 +47,7 @@ pub(super) async fn probe_gateways(
             let count = failures.entry(host).or_default();
             *count = if ready { 0 } else { count.saturating_add(1) };
         }
+
         let current: BTreeSet<HostId> = failures
             .iter()
             .filter(|(_, count)| **count >= FAILURE_THRESHOLD)

@@ -37,6 +37,7 @@ impl Bucket {
         if self.limiter.try_acquire(RATE, now) {
             return Verdict::Send;
         }
+
         self.dropped_last = !self.dropped_last;
         if self.dropped_last {
             Verdict::Drop
@@ -65,7 +66,8 @@ impl ResponseRateLimiter {
 
     /// Takes one token from the client's bucket.
     pub(super) fn take(&mut self, client_ip: IpAddr, now: Instant) -> Verdict {
-        let (network, now) = (network_of(client_ip), now - self.started);
+        let network = network_of(client_ip);
+        let now = now - self.started;
         if !self.networks.contains_key(&network) && self.networks.len() >= NETWORKS_MAX {
             self.networks
                 .retain(|_, bucket| !bucket.limiter.is_idle(now));
@@ -73,6 +75,7 @@ impl ResponseRateLimiter {
                 return self.others.take(now);
             }
         }
+
         self.networks.entry(network).or_default().take(now)
     }
 }
@@ -93,7 +96,7 @@ mod tests {
     fn limits_each_network_separately() {
         let start = Instant::now();
         let mut limiter = ResponseRateLimiter::new(start);
-        let same_network = |n: u8| IpAddr::from([192, 0, 2, n]);
+        let same_network = |host: u8| IpAddr::from([192, 0, 2, host]);
         for n in 0..BURST {
             assert_eq!(
                 limiter.take(same_network((n % 250) as u8), start),
@@ -101,6 +104,7 @@ mod tests {
                 "{n}"
             );
         }
+
         assert_eq!(limiter.take(same_network(1), start), Verdict::Drop);
         assert_eq!(
             limiter.take(same_network(2), start),
@@ -112,6 +116,7 @@ mod tests {
             limiter.take(IpAddr::from([198, 51, 100, 1]), start),
             Verdict::Send
         );
+
         let later = start + Duration::from_millis(100);
         let sent = (0..100)
             .filter(|_| limiter.take(same_network(4), later) == Verdict::Send)
@@ -128,8 +133,10 @@ mod tests {
             let client_ip = IpAddr::V4((0x0100_0000 + n * 256).into());
             sent += u32::from(limiter.take(client_ip, start) == Verdict::Send);
         }
+
         assert_eq!(limiter.networks.len(), NETWORKS_MAX);
         assert_eq!(sent, u32::try_from(NETWORKS_MAX).unwrap() + BURST);
+
         let later = start + Duration::from_secs(10);
         assert_eq!(
             limiter.take(IpAddr::from([192, 0, 2, 1]), later),

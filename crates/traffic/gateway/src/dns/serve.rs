@@ -74,6 +74,7 @@ pub(crate) async fn run(server: Server) {
         dns_table,
         unreachable,
     ));
+
     let state = Arc::new(ZoneState {
         local_host: server.local_host,
         dns_table: server.dns_table,
@@ -83,6 +84,7 @@ pub(crate) async fn run(server: Server) {
         let Some(port) = next_port(&mut dns_tables).await else {
             break;
         };
+
         let address = SocketAddr::new(server.host, port);
         tokio::select! {
             error = serve(address, state.clone()) => {
@@ -96,6 +98,7 @@ pub(crate) async fn run(server: Server) {
             }
         }
     }
+
     prober.abort();
 }
 
@@ -109,8 +112,11 @@ async fn next_port(dns_tables: &mut DnsTables) -> Option<u16> {
 
 /// Waits until the port changes or DNS is disabled. Returns false at shutdown.
 async fn port_changed(dns_tables: &mut DnsTables, port: u16) -> bool {
-    let other =
-        |dns_table: &Option<Arc<DnsTable>>| dns_table.as_ref().is_none_or(|d| d.spec.port != port);
+    let other = |dns_table: &Option<Arc<DnsTable>>| {
+        dns_table
+            .as_ref()
+            .is_none_or(|table| table.spec.port != port)
+    };
     dns_tables.wait_for(other).await.is_ok()
 }
 
@@ -126,6 +132,7 @@ async fn serve(address: SocketAddr, state: Arc<ZoneState>) -> io::Error {
         Err(error) => return error,
     };
     tracing::info!(%address, "DNS server listening");
+
     tokio::select! {
         error = serve_udp(udp, &state) => error,
         error = serve_tcp(tcp, &state) => error,
@@ -145,6 +152,7 @@ async fn serve_udp(socket: UdpSocket, state: &ZoneState) -> io::Error {
         let Some((response, bytes_max)) = state.respond(&buffer[..length], from.ip()) else {
             continue;
         };
+
         let bytes = match limit.take(from.ip(), Instant::now()) {
             Verdict::Drop => continue,
             Verdict::Truncate => encode(&response.truncate()),
@@ -214,9 +222,11 @@ async fn serve_connection(
                     "the DNS query is too large",
                 ));
             }
+
             stream.read_exact(&mut buffer[..length]).await?;
             Ok(length)
         };
+
         let length = match timeout(IO_TIMEOUT, read).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Ok(length) => length?,
@@ -229,9 +239,11 @@ async fn serve_connection(
         let Ok(size) = u16::try_from(bytes.len()) else {
             return Ok(());
         };
+
         let framed = [&size.to_be_bytes()[..], &bytes].concat();
         timeout(IO_TIMEOUT, stream.write_all(&framed)).await??;
     }
+
     Ok(())
 }
 

@@ -40,12 +40,14 @@ pub(super) fn respond(bytes: &[u8], context: &QueryContext) -> Option<(Message, 
     if bytes.len() < HEADER_BYTES || bytes[2] & 0x80 != 0 {
         return None;
     }
+
     let Ok(request) = Message::from_vec(bytes) else {
         return Some((
             Message::error_msg(id, OpCode::Query, ResponseCode::FormErr),
             UDP_BYTES_PLAIN,
         ));
     };
+
     let mut response = Message::new(
         request.metadata.id,
         MessageType::Response,
@@ -53,6 +55,7 @@ pub(super) fn respond(bytes: &[u8], context: &QueryContext) -> Option<(Message, 
     );
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.queries.clone_from(&request.queries);
+
     let mut bytes_max = UDP_BYTES_PLAIN;
     let mut subnet = None;
     if let Some(edns) = &request.edns {
@@ -64,6 +67,7 @@ pub(super) fn respond(bytes: &[u8], context: &QueryContext) -> Option<(Message, 
             return Some((response, bytes_max));
         }
     }
+
     response.metadata.response_code = match &request.queries[..] {
         _ if request.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
         [query] => fill(
@@ -74,6 +78,7 @@ pub(super) fn respond(bytes: &[u8], context: &QueryContext) -> Option<(Message, 
         ),
         _ => ResponseCode::FormErr,
     };
+
     Some((response, bytes_max))
 }
 
@@ -95,11 +100,13 @@ fn reply_edns(request: &Edns, subnet: Option<ClientSubnet>, local_host: &HostId)
     {
         edns.options_mut().insert(EdnsOption::NSID(payload));
     }
+
     if let Some(mut subnet) = subnet {
         // The response is valid for exactly the requested prefix.
         subnet.set_scope_prefix(subnet.source_prefix());
         edns.options_mut().insert(EdnsOption::Subnet(subnet));
     }
+
     edns
 }
 
@@ -124,12 +131,14 @@ fn fill(
     let Ok(zone) = absolute(&spec.zone) else {
         return ResponseCode::ServFail;
     };
+
     let transfer = matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR);
     let in_zone =
         zone.zone_of(query.name()) && matches!(query.query_class(), DNSClass::IN | DNSClass::ANY);
     if transfer || !in_zone {
         return ResponseCode::Refused;
     }
+
     response.metadata.authoritative = true;
     let node = lookup(query.name(), &zone, context);
     let ttl_s = u32::from(spec.ttl_s);
@@ -140,6 +149,7 @@ fn fill(
             .answers
             .push(Record::from_rdata(name.clone(), ttl_s, data));
     };
+
     let is_service = matches!(node, Node::Service | Node::Apex { is_service: true });
     if is_service && wants(RecordType::A) {
         let region = context
@@ -154,11 +164,13 @@ fn fill(
             add(RData::A(A(address)));
         }
     }
+
     if let Node::NameServer(IpAddr::V4(address)) = node
         && wants(RecordType::A)
     {
         add(RData::A(A(address)));
     }
+
     if matches!(node, Node::Apex { .. }) {
         if wants(RecordType::NS) {
             for name in context
@@ -176,6 +188,7 @@ fn fill(
             add(RData::SOA(soa));
         }
     }
+
     if response.answers.is_empty()
         && let Some(soa) = soa(&zone, context)
     {
@@ -183,6 +196,7 @@ fn fill(
             .authorities
             .push(Record::from_rdata(zone, ttl_s, RData::SOA(soa)));
     }
+
     if matches!(node, Node::Missing) {
         ResponseCode::NXDomain
     } else {
@@ -197,6 +211,7 @@ fn lookup(name: &Name, zone: &Name, context: &QueryContext) -> Node {
             is_service: spec.names.contains("@"),
         };
     }
+
     let child = |label: &str| Name::from_str(label).and_then(|label| label.append_domain(zone));
     if spec
         .names
@@ -205,6 +220,7 @@ fn lookup(name: &Name, zone: &Name, context: &QueryContext) -> Node {
     {
         return Node::Service;
     }
+
     let mut servers = context.dns_table.gateways.iter();
     match servers.find(|(host, _)| server_name(host, zone).as_ref() == Some(name)) {
         Some((_, gateway)) => Node::NameServer(gateway.address),
@@ -230,6 +246,7 @@ fn soa(zone: &Name, context: &QueryContext) -> Option<SOA> {
     let mailbox = Name::from_str("hostmaster")
         .and_then(|name| name.append_domain(zone))
         .ok()?;
+
     // Serial numbers wrap at 32 bits (RFC 1982), so the low half of the revision suffices.
     let serial =
         u32::try_from(context.dns_table.serial.0 & u64::from(u32::MAX)).unwrap_or_default();

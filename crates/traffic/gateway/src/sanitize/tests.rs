@@ -15,7 +15,7 @@ fn parts(method: &str, target: &str, headers: &[(&str, &str)]) -> request::Parts
 fn serialize(parts: &request::Parts, origin: &Origin) -> String {
     let mut out = Vec::new();
     ValidRequest::new(parts)
-        .unwrap_or_else(|r| panic!("{}", r.detail))
+        .unwrap_or_else(|rejection| panic!("{}", rejection.detail))
         .write(&mut out, origin, &trace(parts), None);
     String::from_utf8(out).unwrap()
 }
@@ -60,6 +60,7 @@ fn reserializes_request() {
             ("idempotency-key", "k"),
         ],
     );
+
     let expected = format!(
         "POST /v1/x?y=z HTTP/1.1\r\nhost: shop\r\nidempotency-key: k\r\ntraceparent: {TRACE}\r\n\
          x-forwarded-for: 10.0.0.9\r\n"
@@ -78,6 +79,7 @@ fn keeps_forwarded_for_from_gateway() {
             ("dujiang-hop", "1"),
         ],
     );
+
     let text = serialize(&parts, &Origin::Gateway);
     assert!(
         text.contains("x-forwarded-for: 1.2.3.4\r\n") && !text.contains("dujiang-hop"),
@@ -96,6 +98,7 @@ fn new_trace_drops_tracestate() {
             ("tracestate", "a=b"),
         ],
     );
+
     let text = serialize(&parts, &client());
     assert!(
         text.contains("traceparent: 00-00000000000000050000000000000005-0000000000000005-00\r\n"),
@@ -133,12 +136,14 @@ fn rejects_ambiguous_requests() {
         )),
         invalid
     );
+
     let twice = [
         ("host", "a"),
         ("transfer-encoding", "chunked"),
         ("transfer-encoding", "chunked"),
     ];
     assert_eq!(rejected(&parts("POST", "/", &twice)), invalid);
+
     let both = [
         ("host", "a"),
         ("transfer-encoding", "chunked"),
@@ -168,6 +173,7 @@ fn ignores_headers_listed_in_connection() {
             ("idempotency-key", "k"),
         ],
     );
+
     let sanitized = ValidRequest::new(&parts).ok().unwrap();
     assert_eq!(sanitized.header("x-customer"), HeaderText::Absent);
     assert!(!sanitized.has_idempotency_key());
@@ -197,7 +203,7 @@ proptest! {
         let parts = parts("GET", "/", &[("host", "h"), ("x-any", &value), ("x-forwarded-for", &value)]);
         let mut out = Vec::new();
         ValidRequest::new(&parts).ok().unwrap().write(&mut out, &client(), &trace(&parts), None);
-        let lines = out.split(|b| *b == b'\n').count();
+        let lines = out.split(|byte| *byte == b'\n').count();
         prop_assert_eq!(lines, 6);
     }
 }

@@ -18,6 +18,7 @@ fn certificate(ca: &TestCa, dns_name: &str) -> String {
         &[],
         &[dns_name.to_owned()],
     );
+
     Bundle::from_response(&key, signed.unwrap(), ca.ca().certificate().to_owned())
         .unwrap()
         .to_pem()

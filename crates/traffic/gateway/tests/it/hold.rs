@@ -21,18 +21,21 @@ fn moving(
     epoch: u64,
 ) -> RoutingTable {
     let mut table = table(version, instances);
-    (table.units[0].mode, table.units[0].epoch) = (mode, Epoch(epoch));
+    table.units[0].mode = mode;
+    table.units[0].epoch = Epoch(epoch);
     table
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn move_under_load_loses_no_request() {
-    let (old, new) = (Instance::ok().await, Instance::ok().await);
+    let old = Instance::ok().await;
+    let new = Instance::ok().await;
     let fixture = Fixture::start(moving(1, &[old.address], Mode::Forward, 1)).await;
     let stop = Arc::new(AtomicUsize::new(0));
     let mut clients = JoinSet::new();
     for n in 0..16 {
-        let (address, stop) = (fixture.clients(), stop.clone());
+        let address = fixture.clients();
+        let stop = stop.clone();
         clients.spawn(async move {
             let mut client = RawClient::connect(address).await;
             let mut served = 0_usize;
@@ -45,21 +48,25 @@ async fn move_under_load_loses_no_request() {
                 assert_eq!(response.status, 200, "{response:?}");
                 served += 1;
             }
+
             served
         });
     }
+
     for round in 0..5 {
         let version = 2 + round * 2;
         fixture
             .publish(moving(version, &[old.address], Mode::Hold, 1 + round))
             .await;
         wait_until("the unit is drained", || {
-            let drained = |r: &dujiang_api::report::GatewayReport| {
-                r.table == Revision(version) && r.in_flight.get(&unit("unit-1")) == Some(&0)
+            let drained = |report: &dujiang_api::report::GatewayReport| {
+                report.table == Revision(version)
+                    && report.in_flight.get(&unit("unit-1")) == Some(&0)
             };
             fixture.control.reports().iter().any(drained)
         })
         .await;
+
         let before = old.requests().len() + new.requests().len();
         tokio::time::sleep(Duration::from_millis(20)).await; // window in which a wrongly forwarded request would arrive
         assert_eq!(
@@ -67,6 +74,7 @@ async fn move_under_load_loses_no_request() {
             before,
             "nothing is forwarded after the report"
         );
+
         let home = if round % 2 == 0 { &new } else { &old };
         fixture
             .publish(moving(
@@ -81,16 +89,19 @@ async fn move_under_load_loses_no_request() {
         })
         .await;
     }
+
     stop.store(1, Ordering::Relaxed);
     let mut served = 0;
     while let Some(count) = clients.join_next().await {
         served += count.unwrap();
     }
+
     assert_eq!(
         old.requests().len() + new.requests().len(),
         served,
         "each exactly once"
     );
+
     let epochs: Vec<u64> = new
         .requests()
         .iter()
@@ -118,6 +129,7 @@ async fn hold_does_not_affect_other_units() {
     fixture
         .metric_reaches("dujiang_gateway_held_requests", 1.0)
         .await;
+
     let mut other = RawClient::connect(fixture.clients()).await;
     for _ in 0..50 {
         assert_eq!(
@@ -125,6 +137,7 @@ async fn hold_does_not_affect_other_units() {
             200
         );
     }
+
     fixture
         .publish(moving(2, &[instance.address], Mode::Forward, 1))
         .await;
@@ -140,20 +153,24 @@ async fn enforces_hold_timeout_and_queue_limit() {
     })
     .await;
     let mut waiting = Vec::new();
+
     for _ in 0..3 {
         let mut client = RawClient::connect(fixture.clients()).await;
         client.send(post("/x", &customer(true), None, "x")).await;
         waiting.push(client);
     }
+
     fixture
         .metric_reaches("dujiang_gateway_held_requests", 3.0)
         .await;
+
     let mut client = RawClient::connect(fixture.clients()).await;
     let response = client.request(&get("/x", &customer(true))).await;
     assert_eq!(
         (response.code(), response.header("retry-after")),
         (Some(Code::Overloaded), Some("1"))
     );
+
     for client in &mut waiting {
         let response = client.response(false).await.unwrap();
         assert_eq!(
@@ -161,6 +178,7 @@ async fn enforces_hold_timeout_and_queue_limit() {
             (Some(Code::UnitUnavailable), Some("1"))
         );
     }
+
     assert!(instance.requests().is_empty());
     assert!(fixture.metric("dujiang_gateway_held_requests").await < 1.0);
 }
@@ -177,14 +195,17 @@ async fn disconnect_releases_hold_permit() {
         .metric_reaches("dujiang_gateway_held_requests", 1.0)
         .await;
     drop(client);
+
     let deadline = Instant::now() + TIMEOUT;
     while fixture.metric("dujiang_gateway_held_requests").await > 0.0 {
         assert!(Instant::now() < deadline);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
     fixture
         .publish(moving(2, &[instance.address], Mode::Forward, 1))
         .await;
+
     let mut next = RawClient::connect(fixture.clients()).await;
     assert_eq!(
         next.request(&get("/next", &customer(true))).await.status,
@@ -249,6 +270,7 @@ async fn holds_until_instance_starts() {
     fixture
         .metric_reaches("dujiang_gateway_held_requests", 1.0)
         .await;
+
     let instance = Instance::start_at(address, |_, _| Action::Ok("up")).await;
     assert_eq!(client.response(false).await.unwrap().text(), "up");
     assert_eq!(instance.requests().len(), 1);
@@ -262,25 +284,24 @@ async fn holds_until_failover() {
     let mut away = table(1, &[instance.address]);
     away.units[0].home = host("b");
     away.mesh.insert(host("b"), closed);
+
     let fixture = Fixture::start(away.clone()).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(post("/pay", &customer(true), None, "x")).await;
     fixture
         .metric_reaches("dujiang_gateway_held_requests", 1.0)
         .await;
+
     let mut electing = away.clone();
-    (
-        electing.version,
-        electing.units[0].mode,
-        electing.units[0].epoch,
-    ) = (Revision(2), Mode::Hold, Epoch(2));
+    electing.version = Revision(2);
+    electing.units[0].mode = Mode::Hold;
+    electing.units[0].epoch = Epoch(2);
     fixture.publish(electing).await;
+
     let mut elected = away;
-    (
-        elected.version,
-        elected.units[0].home,
-        elected.units[0].epoch,
-    ) = (Revision(3), host("a"), Epoch(2));
+    elected.version = Revision(3);
+    elected.units[0].home = host("a");
+    elected.units[0].epoch = Epoch(2);
     fixture.publish(elected).await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
     assert_eq!(instance.last().header("dujiang-epoch"), Some("2"));
@@ -294,14 +315,13 @@ async fn abandons_frozen_home_after_failover() {
     let mut away = table(1, &[instance.address]);
     away.units[0].home = host("b");
     away.mesh.insert(host("b"), frozen.address);
-    let fixture = Fixture::start_with(away.clone(), |o| {
-        o.limits.first_byte_max = Duration::from_secs(3)
+
+    let fixture = Fixture::start_with(away.clone(), |options| {
+        options.limits.first_byte_max = Duration::from_secs(3)
     })
     .await;
-    let (mut keyed, mut unkeyed) = (
-        RawClient::connect(fixture.clients()).await,
-        RawClient::connect(fixture.clients()).await,
-    );
+    let mut keyed = RawClient::connect(fixture.clients()).await;
+    let mut unkeyed = RawClient::connect(fixture.clients()).await;
     keyed
         .send(post("/keyed", &customer(true), Some("k"), "x"))
         .await;
@@ -309,12 +329,11 @@ async fn abandons_frozen_home_after_failover() {
         .send(post("/unkeyed", &customer(true), None, "x"))
         .await;
     wait_until("both are sent", || frozen.requests().len() == 2).await;
+
     let mut elected = away;
-    (
-        elected.version,
-        elected.units[0].home,
-        elected.units[0].epoch,
-    ) = (Revision(2), host("a"), Epoch(2));
+    elected.version = Revision(2);
+    elected.units[0].home = host("a");
+    elected.units[0].epoch = Epoch(2);
     fixture.publish(elected).await;
     assert_eq!(keyed.response(false).await.unwrap().status, 200);
     assert_eq!(
@@ -342,11 +361,13 @@ async fn limits_in_flight_requests_per_unit() {
     })
     .await;
     let mut clients = Vec::new();
+
     for _ in 0..5 {
         let mut client = RawClient::connect(fixture.clients()).await;
         client.send(get("/x", &customer(true))).await;
         clients.push(client);
     }
+
     // Three are held. The other two may still be in the TLS handshake.
     fixture
         .metric_reaches("dujiang_gateway_held_requests", 3.0)
@@ -356,6 +377,7 @@ async fn limits_in_flight_requests_per_unit() {
     })
     .await;
     gate_handle.add_permits(5);
+
     for client in &mut clients {
         assert_eq!(client.response(false).await.unwrap().status, 200);
     }
@@ -371,20 +393,24 @@ async fn shutdown_drains_in_flight_requests() {
     idle.send(get("/warm", "c1")).await;
     gate_handle.add_permits(1);
     idle.response(false).await.unwrap();
+
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(post("/pay", "c1", None, "x")).await;
     wait_until("the request is in flight", || {
         instance.requests().len() == 2
     })
     .await;
+
     let gateway = fixture.gateway.take().unwrap();
     let stopping = tokio::task::spawn_blocking(move || gateway.stop());
     assert!(idle.is_closed().await);
+
     gate_handle.add_permits(1);
     let response = client.response(false).await.unwrap();
     assert_eq!(
         (response.status, response.header("connection")),
         (200, Some("close"))
     );
+
     stopping.await.unwrap();
 }

@@ -142,6 +142,7 @@ async fn rejects_ambiguous_requests() {
     for (name, bytes) in AMBIGUOUS {
         let mut client = RawClient::connect(fixture.clients()).await;
         client.send(bytes).await;
+
         let response = client
             .response(false)
             .await
@@ -156,10 +157,12 @@ async fn rejects_ambiguous_requests() {
         );
         assert_eq!(instance.requests().len(), 0, "{name}");
     }
+
     // hyper closes the connection on an HTTP/2 preface without responding.
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
     assert!(client.is_closed().await);
+
     let mut client = RawClient::connect(fixture.clients()).await;
     assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
 }
@@ -182,6 +185,7 @@ async fn rejects_invalid_chunks() {
             .send("POST /x HTTP/1.1\r\nhost: b\r\nx-customer: c1\r\ntransfer-encoding: chunked\r\n\r\n")
             .await;
         client.send(body).await;
+
         // hyper closes some of these connections without responding.
         if let Some(response) = client.response(false).await {
             assert_eq!(
@@ -190,6 +194,7 @@ async fn rejects_invalid_chunks() {
                 "{body:?}: {response:?}"
             );
         }
+
         assert_eq!(instance.requests().len(), 0, "{body:?}");
     }
 }
@@ -209,6 +214,7 @@ async fn prevents_cl_te_smuggling() {
                 "POST /x HTTP/1.1\r\nhost: b\r\nx-customer: c1\r\n{order}\r\n\r\n0\r\n\r\n{smuggled}"
             ))
             .await;
+
         let response = client.response(false).await;
         // RFC 9112, section 6.1: Transfer-Encoding takes precedence and the connection must be closed.
         assert!(response.is_none_or(
@@ -216,6 +222,7 @@ async fn prevents_cl_te_smuggling() {
         ));
         assert!(client.is_closed().await);
     }
+
     assert!(
         instance
             .requests()
@@ -239,12 +246,14 @@ async fn rejects_only_malformed_pipelined_request() {
         .send(format!("{}GARBAGE\r\n\r\n", get("/x", "c1")))
         .await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
+
     let response = client.response(false).await.unwrap();
     assert_eq!(
         (response.code(), response.header("connection")),
         (Some(Code::RequestInvalid), Some("close"))
     );
     assert!(client.is_closed().await);
+
     fixture
         .metric_reaches("dujiang_gateway_malformed_requests_total", 1.0)
         .await;
@@ -274,6 +283,7 @@ async fn rejects_oversized_heads_and_bodies() {
         assert!(statuses.contains(&response.status), "{response:?}");
         assert!(response.code().is_some());
     }
+
     let mut client = RawClient::connect(fixture.clients()).await;
     client
         .send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 9000000"))
@@ -283,11 +293,13 @@ async fn rejects_oversized_heads_and_bodies() {
         client.response(false).await.unwrap().code(),
         Some(Code::RequestTooLarge)
     );
+
     // Without Content-Length, the limit is enforced while streaming.
     let mut client = RawClient::connect(fixture.clients()).await;
     client
         .send("POST /x HTTP/1.1\r\nhost: b\r\nx-customer: c1\r\ntransfer-encoding: chunked\r\n\r\n")
         .await;
+
     let (mut reader, mut writer) = tokio::io::split(client.stream);
     let endless = tokio::spawn(async move {
         let chunk = [b"10000\r\n".as_slice(), &vec![b'x'; 0x10000], b"\r\n"].concat();
@@ -300,6 +312,7 @@ async fn rejects_oversized_heads_and_bodies() {
     )
     .await
     .unwrap();
+
     assert!(text.contains("request.too_large"), "{text}");
     endless.await.unwrap();
     assert!(instance.requests().is_empty());
@@ -316,6 +329,7 @@ async fn times_out_slow_clients() {
         options.limits.connections_max = 400;
     })
     .await;
+
     // Incomplete head.
     let mut slow = Vec::new();
     for _ in 0..100 {
@@ -323,23 +337,27 @@ async fn times_out_slow_clients() {
         client.send("GET /x HTTP/1.1\r\nhost: b\r\nx-cust").await;
         slow.push(client);
     }
+
     // Incomplete buffered body.
     let mut half = RawClient::connect(fixture.clients()).await;
     half.send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 5"))
         .await;
     half.send("12").await;
+
     // Incomplete streamed body.
     let mut large = RawClient::connect(fixture.clients()).await;
     large
         .send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 100000"))
         .await;
     large.send("12").await;
+
     // No data.
     let mut silent = RawClient::connect(fixture.clients()).await;
     let mut good = RawClient::connect(fixture.clients()).await;
     for _ in 0..20 {
         assert_eq!(good.request(&get("/x", "c1")).await.status, 200);
     }
+
     for client in &mut slow {
         let response = client.response(false).await.expect("a 408 response");
         assert_eq!(
@@ -348,14 +366,17 @@ async fn times_out_slow_clients() {
         );
         assert!(client.is_closed().await);
     }
+
     let response = half.response(false).await.unwrap();
     assert_eq!(
         (response.status, response.code()),
         (408, Some(Code::RequestIncomplete))
     );
+
     if let Some(response) = large.response(false).await {
         assert!(response.code().is_some(), "{response:?}");
     }
+
     assert!(
         silent
             .response(false)
@@ -385,16 +406,19 @@ async fn evicts_idle_connections_at_limit() {
     })
     .await;
     let mut idle_clients = Vec::new();
+
     for _ in 0..10 {
         let mut client = RawClient::connect(fixture.clients()).await;
         assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
         idle_clients.push(client);
     }
+
     for _ in 0..10 {
         let mut client = RawClient::connect(fixture.clients()).await;
         assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
         idle_clients.push(client);
     }
+
     fixture
         .metric_reaches("dujiang_gateway_client_connections_accepted_total", 20.0)
         .await;
@@ -425,19 +449,24 @@ async fn bounds_memory_with_slow_clients() {
                 .await;
             client.send(vec![b'x'; 50_000]).await;
         }
+
         slow.push(client);
     }
+
     fixture
         .metric_reaches("dujiang_gateway_client_connections", 1000.0)
         .await;
+
     let grown = resident_bytes().saturating_sub(before);
     assert!(
         grown < 200 << 20,
         "{} MiB for 1000 slow clients",
         grown >> 20
     );
+
     let mut good = RawClient::connect(fixture.clients()).await;
     assert_eq!(good.request(&get("/x", "c1")).await.status, 200);
+
     drop(slow);
     wait_until("they are gone", || instance.requests().len() == 1).await;
 }
@@ -464,6 +493,7 @@ async fn admin_listener_survives_invalid_input() {
             assert!(response.status >= 400);
         }
     }
+
     let ready = crate::support::admin_client()
         .get(format!("https://{admin}/readyz"))
         .send()

@@ -28,6 +28,7 @@ async fn forwards_all_response_framings() {
         other => panic!("{other}"),
     })
     .await;
+
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     let response = client.request(&get("/length", "c1")).await;
@@ -35,6 +36,7 @@ async fn forwards_all_response_framings() {
         (response.status, response.text(), response.header("etag")),
         (201, "hello", Some("\"1\""))
     );
+
     let response = client.request(&get("/chunked", "c1")).await;
     assert_eq!(
         (
@@ -45,11 +47,13 @@ async fn forwards_all_response_framings() {
         ("abcdefg", Some("chunked"), None)
     );
     assert_eq!(client.request(&get("/none", "c1")).await.status, 204);
+
     let response = client.request(&get("/same", "c1")).await;
     assert_eq!(
         (response.status, response.header("etag")),
         (304, Some("\"1\""))
     );
+
     let response = client
         .request(&get("/head", "c1").replace("GET", "HEAD"))
         .await;
@@ -58,6 +62,7 @@ async fn forwards_all_response_framings() {
         (200, Some("123"))
     );
     assert_eq!(client.request(&get("/early", "c1")).await.text(), "ok");
+
     let response = client.request(&get("/empty", "c1")).await;
     assert_eq!(
         (
@@ -67,6 +72,7 @@ async fn forwards_all_response_framings() {
         ),
         (None, None, "")
     );
+
     // An error response to HEAD must have no body, or the connection would be out of sync.
     let rejected = client.request("HEAD /x HTTP/1.1\r\nhost: b\r\n\r\n").await;
     assert_eq!(
@@ -95,18 +101,20 @@ async fn supports_keep_alive_and_pipelining() {
         )
     })
     .await;
+
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     let all: String = (0..50)
-        .map(|n| {
-            if n % 3 == 0 {
-                post(&format!("/{n}"), "c1", None, "body")
+        .map(|index| {
+            if index % 3 == 0 {
+                post(&format!("/{index}"), "c1", None, "body")
             } else {
-                get(&format!("/{n}"), "c1")
+                get(&format!("/{index}"), "c1")
             }
         })
         .collect();
     client.send(all).await;
+
     for n in 0..50 {
         let response = client.response(false).await.unwrap();
         assert!(
@@ -115,6 +123,7 @@ async fn supports_keep_alive_and_pipelining() {
             response.text()
         );
     }
+
     assert_eq!(instance.connections(), 1);
     // HTTP/1.0 and "connection: close" disable keep-alive.
     let response = client
@@ -122,6 +131,7 @@ async fn supports_keep_alive_and_pipelining() {
         .await;
     assert_eq!(response.status, 200);
     assert!(client.is_closed().await);
+
     let mut client = RawClient::connect(fixture.clients()).await;
     assert_eq!(
         client
@@ -151,7 +161,7 @@ async fn forwards_request_bodies() {
         8 << 20,
     ] {
         let body: String = (0..size)
-            .map(|n| char::from(b'a' + u8::try_from(n % 23).unwrap()))
+            .map(|index| char::from(b'a' + u8::try_from(index % 23).unwrap()))
             .collect();
         let mut client = RawClient::connect(fixture.clients()).await;
         assert_eq!(
@@ -162,12 +172,14 @@ async fn forwards_request_bodies() {
             200,
             "{size}"
         );
+
         let received = instance.last();
         assert!(
             received.body == body.as_bytes()
                 && received.header("content-length") == Some(&size.to_string()),
             "{size}"
         );
+
         // The same in chunks of odd sizes.
         client
             .send("POST /chunked HTTP/1.1\r\nhost: b\r\nx-customer: c1\r\ntransfer-encoding: chunked\r\n\r\n")
@@ -177,13 +189,16 @@ async fn forwards_request_bodies() {
                 .send([format!("{:X}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat())
                 .await;
         }
+
         client.send("0\r\ntrailer: dropped\r\n\r\n").await;
         assert_eq!(client.response(false).await.unwrap().status, 200, "{size}");
+
         let received = instance.last();
         assert!(
             received.line().contains("/chunked") && received.body == body.as_bytes(),
             "{size}"
         );
+
         let streamed = size > 64 << 10;
         assert_eq!(
             received.header("transfer-encoding"),
@@ -195,7 +210,11 @@ async fn forwards_request_bodies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_large_responses_to_slow_readers() {
-    let body: Arc<Vec<u8>> = Arc::new((0..20 << 20).map(|n: u32| n.to_le_bytes()[1]).collect());
+    let body: Arc<Vec<u8>> = Arc::new(
+        (0..20 << 20)
+            .map(|index: u32| index.to_le_bytes()[1])
+            .collect(),
+    );
     let sent = body.clone();
     let instance = Instance::start(move |received, _| {
         let mut bytes = HEAD.as_bytes().to_vec();
@@ -211,9 +230,11 @@ async fn streams_large_responses_to_slow_readers() {
             bytes.extend_from_slice(format!("content-length: {}\r\n\r\n", sent.len()).as_bytes());
             bytes.extend_from_slice(&sent);
         }
+
         Action::Bytes(bytes)
     })
     .await;
+
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     for path in ["/sized", "/chunked"] {
         let mut client = RawClient::connect(fixture.clients()).await;
@@ -244,11 +265,13 @@ async fn truncated_response_is_detectable() {
         let mut client = RawClient::connect(fixture.clients()).await;
         client.send(get("/x", "c1")).await;
         assert_eq!(client.response(false).await, None, "{bytes}");
+
         // HTTP/1.0 treats a clean close as the end of the body, so the connection must be reset.
         let mut client = RawClient::connect(fixture.clients()).await;
         client
             .send("GET /x HTTP/1.0\r\nx-customer: c1\r\n\r\n")
             .await;
+
         let mut all = Vec::new();
         let read = tokio::time::timeout(TIMEOUT, client.stream.read_to_end(&mut all))
             .await
@@ -275,20 +298,24 @@ async fn sends_continue_only_for_accepted_requests() {
             &format!("content-length: {length}\r\nexpect: 100-continue"),
         )
     };
+
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(head(4)).await;
     assert_eq!(client.response(true).await.unwrap().status, 100);
+
     client.send("body").await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
     assert_eq!(
         (instance.last().header("expect"), &instance.last().body[..]),
         (None, &b"body"[..])
     );
+
     let response = client.request(&head(1001)).await;
     assert_eq!(
         (response.status, response.code()),
         (413, Some(Code::RequestTooLarge))
     );
+
     let mut client = RawClient::connect(fixture.clients()).await;
     assert_eq!(
         client
@@ -320,18 +347,21 @@ async fn forwards_early_response() {
                 } else {
                     b"HTTP/1.1 403 No\r\ncontent-length: 2\r\n\r\nno"
                 };
+
                 let _ = stream.write_all(response).await;
                 let _ = stream.flush().await;
                 tokio::time::sleep(TIMEOUT).await;
             });
         }
     });
+
     let fixture = Fixture::start(table(1, &[address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     client
         .send(post("/x", "c1", None, "").replace("content-length: 0", "content-length: 8000000"))
         .await;
     client.send(vec![b'x'; 100_000]).await;
+
     let response = client.response(false).await.unwrap();
     assert_eq!((response.status, response.text()), (403, "no"));
     assert!(client.is_closed().await, "the connection is not reusable");
@@ -342,6 +372,7 @@ async fn disconnect_cancels_request() {
     let gate = Arc::new(Semaphore::new(0));
     let instance = Instance::start(move |_, _| Action::Wait(gate.clone())).await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
+
     // During a buffered body: nothing reaches the instance.
     let mut client = RawClient::connect(fixture.clients()).await;
     client
@@ -349,6 +380,7 @@ async fn disconnect_cancels_request() {
         .await;
     client.send("12345").await;
     drop(client);
+
     // During a streamed body: the instance sees a truncated request.
     let mut client = RawClient::connect(fixture.clients()).await;
     client
@@ -361,6 +393,7 @@ async fn disconnect_cancels_request() {
     drop(client);
     wait_until("the request is aborted", || instance.aborted() == 1).await;
     assert!(instance.requests().is_empty());
+
     // While waiting for the response.
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(get("/x", "c1")).await;
@@ -369,6 +402,7 @@ async fn disconnect_cancels_request() {
     })
     .await;
     drop(client);
+
     let deadline = std::time::Instant::now() + TIMEOUT;
     while fixture.metric("dujiang_gateway_in_flight_requests").await > 0.0 {
         assert!(std::time::Instant::now() < deadline);
@@ -409,6 +443,7 @@ async fn logs_each_request() {
     client.request(&get("/x?secret=1", "c1")).await;
     client.request("GET /x HTTP/1.1\r\nhost: b\r\n\r\n").await;
     fixture.gateway.take().unwrap().stop();
+
     let text = std::fs::read_to_string(&path).unwrap();
     let lines: Vec<serde_json::Value> = text
         .lines()
@@ -423,6 +458,7 @@ async fn logs_each_request() {
         ),
         (&200.into(), &"/x".into(), &1.into())
     );
+
     let sent = instance.last();
     assert_eq!(
         lines[0]["trace"],
@@ -447,6 +483,7 @@ async fn journals_and_strips_written_header() {
         options.response_journal = Some(journal.clone());
     })
     .await;
+
     let mut client = RawClient::connect(fixture.clients()).await;
     let response = client
         .request(&post("/bulk", "c1", Some("salaries"), "{}"))
@@ -455,6 +492,7 @@ async fn journals_and_strips_written_header() {
         (response.status, response.header("dujiang-written")),
         (204, None)
     );
+
     wait_until("the response is journaled", || {
         let text = std::fs::read_to_string(&journal).unwrap_or_default();
         text.contains(r#""key":"salaries","status":204,"written":"0190a1b2,0190a1b3"}"#)

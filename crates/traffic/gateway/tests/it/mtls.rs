@@ -20,6 +20,7 @@ async fn request_as(identity: &Identity, at: SocketAddr, request: &str) -> Strin
     let Ok(mut stream) = connector.connect(at.ip(), stream).await else {
         return String::new();
     };
+
     let _ = stream.write_all(request.as_bytes()).await;
     let _ = stream.flush().await;
     let mut response = Vec::new();
@@ -55,6 +56,7 @@ async fn mesh_and_admin_ports_authenticate_peers() {
         .await
         .contains("200 OK")
     );
+
     let other = TestCa::default();
     let subjects = [
         "dc/a/agent",
@@ -62,6 +64,7 @@ async fn mesh_and_admin_ports_authenticate_peers() {
         "operator/zhang",
         "control",
     ];
+
     for unauthorized in subjects
         .map(|subject| authority().identity(subject))
         .iter()
@@ -74,6 +77,7 @@ async fn mesh_and_admin_ports_authenticate_peers() {
             unauthorized.name()
         );
     }
+
     for port in [addresses.mesh, addresses.admin] {
         assert!(
             !request_plaintext(port, "GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n")
@@ -81,12 +85,14 @@ async fn mesh_and_admin_ports_authenticate_peers() {
                 .contains("HTTP/1.1")
         );
     }
+
     let health = "GET /healthz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     assert!(
         request_as(&authority().identity("dc/a/agent"), addresses.admin, health)
             .await
             .contains("200 OK")
     );
+
     let response = request_as(&other.identity("dc/a/agent"), addresses.admin, health).await;
     assert!(!response.contains("HTTP/1.1"), "{response}");
     assert_eq!(instance.requests().len(), 1);
@@ -147,6 +153,7 @@ async fn forwards_only_to_local_applications() {
             "{subject} was sent a request"
         );
     });
+
     futures_util::future::join_all(cases).await;
     let other = TestCa::default();
     let impostor = Instance::start_as(&other.identity("dc/a/application/shop")).await;
@@ -157,6 +164,7 @@ async fn forwards_only_to_local_applications() {
         .await;
     assert_eq!(response.status, 503);
     assert!(impostor.requests().is_empty());
+
     let address = fixture.gateway().addresses().admin;
     let ready = admin_client()
         .get(format!("https://{address}/readyz"))
@@ -168,13 +176,16 @@ async fn forwards_only_to_local_applications() {
 
 /// A server with a foreign certificate that trusts our CA, so only the client can abort the handshake.
 fn foreign_control() -> Identity {
-    let (ca, key) = (authority(), SigningRequest::new().unwrap());
-    let (name, here) = (ca.name("control"), [IpAddr::from(Ipv4Addr::LOCALHOST)]);
+    let ca = authority();
+    let key = SigningRequest::new().unwrap();
+    let name = ca.name("control");
+    let here = [IpAddr::from(Ipv4Addr::LOCALHOST)];
     let certificate = TestCa::default()
         .ca()
         .sign(key.pem(), &name, &here)
         .unwrap();
     let bundle = Bundle::from_response(&key, certificate, ca.ca().certificate().to_owned());
+
     Identity::from_bundle(&bundle.unwrap()).unwrap()
 }
 
@@ -209,6 +220,7 @@ async fn removed_host_is_rejected_on_open_connections() {
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut peer = RawClient::connect_mesh(fixture.gateway().addresses().mesh).await;
     assert_eq!(peer.request(&get("/pay", "c")).await.status, 200);
+
     let mut next = table(2, &[instance.address]);
     next.revoked.insert(host("b"));
     fixture.publish(next).await;

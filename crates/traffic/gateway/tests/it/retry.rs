@@ -46,6 +46,7 @@ async fn retries_only_reads_and_keyed_writes() {
                 (200, "again"),
                 "{action:?}"
             );
+
             let received = instance.requests();
             assert_eq!((received.len(), &received[0].body), (2, &received[1].body));
             assert_eq!(
@@ -53,6 +54,7 @@ async fn retries_only_reads_and_keyed_writes() {
                 received[1].header("idempotency-key")
             );
         }
+
         let instance = fails_once(action.clone()).await;
         let fixture = Fixture::start(table(1, &[instance.address])).await;
         let response = RawClient::connect(fixture.clients())
@@ -77,7 +79,9 @@ async fn stale_connection_does_not_duplicate_write() {
     .await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    let (mut served, mut unknown) = (0, 0);
+    let mut served = 0;
+    let mut unknown = 0;
+
     for n in 0..100 {
         let key = format!("k{n}");
         let response = client
@@ -90,6 +94,7 @@ async fn stale_connection_does_not_duplicate_write() {
             other => panic!("{other:?}"),
         }
     }
+
     assert!(served >= 90, "{served} served, {unknown} unknown");
     let bodies = instance.requests().len();
     assert!(
@@ -109,8 +114,9 @@ async fn unknown_outcome_is_never_downgraded() {
         }
     })
     .await;
-    let fixture = Fixture::start_with(table(1, &[instance.address]), |o| {
-        o.limits.hold_max = Duration::from_secs(2);
+
+    let fixture = Fixture::start_with(table(1, &[instance.address]), |options| {
+        options.limits.hold_max = Duration::from_secs(2);
     })
     .await;
     let mut client = RawClient::connect(fixture.clients()).await;
@@ -120,10 +126,11 @@ async fn unknown_outcome_is_never_downgraded() {
         (504, Some(Code::OutcomeUnknown))
     );
     assert!(instance.requests().len() > 2);
+
     // A read never has an unknown outcome.
     let instance = Instance::start(|_, _| Action::Close).await;
-    let fixture = Fixture::start_with(table(1, &[instance.address]), |o| {
-        o.limits.hold_max = Duration::from_millis(300);
+    let fixture = Fixture::start_with(table(1, &[instance.address]), |options| {
+        options.limits.hold_max = Duration::from_millis(300);
     })
     .await;
     let mut client = RawClient::connect(fixture.clients()).await;
@@ -182,6 +189,7 @@ async fn never_retries_streamed_body() {
     let response = client.request(&post("/pay", "c1", Some("k"), &body)).await;
     assert_eq!(response.code(), Some(Code::OutcomeUnknown));
     assert_eq!(instance.requests().len(), 1);
+
     // Another instance may be tried as long as nothing was sent.
     let closed = dujiang_service::ports::free_address();
     let instance = Instance::ok().await;
@@ -196,6 +204,7 @@ async fn never_retries_streamed_body() {
             200
         );
     }
+
     assert!(
         instance
             .requests()
@@ -211,9 +220,11 @@ async fn only_first_gateway_retries() {
     let application = at_b.applications.values_mut().next().unwrap();
     application.instances = [(host("b"), vec![instance.address])].into();
     at_b.units.iter_mut().for_each(|unit| unit.home = host("b"));
+
     let b = Fixture::start_with(at_b.clone(), |options| options.host = host("b")).await;
     let mut at_a = at_b;
     at_a.mesh.insert(host("b"), b.gateway().addresses().mesh);
+
     let a = Fixture::start(at_a).await;
     let mut client = RawClient::connect(a.clients()).await;
     assert_eq!(
@@ -224,6 +235,7 @@ async fn only_first_gateway_retries() {
         "again"
     );
     assert_eq!(instance.requests().len(), 2);
+
     // The home's gateway returns the error without retrying.
     let instance_2 = Instance::start(|_, _| Action::Close).await;
     let mut second = table(2, &[]);
@@ -234,6 +246,7 @@ async fn only_first_gateway_retries() {
         .iter_mut()
         .for_each(|unit| unit.home = host("b"));
     b.publish(second).await;
+
     let mut mesh = RawClient::connect_mesh(b.gateway().addresses().mesh).await;
     assert_eq!(
         mesh.request(&post("/pay", &customer(true), Some("k"), "x"))
@@ -242,6 +255,7 @@ async fn only_first_gateway_retries() {
         Some(Code::OutcomeUnknown)
     );
     assert_eq!(instance_2.requests().len(), 1);
+
     wait_until("nothing follows", || instance_2.requests().len() == 1).await;
 }
 

@@ -15,23 +15,28 @@ async fn adds_unit_and_epoch_headers() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    let (one, two) = (customer(true), customer(false));
+    let one = customer(true);
+    let two = customer(false);
     for (path, key, name) in [("/pay", &one, "unit-1"), ("/pay?x=1", &two, "unit-2")] {
         let forged = "dujiang-unit: forged\r\ndujiang-epoch: 99\r\ndujiang-hop: 1\r\nconnection: x-secret\r\nx-secret: 1\r\n";
         let request = get(path, key).replace("\r\n\r\n", &format!("\r\n{forged}\r\n"));
         let response = client.request(&request).await;
         assert_eq!((response.status, response.text()), (200, "ok"));
+
         let received = instance.last();
         assert_eq!(received.line(), format!("GET {path} HTTP/1.1"));
         assert_eq!(received.header("dujiang-unit"), Some(name));
         assert_eq!(received.header("dujiang-epoch"), Some("1"));
         assert_eq!(received.header("x-forwarded-for"), Some("127.0.0.1"));
         assert_eq!(received.header("host"), Some("shop"));
+
         for stripped in ["dujiang-hop", "x-secret", "connection"] {
             assert_eq!(received.header(stripped), None, "{stripped}");
         }
+
         assert_eq!(received.header("traceparent").unwrap().len(), 55);
     }
+
     assert_eq!(
         client
             .request(&format!(
@@ -57,6 +62,7 @@ async fn rejects_unroutable_requests() {
     let instance = Instance::ok().await;
     let mut table = table(1, &[instance.address]);
     table.units.pop();
+
     let fixture = Fixture::start(table).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     let mut code = async |text: &str| client.request(text).await.code();
@@ -95,31 +101,37 @@ async fn rejects_unroutable_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn balances_across_healthy_instances() {
-    let (one, two) = (Instance::ok().await, Instance::ok().await);
+    let one = Instance::ok().await;
+    let two = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[one.address, two.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     for _ in 0..10 {
         client.request(&get("/x", "c1")).await;
     }
+
     assert_eq!((one.requests().len(), two.requests().len()), (5, 5));
     // Probes detect an instance that is not ready.
     two.set_ready(false);
     fixture
         .metric_reaches("dujiang_gateway_instance_ready", 2.0)
         .await;
+
     let deadline = std::time::Instant::now() + crate::support::TIMEOUT;
     while fixture.metric("dujiang_gateway_instance_ready").await > 1.0 {
         assert!(std::time::Instant::now() < deadline);
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
+
     for _ in 0..10 {
         assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
     }
+
     assert_eq!((one.requests().len(), two.requests().len()), (15, 5));
     two.set_ready(true);
     fixture
         .metric_reaches("dujiang_gateway_instance_ready", 2.0)
         .await;
+
     // A dead instance refuses connections, which clients do not notice.
     one.kill().await;
     for number in 0..10 {
@@ -132,13 +144,15 @@ async fn balances_across_healthy_instances() {
             200
         );
     }
+
     assert_eq!(two.requests().len(), 15);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_over_mesh_at_most_once() {
     // Two gateways, `a` and `b`; each with its own instance.
-    let (local, remote) = (Instance::ok().await, Instance::ok().await);
+    let local = Instance::ok().await;
+    let remote = Instance::ok().await;
     let mut at_b = table(1, &[]);
     at_b.applications.values_mut().next().unwrap().instances =
         BTreeMap::from([(host("b"), vec![remote.address])]);
@@ -201,7 +215,8 @@ async fn forwards_over_mesh_at_most_once() {
     let mut updated = at_a.clone();
     updated.version = Revision(2);
     for unit in &mut updated.units {
-        (unit.home, unit.epoch) = (host("a"), Epoch(2));
+        unit.home = host("a");
+        unit.epoch = Epoch(2);
     }
     a.publish(updated).await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
@@ -228,16 +243,20 @@ async fn survives_control_plane_outage() {
     })
     .await;
     wait_until("the cache is written", || fixture.options.cache.exists()).await;
+
     let control = fixture.control.address();
     fixture.control.kill().await;
+
     let mut client = RawClient::connect(fixture.clients()).await;
     for _ in 0..20 {
         assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
     }
+
     fixture.restart();
     let mut client = RawClient::connect(fixture.clients()).await;
     fixture.wait_for_version(Revision(5)).await;
     assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
+
     let ready = crate::support::admin_client()
         .get(format!(
             "https://{}/readyz",
@@ -247,11 +266,13 @@ async fn survives_control_plane_outage() {
         .await
         .unwrap();
     assert_eq!(ready.status(), 200);
+
     // The control plane returns, at first with an outdated table that must be ignored.
     let restarted = FakeControl::start_at(control, table(4, &[])).await;
     wait_until("the gateway reports", || !restarted.reports().is_empty()).await;
     assert_eq!(restarted.reports()[0].table, Revision(5));
     assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
+
     let mut newer = table(6, &[instance.address]);
     newer.units[0].epoch = Epoch(9);
     restarted.publish(newer);
@@ -269,12 +290,14 @@ async fn is_not_ready_without_table() {
         dir.path().join("routing.json"),
     );
     options.control = vec!["https://127.0.0.1:9".to_owned()];
+
     let gateway = dujiang_gateway::Gateway::start(options).unwrap();
     let mut client = RawClient::connect(gateway.addresses().clients).await;
     assert_eq!(
         client.request(&get("/x", "c1")).await.code(),
         Some(Code::UnitUnavailable)
     );
+
     let admin = gateway.addresses().admin;
     assert_eq!(
         crate::support::admin_client()
@@ -306,6 +329,7 @@ async fn serves_from_cache_alone() {
         serde_json::to_vec(&table(3, &[instance.address])).unwrap(),
     )
     .unwrap();
+
     let gateway = dujiang_gateway::Gateway::start(dujiang_gateway::Options::new(
         host("a"),
         crate::support::authority().identity("dc/a/gateway"),
@@ -316,6 +340,7 @@ async fn serves_from_cache_alone() {
         gateway.table_version() == Revision(3)
     })
     .await;
+
     let mut client = RawClient::connect(gateway.addresses().clients).await;
     for _ in 0..10 {
         assert_eq!(client.request(&get("/x", "c1")).await.status, 200);
@@ -358,13 +383,16 @@ async fn reports_in_flight_and_held_requests() {
             .await;
         clients.push(client);
     }
+
     wait_until("all requests are in flight", || {
         instance.requests().len() == 4
     })
     .await;
+
     let mut moving = table(2, &[instance.address]);
     moving.units[0].mode = Mode::Hold;
     fixture.publish(moving).await;
+
     let reported = |count| {
         let reports = fixture.control.reports();
         reports.iter().any(|report| {
@@ -372,12 +400,14 @@ async fn reports_in_flight_and_held_requests() {
         })
     };
     wait_until("four are reported", || reported(4)).await;
+
     let reports = fixture.control.reports();
     assert!(
         reports
             .iter()
             .all(|report| report.table < Revision(2) || report.in_flight[&unit("unit-1")] == 4)
     );
+
     let mut held = RawClient::connect(fixture.clients()).await;
     held.send(post("/pay", &customer(true), None, "later"))
         .await;
@@ -397,8 +427,10 @@ async fn reports_in_flight_and_held_requests() {
     for client in &mut clients {
         assert_eq!(client.response(false).await.unwrap().status, 200);
     }
+
     assert_eq!(instance.requests().len(), 4, "the later request is held");
-    let completed = |r: &dujiang_api::report::GatewayReport| r.requests[&unit("unit-1")].total >= 4;
+    let completed =
+        |report: &dujiang_api::report::GatewayReport| report.requests[&unit("unit-1")].total >= 4;
     wait_until("the responses are reported", || {
         fixture.control.reports().last().is_some_and(completed)
     })
@@ -418,14 +450,17 @@ async fn forwards_to_external_system_and_never_resends_writes() {
     });
     // Responds to the first request, and closes the pooled connection upon the second.
     let system = tokio::spawn(async move {
-        let (mut stream, mut buffer) = (listener.accept().await.unwrap().0, [0; 4096]);
+        let mut stream = listener.accept().await.unwrap().0;
+        let mut buffer = [0; 4096];
         assert!(
             stream.read(&mut buffer).await.unwrap() > 0 && buffer.starts_with(b"GET /legacy/1 ")
         );
+
         stream
             .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
             .await
             .unwrap();
+
         // The gateway opens a new connection if the pooled one has been idle for long.
         tokio::select! {
             Ok(1..) = stream.read(&mut buffer) => {}

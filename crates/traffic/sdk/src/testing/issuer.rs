@@ -35,6 +35,7 @@ impl TestIssuer {
         all.as_object_mut()
             .unwrap()
             .extend(claims.as_object().unwrap().clone());
+
         let parts = [json!({"alg": "ES256", "kid": "test"}), all];
         let text = parts
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))

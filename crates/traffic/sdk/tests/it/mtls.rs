@@ -23,6 +23,7 @@ async fn accepts_only_local_platform_peers() {
             .await
             .map(|response| response.status().as_u16())
     };
+
     let probe = async |identity: &Identity| get(identity, url("https")).await;
     for subject in ["dc/a/gateway", "dc/a/agent"] {
         assert_eq!(
@@ -31,13 +32,16 @@ async fn accepts_only_local_platform_peers() {
             "{subject}"
         );
     }
+
     // The telemetry collector may only read metrics.
     let collector = authority().identity("dc/a/telemetry");
     let at = |path: &str| format!("https://{}{path}", shop.address);
     assert_eq!(get(&collector, at("/metrics")).await.unwrap(), 200);
+
     for path in ["/readyz", "/openapi.json", "/v1/messages/x", "/"] {
         assert_eq!(get(&collector, at(path)).await.unwrap(), 403, "{path}");
     }
+
     for subject in [
         "dc/b/gateway",
         "dc/b/telemetry",
@@ -52,12 +56,14 @@ async fn accepts_only_local_platform_peers() {
             "{subject} was accepted"
         );
     }
+
     assert!(
         probe(&TestCa::default().identity("dc/a/gateway"))
             .await
             .is_err(),
         "another authority"
     );
+
     let plain = plain_http_client().build().unwrap();
     assert!(
         plain.get(url("http")).send().await.is_err(),
@@ -79,6 +85,7 @@ async fn unix_socket_accepts_same_user() {
         .write_all(b"GET /readyz HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n")
         .await
         .unwrap();
+
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
     assert!(

@@ -17,6 +17,7 @@ async fn raw(shop: &Instance, bytes: &[u8]) -> String {
     let _ = tokio::time::timeout(Duration::from_secs(60), stream.read_to_end(&mut response))
         .await
         .unwrap();
+
     String::from_utf8_lossy(&response).into_owned()
 }
 
@@ -68,6 +69,7 @@ async fn survives_malformed_requests() {
             "404",
         ),
     ];
+
     for (request, status) in cases {
         let response = raw(&shop, request.as_bytes()).await;
         let head: String = request.chars().take(40).collect();
@@ -75,6 +77,7 @@ async fn survives_malformed_requests() {
             response.starts_with(&format!("HTTP/1.1 {status}")),
             "{head:?}: {response}"
         );
+
         if response.contains('{') {
             assert!(
                 response.contains("application/problem+json"),
@@ -82,6 +85,7 @@ async fn survives_malformed_requests() {
             );
         }
     }
+
     assert_eq!(shop.add("pen", "ok", "w").await.0, 201);
 }
 
@@ -90,16 +94,19 @@ async fn shutdown_drains_in_flight_requests() {
     let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), "unit-1", false).await;
     let mut shop = Instance::start(1, &postgres).await;
     assert_eq!(shop.add("pen", "ok", "1").await.0, 201);
+
     let admin = postgres.admin().await;
     admin
         .batch_execute("BEGIN; LOCK TABLE items")
         .await
         .unwrap();
+
     // This request blocks on the lock during shutdown.
     let mut stream = gateway_stream(shop.address).await;
     let request = "POST /v1/items/pen/ok HTTP/1.1\r\nhost: x\r\ndujiang-unit: unit-1\r\ndujiang-epoch: 1\r\n\
         idempotency-key: 2\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
+
     let watcher = postgres.admin().await;
     dujiang_sdk::testing::wait_for("the request waits", || async {
         watcher
@@ -111,6 +118,7 @@ async fn shutdown_drains_in_flight_requests() {
     .await;
     shop.stop();
     admin.batch_execute("COMMIT").await.unwrap();
+
     let mut response = Vec::new();
     stream.read_to_end(&mut response).await.unwrap();
     assert!(
@@ -118,6 +126,7 @@ async fn shutdown_drains_in_flight_requests() {
         "{}",
         String::from_utf8_lossy(&response)
     );
+
     (&mut shop.task).await.unwrap();
     assert!(
         TcpStream::connect(shop.address).await.is_err(),
@@ -129,12 +138,15 @@ async fn shutdown_drains_in_flight_requests() {
 async fn does_not_poll_standby() {
     let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), "unit-1", false).await;
     postgres.admit(false).await;
+
     let rejected = || postgres.log().matches("no pg_hba.conf entry").count();
     let before = rejected();
     let shop = Instance::start_at(false, 1, &postgres).await;
+
     // Long enough for two polls, if there were any.
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(rejected(), before, "{}", postgres.log());
+
     // The unit moves here before the units file is updated.
     postgres.admit(true).await;
     assert_eq!(shop.add("pen", "ok", "1").await.0, 201);

@@ -119,6 +119,7 @@ impl TransactionBody for Add {
             "panicking" => panic!("injected panic"),
             _ => {}
         }
+
         StoredResponse::json(StatusCode::CREATED, &json!({"item": self.item}))
     }
 }
@@ -193,6 +194,7 @@ impl Instance {
             "database": "app", "role": "app", "slots": ["0-16383"], "home": home}]});
         std::fs::write(&units, file.to_string()).unwrap();
         dujiang_sdk::testing::secret(dir.path());
+
         let secret = dir.path().join("secret");
         let identity = dujiang_sdk::testing::instance_identity(dir.path(), "app");
         let options = Options {
@@ -207,6 +209,7 @@ impl Instance {
         let result = tokio::spawn(server.run(async {
             let _ = stopped.await;
         }));
+
         Self {
             address,
             stop: Some(stop),
@@ -245,6 +248,7 @@ impl Instance {
         let response = request.header("idempotency-key", key).send().await.unwrap();
         let replayed = response.headers().contains_key("idempotency-replayed");
         let status = response.status().as_u16();
+
         (
             status,
             replayed,

@@ -16,6 +16,7 @@ async fn add(shop: &Instance, behavior: &str, epoch: u64, flags: &str) -> u16 {
         "traceparent",
         format!("00-{TRACE}-b7ad6b7169203331-{flags}"),
     );
+
     let key = format!("{behavior}-{flags}");
     request
         .header("idempotency-key", key)
@@ -32,11 +33,14 @@ async fn database_log_includes_sampled_trace_id() {
     let shop = Instance::start(1, &postgres).await;
     assert_eq!(shop.add("pen", "ok", "first").await.0, 201);
     assert_eq!(add(&shop, "swallowing", 1, "01").await, 500);
+
     // The trace ID must not leak to the session's next request.
     assert_eq!(add(&shop, "ok", 1, "01").await, 201);
     assert_eq!(add(&shop, "swallowing", 1, "00").await, 500);
+
     // Rejected by the fence.
     assert_eq!(add(&shop, "ok", 2, "01").await, 503);
+
     let log = postgres.log();
     let about = |state: &str| -> Vec<&str> {
         let entry = log
@@ -46,6 +50,7 @@ async fn database_log_includes_sampled_trace_id() {
     };
     let divided = "shop app@app ERROR:  division by zero";
     assert_eq!(about("22012 "), [&format!("{TRACE} {divided}"), divided]);
+
     let rejected = "shop app@app ERROR:  epoch 2 was requested, but the fence is at 1";
     assert_eq!(about("DJ001 "), [format!("{TRACE} {rejected}")]);
 }

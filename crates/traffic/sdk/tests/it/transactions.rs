@@ -16,9 +16,11 @@ async fn rejection_rolls_back_and_is_replayed() {
             (409, false, Some("operation.rejected"))
         );
         assert_eq!(shop.count("pen").await, 0, "{behavior}");
+
         let again = shop.add("pen", behavior, behavior).await;
         assert_eq!(again, (409, true, first));
     }
+
     assert_eq!(shop.add("pen", "ok", "w").await.0, 201);
     assert_eq!(shop.count("pen").await, 1);
 }
@@ -36,6 +38,7 @@ async fn aborted_transaction_is_not_a_success() {
         );
         assert_eq!(shop.count("pen").await, 0, "{behavior}");
     }
+
     // Nothing was stored under the key, so the retry executes again.
     assert!(!shop.add("pen", "swallowing", "swallowing").await.1);
     assert_eq!(shop.add("pen", "ok", "w").await.0, 201);
@@ -65,8 +68,10 @@ async fn creates_schema_once_and_never_changes_it() {
     for (key, shop) in [("a", &first), ("b", &second)] {
         assert_eq!(shop.add("pen", "ok", key).await.0, 201);
     }
+
     let newer = Instance::start(2, &postgres).await;
     assert_eq!(newer.add("pen", "ok", "c").await.0, 201);
+
     let sql = "SELECT component || ' ' || version FROM dujiang_migrations ORDER BY 1";
     let rows = postgres.admin().await.query(sql, &[]).await.unwrap();
     assert_eq!(
@@ -81,6 +86,7 @@ async fn rejects_edited_migration() {
     let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), "unit-1", false).await;
     let original = Instance::start(1, &postgres).await;
     assert_eq!(original.add("pen", "ok", "1").await.0, 201);
+
     let edited = Instance::start(crate::shop::EDITED_RELEASE, &postgres).await;
     dujiang_sdk::testing::wait_for("the checksum mismatch", || async {
         let (_, _, body) = edited.call_once("GET", "/v1/items/pen", "-").await;
@@ -94,6 +100,7 @@ async fn rejects_edited_migration() {
         edited.call_once("POST", "/v1/items/pen/ok", "2").await.0,
         503
     );
+
     let later = postgres
         .admin()
         .await

@@ -57,6 +57,7 @@ impl Barrier {
             if state.proven >= needed {
                 return Ok(());
             }
+
             let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
             // A session is kept only after a success, because it is otherwise in an unknown state.
             let mut session = match state.session.take() {
@@ -66,12 +67,14 @@ impl Barrier {
             if session.query(IS_REPLICATED).await? != [["t"]] {
                 session.query(REPLICATED_COMMIT).await?;
             }
+
             *state = ProofState {
                 session: Some(session),
                 proven: number,
             };
             Ok(())
         };
+
         let timed_out = |_| Fatal::new("57014", "the standbys did not confirm it in time");
         tokio::time::timeout(PROOF_TIMEOUT, prove)
             .await

@@ -59,7 +59,8 @@ struct Startup {
 
 impl Startup {
     fn parse(body: &[u8]) -> Self {
-        let (mut startup, mut fields) = (Self::default(), strings(body));
+        let mut startup = Self::default();
+        let mut fields = strings(body);
         while let (Some(name @ [_, ..]), Some(value)) = (fields.next(), fields.next()) {
             match name {
                 b"database" => startup.database = String::from_utf8_lossy(value).into_owned(),
@@ -68,6 +69,7 @@ impl Startup {
                 _ => startup.options.extend([name, b"\0", value, b"\0"].concat()),
             }
         }
+
         startup
     }
 }
@@ -114,6 +116,7 @@ impl Endpoint {
             state: ObservedState::default(),
         };
         let result = self.run_session(&mut client).await;
+
         if let Err(error) = result {
             tracing::warn!(
                 sqlstate = error.sqlstate,
@@ -212,17 +215,21 @@ impl Endpoint {
                 _ => return Err(Fatal::new("0A000", "only protocol version 3 is supported")),
             }
         };
+
         if packet[2..4] != [0, 0] {
             // NegotiateProtocolVersion
             stream
                 .write_all(&frame(Some(b'v'), &[0, 3, 0, 0, 0, 0, 0, 0]))
                 .await?;
         }
+
         // AuthenticationCleartextPassword. The connection does not leave the host.
         stream
             .write_all(&frame(Some(b'R'), &3_u32.to_be_bytes()))
             .await?;
-        let (kind, password) = (stream.read_u8().await?, read_packet(stream).await?);
+
+        let kind = stream.read_u8().await?;
+        let password = read_packet(stream).await?;
         if kind != b'p'
             || !self.context.key.is_token(&String::from_utf8_lossy(
                 strings(&password).next().unwrap_or_default(),
@@ -233,12 +240,14 @@ impl Endpoint {
                 "password authentication failed; use DATABASE_URL",
             ));
         }
+
         Ok(Some(Startup::parse(&packet[4..])))
     }
 
     /// The unit with this name, or the only unit if the name is the application's.
     async fn unit(&self, database: &str) -> Result<UnitId, Fatal> {
-        let (name, mut routes) = (&self.context.name, self.context.routes.subscribe());
+        let name = &self.context.name;
+        let mut routes = self.context.routes.subscribe();
         let find = |routes: &Routes| {
             routes
                 .keys()
@@ -252,6 +261,7 @@ impl Endpoint {
             )
             .await,
         );
+
         let routes = routes.borrow();
         find(&routes).ok_or_else(|| {
             Fatal::new(
@@ -269,14 +279,13 @@ impl Endpoint {
         &self,
         Startup { database, options }: &Startup,
     ) -> Result<(Primary, ServerSession), Fatal> {
-        let (deadline, mut routes) = (
-            Instant::now() + HOLD_TIMEOUT,
-            self.context.routes.subscribe(),
-        );
+        let deadline = Instant::now() + HOLD_TIMEOUT;
+        let mut routes = self.context.routes.subscribe();
         let mut cause = Fatal::new(
             "57P03",
             format!("{database} has no primary; see `dujiang status`"),
         );
+
         while Instant::now() < deadline {
             routes.mark_unchanged();
             let unit = self.unit(database).await?;
@@ -286,20 +295,24 @@ impl Endpoint {
                     session = ServerSession::open(&self.context, &primary, options) => match session {
                         Ok(session) => return Ok((primary, session)),
                         // Invalid startup parameters, or too many connections.
-                        Err(error) if ["22", "42", "53", "DJ002"].iter().any(|it| error.sqlstate.starts_with(it)) => return Err(error),
+                        Err(error) if ["22", "42", "53", "DJ002"].iter().any(|class| error.sqlstate.starts_with(class)) => return Err(error),
                         Err(error) => cause = error,
                     },
                     _ = routes.changed() => continue,
                 }
             }
+
             let _ = timeout(RETRY_DELAY, routes.changed()).await;
         }
+
         Err(cause)
     }
 
     fn barrier(&self, primary: Primary) -> Arc<Barrier> {
-        let (mut barriers, key) = (lock(&self.barriers), (primary.unit.clone(), primary.epoch));
+        let mut barriers = lock(&self.barriers);
+        let key = (primary.unit.clone(), primary.epoch);
         barriers.retain(|_, barrier| barrier.strong_count() > 0);
+
         let barrier = barriers.get(&key).and_then(Weak::upgrade);
         let barrier =
             barrier.unwrap_or_else(|| Arc::new(Barrier::new(self.context.clone(), primary)));

@@ -52,23 +52,28 @@ pub(crate) async fn relay_outbox(
     upstream: &Upstream,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let (mut sessions, mut last_error) = (Vec::<(Primary, ServerSession)>::new(), None);
+    let mut sessions = Vec::<(Primary, ServerSession)>::new();
+    let mut last_error = None;
     while !*stopping.borrow() {
         let routes = context.routes.borrow().clone();
         let local = routes
             .iter()
             .filter(|(_, route)| route.is_local)
             .filter_map(|(unit, _)| Primary::of(&routes, unit));
-        let (mut previous, mut is_busy) = (std::mem::take(&mut sessions), false);
+        let mut previous = std::mem::take(&mut sessions);
+        let mut is_busy = false;
+
         for primary in local {
             let session = previous
                 .iter()
                 .position(|(old, _)| *old == primary)
                 .map(|index| previous.swap_remove(index).1);
+
             // Neither a canary nor a revision that has never been ready takes jobs.
             if session.is_none() && !(upstream.is_stable() && upstream.is_ready().await) {
                 continue;
             }
+
             let worker = Worker {
                 context,
                 upstream,
@@ -89,6 +94,7 @@ pub(crate) async fn relay_outbox(
                 Err(_) => {}
             }
         }
+
         drop(previous);
         if !is_busy {
             let mut routes = context.routes.subscribe();
@@ -116,6 +122,7 @@ impl Worker<'_> {
         for job in self.context.bindings()?.jobs {
             self.schedule(&mut session, &job).await?;
         }
+
         let rows = session.query(CLAIM).await?;
         let messages: Vec<&[Bytes; 6]> = rows
             .iter()
@@ -128,12 +135,14 @@ impl Worker<'_> {
             else {
                 return format!("DELETE FROM outbox.messages WHERE id = {id};");
             };
+
             tracing::warn!(
                 id,
                 reason = error.reason,
                 is_final = error.is_final,
                 "an outbox message was not delivered"
             );
+
             let next = if error.is_final {
                 "NULL"
             } else {
@@ -144,15 +153,18 @@ impl Worker<'_> {
                 "UPDATE outbox.messages SET next_attempt_at = {next}, last_error = {reason} WHERE id = {id};"
             )
         });
+
         if !messages.is_empty() {
             session.query(join_all(deliveries).await.concat()).await?;
         }
+
         Ok((session, !messages.is_empty()))
     }
 
     /// Adds a message if the job is due and its last run has finished. Missed runs result in one.
     async fn schedule(&self, session: &mut ServerSession, job: &JobSpec) -> Result<(), Fatal> {
-        let (path, now) = (escape_literal(&job.path), Timestamp::now());
+        let path = escape_literal(&job.path);
+        let now = Timestamp::now();
         let rows = session
             .query(format!(
                 "SELECT extract(epoch FROM scheduled_at)::bigint FROM outbox.jobs WHERE path = {path}"
@@ -162,6 +174,7 @@ impl Worker<'_> {
             Timestamp::from_second(std::str::from_utf8(row.first()?).ok()?.parse().ok()?).ok()
         });
         let time = |at: Timestamp| format!("to_timestamp({})", at.as_second());
+
         let sql = match last {
             None => format!("INSERT INTO outbox.jobs VALUES ({path}, {}) ON CONFLICT DO NOTHING", time(now)),
             Some(last) if job.next_after(last).is_ok_and(|next| next <= now) => format!(
@@ -174,6 +187,7 @@ impl Worker<'_> {
             ),
             Some(_) => return Ok(()),
         };
+
         session.query(sql).await.map(drop)
     }
 
@@ -214,6 +228,7 @@ impl Worker<'_> {
                 .body(Body::from(body.clone()))
                 .map_err(|error| invalid(error.to_string()))?;
             request.headers_mut().extend(parsed);
+
             self.upstream
                 .send(request)
                 .await
@@ -229,6 +244,7 @@ impl Worker<'_> {
                 reason: chain(&error),
                 is_final: error.is_builder(),
             })?;
+
             axum::http::Response::from(response).map(Body::new)
         };
 

@@ -45,11 +45,14 @@ pub(super) async fn relay(
     cancel_targets: &CancelTargets,
     routes: &mut watch::Receiver<Routes>,
 ) -> Result<End, Fatal> {
-    let (mut tracker, mut requests, mut needs_flush) = (Tracker::default(), BytesMut::new(), false);
+    let mut tracker = Tracker::default();
+    let mut requests = BytesMut::new();
+    let mut needs_flush = false;
     let (mut from_server, mut to_server) = tokio::io::split(&mut server.stream);
     let (mut from_client, mut to_client) = client.stream.split();
     loop {
-        let (mut responses, mut implies_commit) = (BytesMut::new(), false);
+        let mut responses = BytesMut::new();
+        let mut implies_commit = false;
         while let Some(message) = Message::take(&mut server.buffer)? {
             if message.kind() == b'E' && is_fatal(message.body()) {
                 let cause = Fatal::decode(message.body());
@@ -59,6 +62,7 @@ pub(super) async fn relay(
                     unknown_outcome(&cause.message)
                 });
             }
+
             implies_commit |= tracker.on_response(message.kind(), message.body());
             responses.extend_from_slice(&message.0);
         }
@@ -93,8 +97,10 @@ pub(super) async fn relay(
             if message.kind() == b'X' && tracker.is_quiet() {
                 return Ok(End::Disconnected);
             }
+
             tracker.on_request(message.kind());
             client.state.on_request(&message);
+
             let message = cancel_targets
                 .translate(&message, barrier.primary.location.address)
                 .unwrap_or(message);

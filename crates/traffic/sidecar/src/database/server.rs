@@ -83,6 +83,7 @@ impl ServerSession {
                         .0,
                 )
                 .await?;
+
             let slots = multirange(&primary.location.slots);
             session
                 .query(format!(
@@ -90,6 +91,7 @@ impl ServerSession {
                     primary.epoch
                 ))
                 .await?;
+
             Ok(session)
         };
         tokio::time::timeout(CONNECT_TIMEOUT, open)
@@ -108,6 +110,7 @@ impl ServerSession {
         if stream.read_u8().await? != b'S' {
             return Err(io::Error::other("the server does not accept TLS"));
         }
+
         let stream = connector
             .connect(primary.location.address.ip(), stream)
             .await?;
@@ -123,10 +126,8 @@ impl ServerSession {
         // The certificate already proves that the server is a database.
         let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
         loop {
-            let (message, mut reply) = (
-                Message::read(&mut self.stream, &mut self.buffer).await?,
-                BytesMut::new(),
-            );
+            let message = Message::read(&mut self.stream, &mut self.buffer).await?;
+            let mut reply = BytesMut::new();
             match (message.kind(), integer(message.body())) {
                 (b'R', Some(10)) => {
                     frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut reply)?;
@@ -143,6 +144,7 @@ impl ServerSession {
                 (b'E', _) => return Err(Fatal::decode(message.body())),
                 _ => return Err(invalid("the server sent an unexpected message").into()),
             }
+
             self.send(&reply).await?;
         }
     }

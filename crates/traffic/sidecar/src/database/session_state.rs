@@ -48,6 +48,7 @@ impl ObservedState {
             b'P' => {}
             _ => return,
         }
+
         self.scan(fields.next().unwrap_or_default());
     }
 
@@ -62,10 +63,11 @@ impl ObservedState {
             let is_call = word
                 .rsplit(|byte| *byte == b'.')
                 .next()
-                .is_some_and(|it| it.eq_ignore_ascii_case(b"set_config"));
+                .is_some_and(|name| name.eq_ignore_ascii_case(b"set_config"));
             if !is_call && !word.eq_ignore_ascii_case(b"set") {
                 continue;
             }
+
             let name = String::from_utf8_lossy(words.next().unwrap_or_default()).replace('"', "");
             if is_call && name.starts_with('$') || self.custom_settings.len() >= CUSTOM_SETTINGS_MAX
             {
@@ -88,6 +90,7 @@ impl ObservedState {
         if self.has_unknown_setting {
             return Err(lost("a parameter set by set_config"));
         }
+
         let names = self
             .custom_settings
             .iter()
@@ -98,7 +101,9 @@ impl ObservedState {
             "SELECT 's', pg_catalog.format('%L, %L', name, value), '', '' FROM pg_catalog.string_to_table('{names}', ',') AS name,
                 pg_catalog.current_setting(name, true) AS value WHERE value IS NOT NULL"
         );
-        let (mut settings, mut statements) = (Vec::new(), Vec::new());
+
+        let mut settings = Vec::new();
+        let mut statements = Vec::new();
         for row in session.query(format!("{custom}; {INSPECT}")).await? {
             let [kind, name, sql, types] = &row[..] else {
                 continue;
@@ -111,6 +116,7 @@ impl ObservedState {
                 _ => return Err(lost(&String::from_utf8_lossy(name))),
             }
         }
+
         statements.insert(0, query(&settings));
         statements.extend(self.unnamed_statement.as_deref().map(with_sync));
         Ok(SavedSession(statements))
@@ -124,6 +130,7 @@ impl SavedSession {
         let Some((settings, statements)) = self.0.split_first() else {
             return Ok(());
         };
+
         session.exchange(settings).await?;
         for statement in statements {
             if session.exchange(statement).await.is_err() {
@@ -134,6 +141,7 @@ impl SavedSession {
                 {}
             }
         }
+
         Ok(())
     }
 }
@@ -155,6 +163,7 @@ fn parse(name: &[u8], sql: &[u8], types: &[u8]) -> Vec<u8> {
     let mut body = [name, b"\0", sql, b"\0"].concat();
     body.put_u16(u16::try_from(types.len()).unwrap_or(u16::MAX));
     body.extend(types.into_iter().flat_map(u32::to_be_bytes));
+
     frame(Some(b'P'), &body).into()
 }
 

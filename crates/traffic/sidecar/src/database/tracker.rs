@@ -92,22 +92,27 @@ mod tests {
 
     /// Plays a script: `>KINDS` from the client, `<KIND:BODY` from the server. Returns the responses that imply a commit.
     fn play(script: &str) -> (Tracker, Vec<&str>) {
-        let (mut tracker, mut commits) = (Tracker::default(), Vec::new());
+        let mut tracker = Tracker::default();
+        let mut commits = Vec::new();
         for step in script.split(' ') {
             if let Some(kinds) = step.strip_prefix('>') {
                 kinds.bytes().for_each(|kind| tracker.on_request(kind));
                 continue;
             }
-            let (kind, body) = (step.as_bytes()[1], step.get(3..).unwrap_or_default());
+
+            let kind = step.as_bytes()[1];
+            let body = step.get(3..).unwrap_or_default();
             let body = if kind == b'C' {
                 format!("{body}\0")
             } else {
                 body.to_owned()
             };
+
             if tracker.on_response(kind, body.as_bytes()) {
                 commits.push(&step[1..]);
             }
         }
+
         (tracker, commits)
     }
 

@@ -82,11 +82,13 @@ impl Message {
         let Some(length) = buffer.get(1..).and_then(integer) else {
             return Ok(None);
         };
+
         if !(4..=MESSAGE_BYTES_MAX).contains(&(length as usize)) {
             return Err(invalid(
                 "a message has an invalid length, or exceeds 64 MiB",
             ));
         }
+
         Ok((buffer.len() > length as usize)
             .then(|| Self(buffer.split_to(length as usize + 1).freeze())))
     }
@@ -106,7 +108,8 @@ impl Message {
 
     /// The columns of a `DataRow`, which must be in text format. NULL is empty.
     pub(super) fn columns(&self) -> Vec<Bytes> {
-        let (mut columns, mut at) = (Vec::new(), 7);
+        let mut columns = Vec::new();
+        let mut at = 7;
         while let Some(length) = self.0.get(at..).and_then(integer) {
             let end = self.0.len().min(
                 at + 4
@@ -119,6 +122,7 @@ impl Message {
             columns.push(self.0.slice(at + 4..end));
             at = end;
         }
+
         columns
     }
 }

@@ -30,6 +30,7 @@ fn fixture_series() -> Vec<(String, Labels)> {
         .split("series: '")
         .skip(1)
         .map(|rest| rest.split_once('\'').unwrap().0);
+
     let read = |series: &str| {
         let (name, labels) = series.split_once('{').unwrap();
         let label = |label: &str| {
@@ -41,6 +42,7 @@ fn fixture_series() -> Vec<(String, Labels)> {
             labels.trim_end_matches('}').split(',').map(label).collect(),
         )
     };
+
     series.map(read).collect()
 }
 
@@ -55,6 +57,7 @@ async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labels {
         if let Some(series) = response["data"]["result"].get(0) {
             return serde_json::from_value(series["metric"].clone()).unwrap();
         }
+
         assert!(Instant::now() < deadline, "no series matches {expression}");
         sleep(Duration::from_millis(500)).await;
     }
@@ -118,6 +121,7 @@ async fn rules_match_real_metrics_and_fire() {
         let extra = real
             .keys()
             .find(|label| !labels.contains_key(*label) && !COMMON.contains(&label.as_str()));
+
         assert_eq!(extra, None, "the fixture of {name} lacks a label: {real:?}");
     }
     load.stop().await.unwrap();

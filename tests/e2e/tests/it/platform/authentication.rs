@@ -25,6 +25,7 @@ async fn shell(cluster: &Cluster, script: &str) -> String {
     bash.args(["-euo", "pipefail", "-c", script])
         .env("DUJIANG_DATA", cluster.data())
         .env("no_proxy", "*");
+
     let output = bash
         .env(
             "PATH",
@@ -34,6 +35,7 @@ async fn shell(cluster: &Cluster, script: &str) -> String {
         .await
         .unwrap();
     assert!(output.status.success(), "{script}\n{output:?}");
+
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -85,10 +87,8 @@ pub(super) async fn guide_works_and_tokens_survive_control_outage(
     }
     agent.kill().unwrap();
     // The restarted agent has to rebuild this file from its caches before an instance can start.
-    let (units, deadline) = (
-        cluster.data().join("dc/chengdu-1/units.json"),
-        Instant::now() + TIMEOUT,
-    );
+    let units = cluster.data().join("dc/chengdu-1/units.json");
+    let deadline = Instant::now() + TIMEOUT;
     std::fs::remove_file(&units).unwrap();
     while !units.exists() {
         assert!(Instant::now() < deadline, "the units file was not rebuilt");

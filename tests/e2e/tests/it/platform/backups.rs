@@ -33,11 +33,11 @@ async fn activate(cluster: &Cluster, unit: &str, copy: &str) -> Value {
 fn find_files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = dir.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = entries
-        .flat_map(|it| {
-            if it.is_dir() {
-                find_files(&it, prefix)
+        .flat_map(|path| {
+            if path.is_dir() {
+                find_files(&path, prefix)
             } else {
-                vec![it]
+                vec![path]
             }
         })
         .collect();
@@ -48,6 +48,7 @@ fn find_files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
             .starts_with(prefix)
     });
     files.sort();
+
     files
 }
 
@@ -86,10 +87,8 @@ async fn recovers_dropped_table_across_move_and_failover() {
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 20);
 
-    let (entries, before) = (
-        query(&cluster, "unit-1", "SELECT count(*) FROM entries").await,
-        Timestamp::now(),
-    );
+    let entries = query(&cluster, "unit-1", "SELECT count(*) FROM entries").await;
+    let before = Timestamp::now();
     let dba = superuser(&cluster, (0..3).find(|number| dc(*number) == home).unwrap()).await;
     let lost = "INSERT INTO dujiang_inbox VALUES ('lost-message', '', 200, ''); DROP TABLE entries CASCADE";
     dba.batch_execute(lost).await.unwrap();
@@ -153,21 +152,22 @@ async fn recovers_dropped_table_across_move_and_failover() {
 #[ignore = "full: several backups and restores"]
 async fn reports_damage_outage_and_gap() {
     let cluster = cluster().await;
-    let (repository, away) = (
-        cluster.data().join("backups"),
-        cluster.data().join("unmounted"),
-    );
+    let repository = cluster.data().join("backups");
+    let away = cluster.data().join("unmounted");
     db(&cluster, "backup unit-1").await;
     db(&cluster, "verify unit-1").await;
     for (prefix, expected) in [("1", "pgbackrest"), ("0000", "damaged or missing")] {
         // The backup's first bundle, or the segment before the last.
         let mut files = find_files(&repository.join("unit-1"), prefix);
-        files.retain(|file| file.extension().is_none_or(|it| it == "zst"));
+        files.retain(|file| file.extension().is_none_or(|extension| extension == "zst"));
+
         let file = &files[files.len().saturating_sub(2)];
         let intact = fs::read(file).unwrap();
         fs::write(file, vec![0; intact.len()]).unwrap();
+
         let error = failure(&cluster, "db restore unit-1").await;
         assert!(error.contains(expected), "{}: {error}", file.display());
+
         fs::write(file, intact).unwrap();
     }
     assert!(find_files(&cluster.data().join("dc"), "copy.json").is_empty());
@@ -191,7 +191,8 @@ async fn reports_damage_outage_and_gap() {
         .unwrap();
     cluster.wait_healthy().await.unwrap();
 
-    let (primary, mut segments) = (superuser(&cluster, 1).await, Vec::<String>::new());
+    let primary = superuser(&cluster, 1).await;
+    let mut segments = Vec::<String>::new();
     for _ in 0..4 {
         primary
             .batch_execute("UPDATE dujiang.probe SET written_at = now(); CHECKPOINT")
@@ -237,6 +238,7 @@ async fn start_s3(dir: &Path) -> (Child, Value) {
             .unwrap();
         assert!(status.success(), "{script}");
     };
+
     let identity = json!({"name": "backup", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin", "Read", "List", "Write"]});
     fs::write(
         dir.join("s3.json"),
@@ -249,6 +251,7 @@ async fn start_s3(dir: &Path) -> (Child, Value) {
     )
     .unwrap();
     run("mkdir s3; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout s3.key -out s3.crt 2>/dev/null".to_owned()).await;
+
     let port = dujiang_service::ports::free_port();
     let weed = tool("seaweedfs").join("weed");
     let args = format!(
@@ -263,11 +266,13 @@ async fn start_s3(dir: &Path) -> (Child, Value) {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
+
     run(format!(
         "curl -fsS -o /dev/null --noproxy '*' --retry 60 --retry-delay 1 --retry-all-errors --cacert s3.crt --aws-sigv4 aws:amz:local:s3 \
          --user key:secret -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' -X PUT https://localhost:{port}/backups"
     ))
     .await;
+
     let s3 = json!({"endpoint": format!("localhost:{port}"), "bucket": "backups", "region": "local",
         "credentials_file": dir.join("credentials.json"), "ca_file": dir.join("s3.crt")});
     (
@@ -280,10 +285,8 @@ async fn start_s3(dir: &Path) -> (Child, Value) {
 #[ignore = "full: two platforms and SeaweedFS"]
 async fn rebuilds_platform_from_s3_and_secret() {
     let cluster = Cluster::prepare().unwrap();
-    let (manifest, secret) = (
-        cluster.manifest(),
-        cluster.manifest().with_file_name("kept-secret"),
-    );
+    let manifest = cluster.manifest();
+    let secret = cluster.manifest().with_file_name("kept-secret");
     let (_s3, repository) = start_s3(manifest.parent().unwrap()).await;
     fs::write(
         &manifest,
@@ -307,7 +310,8 @@ async fn rebuilds_platform_from_s3_and_secret() {
         .await
         .unwrap();
 
-    let (manifest, secret) = (manifest.to_str().unwrap(), secret.to_str().unwrap());
+    let manifest = manifest.to_str().unwrap();
+    let secret = secret.to_str().unwrap();
     cluster
         .dujiang(&["up", "--detach", "-f", manifest, "--secret", secret])
         .await

@@ -33,6 +33,7 @@ async fn assert_cross_unit_trace(cluster: &Cluster) {
         "-o",
         "json",
     ];
+
     let mut spans = Value::Null;
     while Instant::now() < deadline {
         for line in cluster.dujiang(&search).await.unwrap().lines() {
@@ -45,13 +46,16 @@ async fn assert_cross_unit_trace(cluster: &Cluster) {
                     .unwrap(),
             )
             .unwrap();
+
             if is_complete(spans.as_array().unwrap()) {
                 return;
             }
         }
+
         // Logs of other data centers arrive with a delay.
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
+
     panic!("no complete cross-unit trace: {spans:#}");
 }
 
@@ -63,12 +67,14 @@ fn is_complete(spans: &[Value]) -> bool {
             .filter_map(|span| span[name].as_str())
             .collect::<BTreeSet<_>>()
     };
-    let (ids, units) = (values("id"), values("unit"));
+    let ids = values("id");
+    let units = values("unit");
     let first = spans.iter().filter(|span| {
         !span["parent"]
             .as_str()
             .is_some_and(|parent| ids.contains(parent))
     });
+
     let first: Vec<&Value> = first.collect();
     let expected = [
         "POST /v1/accounts/{account}/transfers",
@@ -79,6 +85,7 @@ fn is_complete(spans: &[Value]) -> bool {
         "POST /v1/messages/{to}",
         "work",
     ];
+
     matches!(first[..], [first] if first["process"] == "gateway")
         && units.len() == 2
         && expected.iter().all(|name| values("name").contains(name))
@@ -98,6 +105,7 @@ async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Reques
         }
         other => panic!("unknown request from the browser script: {other:?}"),
     };
+
     let dc: Option<DcId> = dc.map(|dc| dc.parse().unwrap());
     for process in cluster.processes(&kind, dc.as_ref()).unwrap() {
         process.signal(signal).unwrap();

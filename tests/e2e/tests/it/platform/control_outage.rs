@@ -52,6 +52,7 @@ fn paid_since(cluster: &Cluster, load: &Load<Request>, since_us: u64) -> BTreeMa
         }
         Line::Header(_) | Line::Sent(_) | Line::Ended(_) => {}
     });
+
     scanned.unwrap();
     paid
 }
@@ -65,10 +66,12 @@ async fn paid_beyond_leases(cluster: &Cluster, load: &Load<Request>, units: usiz
         if paid.len() == units && paid.values().all(|count| *count >= PAYMENTS) {
             return;
         }
+
         assert!(
             Instant::now() < deadline,
             "only {paid:?} were paid beyond the leases"
         );
+
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -81,17 +84,21 @@ async fn payments_continue_while_control_plane_is_frozen() {
     let before = homes(&cluster.wait_healthy().await.unwrap());
     let frozen = Freeze::inject(cluster.processes(&Kind::Control, None).unwrap()).unwrap();
     paid_beyond_leases(&cluster, &load, before.len()).await;
+
     let status = cluster.control().unwrap().status().await;
     assert!(
         status.is_err(),
         "the control plane is not frozen: {status:?}"
     );
+
     drop(frozen);
     let after = cluster.wait_healthy().await.unwrap();
+
     // Give the resumed control plane time to react to its stale observations.
     paid_beyond_leases(&cluster, &load, before.len()).await;
     assert_eq!(homes(&after), before);
     assert_eq!(homes(&cluster.wait_healthy().await.unwrap()), before);
+
     let summary = load.stop().await.unwrap();
     assert_eq!(
         (summary.total.failed_requests, summary.total.unknown),

@@ -36,11 +36,13 @@ async fn resolve(cluster: &Cluster, from: u8, server: u8) -> Option<(IpAddr, Dur
         Name::from_str("www.bank.example.").unwrap(),
         RecordType::A,
     ));
+
     let [from, server]: [IpAddr; 2] =
         [from, server].map(|number| cluster.host(number).parse().unwrap());
     let socket = UdpSocket::bind((from, 0)).await.unwrap();
     socket.connect(SocketAddr::new(server, PORT)).await.unwrap();
     socket.send(&query.to_vec().unwrap()).await.ok()?;
+
     let mut buffer = [0; 1_500];
     let length = timeout(Duration::from_secs(1), socket.recv(&mut buffer))
         .await
@@ -51,6 +53,7 @@ async fn resolve(cluster: &Cluster, from: u8, server: u8) -> Option<(IpAddr, Dur
     let RData::A(address) = &record.data else {
         return None;
     };
+
     Some((
         IpAddr::V4(address.0),
         Duration::from_secs(record.ttl.into()),
@@ -62,12 +65,14 @@ async fn follow_dns(cluster: &Cluster, load: &Load<Request>) {
     let gateways = cluster.environment().unwrap().gateways;
     loop {
         let queried_at = Instant::now();
-        let (mut resolved, mut min_ttl) = (Vec::new(), Duration::MAX);
+        let mut resolved = Vec::new();
+        let mut min_ttl = Duration::MAX;
         for server in (0..3).cycle() {
             // On a timeout, try the next server.
             let Some((address, ttl)) = resolve(cluster, OUTSIDE, server).await else {
                 continue;
             };
+
             let there = gateways
                 .iter()
                 .find(|gateway| gateway.url.contains(&format!("//{address}:")));
@@ -77,6 +82,7 @@ async fn follow_dns(cluster: &Cluster, load: &Load<Request>) {
                 break;
             }
         }
+
         load.set_gateways(resolved);
         tokio::time::sleep_until(queried_at + min_ttl).await;
     }
@@ -86,7 +92,7 @@ async fn follow_dns(cluster: &Cluster, load: &Load<Request>) {
 async fn wait_for_addresses(cluster: &Cluster, server: u8, expected: &[u8]) {
     let expected: BTreeSet<IpAddr> = expected
         .iter()
-        .map(|n| cluster.host(*n).parse().unwrap())
+        .map(|number| cluster.host(*number).parse().unwrap())
         .collect();
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -98,9 +104,11 @@ async fn wait_for_addresses(cluster: &Cluster, server: u8, expected: &[u8]) {
                     .map(|(address, _)| address),
             );
         }
+
         if addresses == expected {
             return;
         }
+
         assert!(
             Instant::now() < deadline,
             "server {server} advertises {addresses:?}, expected {expected:?}"
@@ -118,23 +126,28 @@ async fn drain(cluster: &Cluster, load: &Load<Request>) -> (u64, u64) {
     for server in 0..3 {
         wait_for_addresses(cluster, server, &[1, 2]).await;
     }
+
     // The command waits for one more TTL.
     cluster
         .dujiang(&["datacenter", "drain", dc(1).as_str()])
         .await
         .unwrap();
-    let (from_us, paid) = (now_us(), load.progress().acknowledged);
+
+    let from_us = now_us();
+    let paid = load.progress().acknowledged;
     let rejected = cluster
         .dujiang(&["datacenter", "drain", dc(2).as_str()])
         .await
         .unwrap_err()
         .to_string();
     assert!(rejected.contains("the last data center"), "{rejected}");
+
     let deadline = Instant::now() + TIMEOUT;
     while load.progress().acknowledged < paid + PAYMENTS {
         assert!(Instant::now() < deadline, "no payments");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     let until_us = now_us();
     for server in 0..2 {
         cluster
@@ -142,6 +155,7 @@ async fn drain(cluster: &Cluster, load: &Load<Request>) -> (u64, u64) {
             .await
             .unwrap();
     }
+
     wait_for_addresses(cluster, 2, &[0, 1, 2]).await;
     (from_us, until_us)
 }
@@ -157,6 +171,7 @@ fn gateways_used(cluster: &Cluster, between: (u64, u64)) -> BTreeSet<DcId> {
         }
     });
     scanned.unwrap();
+
     data_centers
 }
 

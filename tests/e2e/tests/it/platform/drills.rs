@@ -57,6 +57,7 @@ async fn primary_crash_and_dc_loss_lose_nothing() {
             "{name} was not served while {} was off",
             dc(0)
         );
+
         // Other units lose only the requests that were in flight in that data center.
         assert!(
             outage.affected || outage.failed_otherwise == 0,
@@ -74,17 +75,22 @@ async fn former_primary_preserves_diverged_wal() {
     let cluster = fast_cluster().await;
     let load = cluster.load(RATE, Mix::PAYMENTS, 3).await.unwrap();
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let (home, unit) = (dc(1), unit(2));
+
+    let home = dc(1);
+    let unit = unit(2);
     let mut senders = processes::replica(cluster.data(), &home, &unit).unwrap();
     senders.retain(|process| process.title().contains("walsender"));
     assert_eq!(senders.len(), 2, "{senders:?}");
+
     for sender in &senders {
         sender.signal(Signal::SIGSTOP).unwrap();
     }
+
     // Commits are now written locally and wait for a standby, unacknowledged.
     tokio::time::sleep(Duration::from_millis(500)).await;
     cluster.set_power(&home, false).unwrap();
     processes::kill_all(cluster.data(), Some(&home)).unwrap();
+
     let control = cluster.control().unwrap();
     let moved = control.wait_for(TIMEOUT, |status| {
         let record = &status.units[&unit].unit.status;
@@ -98,6 +104,7 @@ async fn former_primary_preserves_diverged_wal() {
     cluster.wait_healthy().await.unwrap();
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 50);
+
     let diverged = cluster
         .data()
         .join("dc")

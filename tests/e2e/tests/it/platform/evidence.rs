@@ -34,6 +34,7 @@ async fn expect(cluster: &Cluster, code: i32, args: &[&str]) -> String {
         "dujiang {args:?}: {}",
         printed(&output)
     );
+
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -46,6 +47,7 @@ async fn expect_printed(cluster: &Cluster, code: i32, args: &[&str]) -> String {
         "dujiang {args:?}: {}",
         printed(&output)
     );
+
     printed(&output)
 }
 
@@ -78,7 +80,8 @@ async fn drill_evidence_verifies_offline() {
             .unwrap()
             .to_owned()
     };
-    let (drill, moved) = (of("drill"), of("move"));
+    let drill = of("drill");
+    let moved = of("move");
     let report: Value = serde_json::from_str(
         &expect(&cluster, 0, &["evidence", "show", &drill, "-o", "json"]).await,
     )
@@ -136,6 +139,7 @@ async fn drill_evidence_verifies_offline() {
             .arg(&key)
             .arg(file)
             .env("DUJIANG_DATA", "/nonexistent");
+
         let output = command.output().unwrap();
         (output.status.code(), printed(&output))
     };
@@ -237,7 +241,8 @@ async fn production_drill_requires_approval() {
     let rejected = expect_printed(&cluster, 3, &["drill", "region-loss", "chengdu"]).await;
     assert!(rejected.contains("loses acknowledged writes"), "{rejected}");
 
-    let (home, unit) = (DATA_CENTERS[0].parse().unwrap(), "unit-1".parse().unwrap());
+    let home = DATA_CENTERS[0].parse().unwrap();
+    let unit = "unit-1".parse().unwrap();
     let primary = || {
         cluster
             .postmaster(&home, &unit)
@@ -256,14 +261,17 @@ async fn production_drill_requires_approval() {
             if let Some(requested) = requested {
                 break requested["metadata"]["name"].as_str().unwrap().to_owned();
             }
+
             assert!(Instant::now() < deadline, "no drill was requested");
         };
+
         let self_approval = expect_printed(&cluster, 3, &["approve", &name, "--yes"]).await;
         assert!(
             self_approval.contains("another operator must approve it"),
             "{self_approval}"
         );
         assert_eq!(primary(), before, "no fault is injected before approval");
+
         expect(&cluster, 0, &["approve", &name, "--yes", "--identity", &li]).await;
         name
     };
@@ -327,11 +335,13 @@ async fn stopped_plan_heals_faults() {
             assert!(Instant::now() < deadline, "the fault was not injected");
             sleep(Duration::from_millis(50)).await;
         }
+
         let rejected = expect_printed(&cluster, 3, &["drill", "moves", "unit-1"]).await;
         assert!(
             rejected.contains("a drill is already running"),
             "{rejected}"
         );
+
         expect(&cluster, 0, &["drill", "stop"]).await;
     };
     let (output_text, ()) = tokio::join!(expect(&cluster, 1, &run_plan), stopping);
@@ -394,6 +404,7 @@ async fn assert_orphaned_drill_is_healed(cluster: &Cluster, lost: &str, off: &Pa
     let control = cluster.control().unwrap();
     let requested = control.submit(&drill).await.unwrap().metadata.name;
     let deadline = Instant::now() + TIMEOUT;
+
     while !off.exists() {
         assert!(
             Instant::now() < deadline,
@@ -402,6 +413,7 @@ async fn assert_orphaned_drill_is_healed(cluster: &Cluster, lost: &str, off: &Pa
         );
         sleep(Duration::from_millis(50)).await;
     }
+
     // The drill and its workload are the only processes of this kind without a data center.
     let outside = cluster
         .processes(&processes::Kind::Application, None)
@@ -409,6 +421,7 @@ async fn assert_orphaned_drill_is_healed(cluster: &Cluster, lost: &str, off: &Pa
     for process in outside.iter().filter(|process| process.dc.is_none()) {
         process.signal(Signal::SIGKILL).unwrap();
     }
+
     let finished = loop {
         let operation = control.operation(&requested).await.unwrap();
         if operation.status.state == OperationState::Failed {
@@ -428,5 +441,6 @@ async fn assert_orphaned_drill_is_healed(cluster: &Cluster, lost: &str, off: &Pa
         "{finished:?}"
     );
     assert!(!off.exists());
+
     cluster.wait_healthy().await.unwrap();
 }

@@ -41,10 +41,12 @@ async fn colocate_leaders(cluster: &Cluster) -> DcId {
     loop {
         let leader_dc = leader(cluster).await;
         let transfer = etcd::move_leader(cluster, &leader_dc);
+
         // Another server may have taken over meanwhile.
         if transfer.is_ok() && leader(cluster).await == leader_dc {
             return leader_dc;
         }
+
         assert!(
             Instant::now() < deadline,
             "cannot colocate the leaders: {transfer:?}"
@@ -79,6 +81,7 @@ async fn survives_loss_of_both_leaders() {
         "{:?}",
         report.verification
     );
+
     for (name, outage) in &report.units {
         assert_ne!(outage.home_after, Some(lost.clone()), "{name}");
         assert!(
@@ -90,13 +93,15 @@ async fn survives_loss_of_both_leaders() {
             "{name}: {outage:?}"
         );
     }
+
     let leader_dc = leader(&cluster).await;
     assert!(DATA_CENTERS.contains(&leader_dc.as_str()), "{leader_dc}");
 }
 
 /// Waits for payments that no current lease covers.
 async fn pay_beyond_leases(load: &Load<Request>) {
-    let (acknowledged, since) = (load.progress().acknowledged, Instant::now());
+    let acknowledged = load.progress().acknowledged;
+    let since = Instant::now();
     let done = || load.progress().acknowledged - acknowledged;
     while done() < OUTAGE_PAYMENTS || since.elapsed() < LEASE_EXPIRY {
         assert!(
@@ -182,6 +187,7 @@ async fn survives_single_control_plane_failures() {
             .unwrap()
             .remove(0);
         process.signal(signal).unwrap();
+
         let deadline = Instant::now() + TIMEOUT;
         // A killed leader may restart and win the election again.
         while signal == Signal::SIGSTOP && leader(&cluster).await == leader_dc {
@@ -191,6 +197,7 @@ async fn survives_single_control_plane_failures() {
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+
         process.signal(Signal::SIGCONT).unwrap();
         assert_eq!(
             homes(&cluster).await,
@@ -198,6 +205,7 @@ async fn survives_single_control_plane_failures() {
             "after {signal} of {kind:?} in {leader_dc}"
         );
     }
+
     // If the CLI's first server accepts connections but hangs, the CLI tries the next.
     let deadline = Instant::now() + TIMEOUT;
     let first = loop {
@@ -209,17 +217,21 @@ async fn survives_single_control_plane_failures() {
         {
             break first;
         }
+
         assert!(Instant::now() < deadline, "no control server in {}", dc(0));
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
+
     first.signal(Signal::SIGSTOP).unwrap();
     let output = cluster.dujiang(&["status"]).await.unwrap();
     assert!(
         first.is_alive() && before.keys().all(|unit| output.contains(unit.as_str())),
         "{output}"
     );
+
     first.signal(Signal::SIGCONT).unwrap();
     assert_eq!(homes(&cluster).await, before, "after {} was frozen", dc(0));
+
     let summary = load.stop().await.unwrap();
     assert_eq!(summary.total.failed_requests, 0, "{:#?}", summary.total);
     assert_clean(&cluster.verify().await.unwrap(), 50);

@@ -65,6 +65,7 @@ async fn install(machine: &Cluster, args: &[&str]) -> Child {
             read().is_some_and(is_complete)
         })
         .await;
+
         let log = std::fs::File::create(machine.data().with_file_name("agent.log")).unwrap();
         Ok(machine
             .command(&["agent"])
@@ -73,6 +74,7 @@ async fn install(machine: &Cluster, args: &[&str]) -> Child {
             .spawn()
             .unwrap())
     };
+
     let args = [args, &["--no-start"]].concat();
     tokio::try_join!(machine.dujiang(&args), start_agent)
         .unwrap()
@@ -133,6 +135,7 @@ impl Installation {
         let token = dir.data().with_file_name("token").display().to_string();
         self.run(&["token", "create", "--host", host, "--out", &token])
             .await;
+
         let agent = install(
             &dir,
             &["join", &token, "--control", &self.control_urls().join(",")],
@@ -170,6 +173,7 @@ impl Installation {
                     is_elsewhere && set.is_some_and(|set| set.members.len() >= standbys)
                 })
         };
+
         wait_until("the units are replicated", async || {
             self.status().await.is_some_and(is_ready)
         })
@@ -198,6 +202,7 @@ impl Teller {
             .send()
             .await
             .ok()?;
+
         response.error_for_status().ok()?.json().await.ok()
     }
 
@@ -211,6 +216,7 @@ impl Teller {
             assert!(Instant::now() < deadline, "{method} {path} keeps failing");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         unreachable!("the deadline ends the loop")
     }
 
@@ -221,6 +227,7 @@ impl Teller {
             let path = format!("/v1/customers/{customer}");
             self.insist(Method::PUT, &path, &customer, &json!({"name": "Li"}))
                 .await;
+
             let key = format!("{customer}-account");
             let (account, _) = self
                 .insist(
@@ -230,18 +237,21 @@ impl Teller {
                     &json!({"currency": "CNY"}),
                 )
                 .await;
+
             let number = account["account"].as_str().unwrap().to_owned();
             accounts.insert(number[..5] < *"08192", number);
             if accounts.len() == 2 {
                 break;
             }
         }
+
         accounts.into_values().collect()
     }
 
     /// Deposits one minor unit at a time until `stop`. Then checks that the balance equals the acknowledged deposits.
     async fn deposit(self, account: String, failures: Arc<AtomicU64>, stop: CancellationToken) {
-        let (path, mut acknowledged) = (format!("/v1/accounts/{account}"), 0);
+        let path = format!("/v1/accounts/{account}");
+        let mut acknowledged = 0;
         let amount = json!({"amount": {"minor": 1, "currency": "CNY"}});
         while tokio::time::timeout(2 * POLL_INTERVAL, stop.cancelled())
             .await
@@ -254,6 +264,7 @@ impl Teller {
             failures.fetch_add(failed, Ordering::Relaxed);
             acknowledged += 1;
         }
+
         let (read, _) = self.insist(Method::GET, &path, "read", &Value::Null).await;
         assert!(
             acknowledged > 0 && read["balance"]["minor"] == acknowledged,
@@ -321,7 +332,8 @@ async fn hosts_join_drain_fail_and_are_replaced() {
         gateway: format!("https://{}:8080", address(&platform.first, FIRST)),
         token: token.trim().to_owned(),
     };
-    let (failures, stop) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
+    let failures = Arc::new(AtomicU64::new(0));
+    let stop = CancellationToken::new();
     let deposit = |account| {
         tokio::spawn(
             teller

@@ -35,7 +35,9 @@ fn payments(from: &str, to: &str) -> Vec<Case> {
     };
     let yuan = |minor: &str, code| transfer(from, payment(to, minor, "CNY"), code);
     let mistyped = mistyped(from);
-    let (amount, number) = ("money.amount_invalid", "account.number_invalid");
+    let amount = "money.amount_invalid";
+    let number = "account.number_invalid";
+
     vec![
         transfer(from, "\"no object\"".to_owned(), "request.invalid"),
         transfer(from, format!(r#"{{"to": "{to}"}}"#), "request.invalid"),
@@ -76,13 +78,15 @@ fn transfers(account: &str) -> String {
 /// Sends every case through every gateway.
 pub(crate) async fn requests(cluster: &Cluster, load: &Load<Request>) {
     let accounts = accounts(cluster, load);
-    let (from, to) = (&accounts[0], &accounts[1]);
+    let from = &accounts[0];
+    let to = &accounts[1];
     let good = payment(to, "1", "CNY");
     let credentials = cluster.environment().unwrap().credentials;
     let bearer = (
         AUTHORIZATION,
         format!("Bearer {}", credentials.token()).parse().unwrap(),
     );
+
     let http = credentials
         .http_client()
         .unwrap()
@@ -91,6 +95,7 @@ pub(crate) async fn requests(cluster: &Cluster, load: &Load<Request>) {
         .build()
         .unwrap();
     let mut mismatches = Vec::new();
+
     for gateway in &cluster.environment().unwrap().gateways {
         for (number, case) in payments(from, to).into_iter().enumerate() {
             let url = format!("{}{}", gateway.url, case.path);
@@ -98,12 +103,15 @@ pub(crate) async fn requests(cluster: &Cluster, load: &Load<Request>) {
             let response = post(&http, &url, &case.body, Some(&key)).await;
             mismatches.extend(mismatch(response, case.code, &format!("{url} {}", case.body)).await);
         }
+
         let url = format!("{}{}", gateway.url, transfers(from));
         let response = post(&http, &url, &good, None).await;
         mismatches.extend(mismatch(response, "idempotency.key_missing", "no key").await);
+
         let response = post(&http, &url, "{", Some("k")).await;
         mismatches.extend(mismatch(response, "request.invalid", "half a body").await);
     }
+
     let url = format!(
         "{}{}",
         cluster.environment().unwrap().gateways[0].url,
@@ -122,6 +130,7 @@ async fn post(http: &Client, url: &str, body: &str, key: Option<&str>) -> Respon
     if let Some(key) = key {
         request = request.header(HEADER_IDEMPOTENCY_KEY, key);
     }
+
     request.send().await.unwrap()
 }
 
@@ -148,6 +157,7 @@ async fn mismatch(response: Response, code: &str, label: &str) -> Option<String>
         && serde_json::from_str::<Problem>(&text).is_ok_and(|problem| {
             problem.code.as_str() == code && problem.status == status && !problem.detail.is_empty()
         });
+
     (!is_expected).then(|| format!("{label}: expected {code}, got {status} {media_type:?} {text}"))
 }
 
@@ -163,6 +173,7 @@ fn accounts(cluster: &Cluster, load: &Load<Request>) -> Vec<String> {
         Outcome::Acknowledged(receipt) => receipt.account,
         _ => None,
     });
+
     numbers.take(2).collect()
 }
 

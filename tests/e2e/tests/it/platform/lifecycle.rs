@@ -85,6 +85,7 @@ fn segments(data: &Path) -> BTreeSet<Vec<String>> {
     };
     let units = dirs(data.join("dc")).flat_map(|dc| dirs(dc.join("units")));
     let texts = units.map(|unit| fs::read_to_string(unit.join("pgdata/postmaster.pid")).unwrap());
+
     texts
         .map(|text| key_and_id(text.lines().nth(6).unwrap()))
         .collect()

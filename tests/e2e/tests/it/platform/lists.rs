@@ -26,6 +26,7 @@ async fn cluster(args: &[&str]) -> Cluster {
         .unwrap();
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
+
     cluster
 }
 
@@ -36,9 +37,12 @@ async fn serializable_across_dc_loss() {
     let bank = cluster.load(RATE / 2, Mix::default(), 1).await.unwrap();
     let lists = cluster.load_lists(RATE_LISTS, 1).unwrap();
     tokio::time::sleep(LOAD_TIME).await;
-    let (home, lists_unit) = (dc(0), unit(4));
+
+    let home = dc(0);
+    let lists_unit = unit(4);
     cluster.set_power(&home, false).unwrap();
     processes::kill_all(cluster.data(), Some(&home)).unwrap();
+
     let control = cluster.control().unwrap();
     let moved = control.wait_for(TIMEOUT, |status| {
         let stays = status.units[&lists_unit].unit.status.home == home;
@@ -52,14 +56,17 @@ async fn serializable_across_dc_loss() {
     cluster.wait_healthy().await.unwrap();
     lists.stop().await.unwrap();
     bank.stop().await.unwrap();
+
     let report = cluster.verify().await.unwrap();
     assert_clean(&report, 50);
+
     let lists = cluster.verify_lists().unwrap();
     assert!(lists.violations.is_empty(), "{lists:#?}");
     assert!(
         lists.acknowledged >= TRANSACTIONS_MIN && lists.elements >= TRANSACTIONS_MIN / 2,
         "{lists:?}"
     );
+
     // In the end every list was read.
     assert_eq!(lists.unread, 0, "{lists:?}");
 }
@@ -72,6 +79,7 @@ async fn detects_injected_stale_reads() {
     let lists = cluster.load_lists(RATE, 1).unwrap();
     tokio::time::sleep(LOAD_TIME * 2).await;
     lists.stop().await.unwrap();
+
     let report = cluster.verify_lists().unwrap();
     assert!(
         report

@@ -96,9 +96,11 @@ async fn exchange(
     if half_close {
         let _ = stream.shutdown().await;
     }
+
     let mut response = Vec::new();
     let read = tokio::time::timeout(RESPONSE_TIMEOUT, stream.read_to_end(&mut response)).await;
     assert!(read.is_ok(), "{port:?} neither responds nor closes");
+
     response
 }
 
@@ -158,11 +160,13 @@ async fn every_port_rejects_malformed_input() {
     let ports = ports::list(&cluster);
     let slow = slow_clients::open(&ports, &credentials).await;
     assert_serving(&ports, &credentials).await;
+
     malformed_bytes(&ports, &credentials).await;
     malformed_documents(&ports, &credentials).await;
     invalid_requests::requests(&cluster, &load).await;
     slow_clients::assert_disconnected(slow).await;
     assert_serving(&ports, &credentials).await;
+
     for kind in [
         Kind::Control,
         Kind::Agent,
@@ -171,12 +175,13 @@ async fn every_port_rejects_malformed_input() {
         Kind::Application,
     ] {
         for process in cluster.processes(&kind, None).unwrap() {
-            let rollup =
-                match procfs::process::Process::new(process.pid).and_then(|it| it.smaps_rollup()) {
-                    // A short-lived tool that exits during the scan is listed as an application.
-                    Err(_) if !process.is_alive() => continue,
-                    rollup => rollup.unwrap(),
-                };
+            let rollup = match procfs::process::Process::new(process.pid)
+                .and_then(|process| process.smaps_rollup())
+            {
+                // A short-lived tool that exits during the scan is listed as an application.
+                Err(_) if !process.is_alive() => continue,
+                rollup => rollup.unwrap(),
+            };
             let pss = rollup.memory_map_rollup.0[0].extension.map["Pss"] / 1024;
             assert!(
                 pss < PSS_KIB_MAX,
@@ -185,10 +190,12 @@ async fn every_port_rejects_malformed_input() {
             );
         }
     }
+
     cluster.wait_healthy().await.unwrap();
     let summary = load.stop().await.unwrap();
     assert_eq!(summary.total.unknown, 0, "{summary:#?}");
     assert_eq!(summary.total.failed_requests, 0, "{summary:#?}");
+
     let postings = cluster.verify().await.unwrap();
     assert_clean(&postings, 100);
     assert!(!processes::find(cluster.data(), None).unwrap().is_empty());

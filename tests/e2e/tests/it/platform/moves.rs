@@ -57,6 +57,7 @@ async fn moves_are_transparent_and_crash_safe() {
             if hit {
                 break;
             }
+
             // On a busy host, draining can time out and abort the move.
             attempts += 1;
             assert!(
@@ -75,9 +76,11 @@ async fn kill_control_at(cluster: &Cluster, unit: &UnitId, to: &DcId, phase: &st
     let control = cluster.control().unwrap();
     let victims = cluster.processes(&Kind::Control, None).unwrap();
     assert_eq!(victims.len(), 1);
+
     let mut watch = control.watch("/v1/watch?kinds=units").await.unwrap();
     // Skip the initial snapshot.
     watch.next().await.unwrap();
+
     let operation = control.request_move(unit, to).await.unwrap();
     let deadline = Instant::now() + TIMEOUT;
     let hit = loop {
@@ -100,6 +103,7 @@ async fn kill_control_at(cluster: &Cluster, unit: &UnitId, to: &DcId, phase: &st
             break false;
         }
     };
+
     victims[0].kill().unwrap();
     loop {
         match control.operation(&operation.metadata.name).await {

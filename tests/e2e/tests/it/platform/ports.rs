@@ -95,6 +95,7 @@ impl Port {
         if self.server != Server::Gateway {
             return Either::Left(stream);
         }
+
         Either::Right(
             credentials
                 .connector()
@@ -124,8 +125,10 @@ pub(crate) fn list(cluster: &Cluster) -> Vec<Port> {
         else {
             return ports;
         };
+
         // Telemetry starts after the serving processes.
         assert!(Instant::now() < deadline, "{server:?}: {ports:#?}");
+
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -141,6 +144,7 @@ fn scan(cluster: &Cluster) -> Vec<Port> {
             ports.push(Port { server, at });
         }
     }
+
     ports.sort_unstable();
     // Threads of a gateway share an address.
     ports.dedup();
@@ -154,6 +158,7 @@ pub(crate) fn assert_rejected(port: &Port, case: &str, response: &[u8]) {
     if response.is_empty() || !port.is_http() {
         return;
     }
+
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     let status = head
         .split(' ')
@@ -164,6 +169,7 @@ pub(crate) fn assert_rejected(port: &Port, case: &str, response: &[u8]) {
         (400..600).contains(&status),
         "{port:?} accepts {case}: {text}"
     );
+
     // hyper's own errors have no body; the gateway substitutes problem details.
     let bare = body.is_empty() && !matches!(port.server, Server::Gateway | Server::Mesh);
     assert!(

@@ -74,7 +74,8 @@ async fn test_promotions_detect_unready_replica() {
     // Epochs, homes and claims are unchanged.
     let after = cluster.wait_healthy().await.unwrap();
     for (name, view) in &before.units {
-        let (old, new) = (&view.unit.status, &after.units[name].unit.status);
+        let old = &view.unit.status;
+        let new = &after.units[name].unit.status;
         assert_eq!(
             (old.epoch, &old.home, &old.claims),
             (new.epoch, &new.home, &new.claims),
@@ -103,10 +104,8 @@ async fn test_promotions_detect_unready_replica() {
     }
     let (output, ready) = drill(&cluster, &["--unit", "unit-1"]).await;
     assert!(!ready && output["ready"] == false, "{output:#}");
-    let (healthy, stalled) = (
-        failed_checks(&output, DATA_CENTERS[1]),
-        failed_checks(&output, DATA_CENTERS[2]),
-    );
+    let healthy = failed_checks(&output, DATA_CENTERS[1]);
+    let stalled = failed_checks(&output, DATA_CENTERS[2]);
     assert_eq!(
         healthy, [""; 0],
         "the other replica is sufficient: {output:#}"

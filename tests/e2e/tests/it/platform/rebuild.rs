@@ -69,7 +69,9 @@ async fn rebuilds_replicas_and_tolerates_paused_replay() {
     damage_and_await_rebuild(&cluster, 0).await;
     for standby in [1, 2] {
         until_health(&cluster, standby, |health| {
-            health.replay.is_none_or(|r| r.mode == ReplayMode::Running)
+            health
+                .replay
+                .is_none_or(|replay| replay.mode == ReplayMode::Running)
         })
         .await;
     }
@@ -106,6 +108,7 @@ async fn damage_and_await_rebuild(cluster: &Cluster, number: usize) {
         fs::read(dir.join("quarantine/global/pg_control")).unwrap(),
         b""
     );
+
     cluster.wait_healthy().await.unwrap();
 }
 
@@ -118,7 +121,7 @@ async fn pause_replay(cluster: &Cluster, number: usize) {
     until_health(cluster, number, |health| {
         health
             .replay
-            .is_some_and(|r| r.mode == ReplayMode::Paused && r.lag_bytes > 0)
+            .is_some_and(|replay| replay.mode == ReplayMode::Paused && replay.lag_bytes > 0)
     })
     .await;
 }

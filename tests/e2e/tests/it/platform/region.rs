@@ -28,6 +28,7 @@ async fn second_operator(cluster: &Cluster) -> std::path::PathBuf {
         ])
         .await
         .unwrap();
+
     file
 }
 
@@ -59,10 +60,12 @@ async fn cancel_before_loss(cluster: &Cluster, seed: u64) {
     )
     .await
     .unwrap_err();
+
     assert!(
         failure.message().contains("before the fault was injected"),
         "{failure}"
     );
+
     cluster.wait_healthy().await.unwrap();
 }
 
@@ -84,6 +87,7 @@ async fn verify_command(cluster: &Cluster, args: &[&str]) -> std::process::Outpu
         .arg(cluster.data())
         .arg("--journal")
         .arg(cluster.journal());
+
     command.output().await.unwrap()
 }
 
@@ -92,8 +96,10 @@ async fn verify_command(cluster: &Cluster, args: &[&str]) -> std::process::Outpu
 async fn forced_promotion_reports_losses() {
     let cluster = fast_cluster().await;
     cancel_before_loss(&cluster, 50).await;
+
     let report = lose_chengdu(&cluster, 51).await;
     assert_eq!(report.losses.len(), 2, "{report:#?}");
+
     // Two forced promotions, and synchronous replication suspended for three units.
     assert_eq!(
         report.approved_operations.len(),
@@ -101,12 +107,14 @@ async fn forced_promotion_reports_losses() {
         "{:?}",
         report.approved_operations
     );
+
     for (name, loss) in &report.losses {
         assert!(
             loss.blocked_by.contains("cannot be proven"),
             "{name}: {}",
             loss.blocked_by
         );
+
         let estimate = loss.estimate.unwrap();
         let transfers = estimate.transactions.unwrap();
         assert!(
@@ -114,6 +122,7 @@ async fn forced_promotion_reports_losses() {
             "{name}: {loss:?}"
         );
         assert!(loss.lost > 0 && loss.acknowledged > 0, "{name}: {loss:?}");
+
         // Extrapolate the estimate over the time since the primary's last report.
         let at_most = transfers * (estimate.lag_ms + loss.unreported_ms) / estimate.lag_ms;
         assert!(
@@ -121,9 +130,11 @@ async fn forced_promotion_reports_losses() {
             "{name}: more than {at_most}: {loss:?}"
         );
     }
+
     assert!(report.writes_without_region > Some(0));
     let lost = report.verification.writes.lost;
     assert!(lost > 0, "no acknowledged write was lost");
+
     // Without the loss manifests, the missing writes are violations.
     let strict = verify_command(&cluster, &[]).await;
     assert!(
@@ -131,11 +142,13 @@ async fn forced_promotion_reports_losses() {
         "{strict:?}"
     );
     assert_eq!(strict.status.code(), Some(1));
+
     let csv = cluster
         .dujiang(&["unit", "losses", unit(1).as_str(), "-o", "csv"])
         .await
         .unwrap();
     assert!(csv.lines().count() > 1 && csv.contains("reapply"), "{csv}");
+
     // Synchronous replication has resumed.
     let status = cluster.wait_healthy().await.unwrap();
     for (name, view) in &status.units {
@@ -174,6 +187,7 @@ async fn request_and_approve(
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     };
+
     let request: serde_json::Value = serde_json::from_str(&request).unwrap();
     let name = request["metadata"]["name"].as_str().unwrap();
     let own = cluster
@@ -182,6 +196,7 @@ async fn request_and_approve(
         .unwrap_err()
         .to_string();
     assert!(own.contains("another operator"), "{own}");
+
     cluster
         .dujiang(&["approve", name, "--yes", "--identity", approver])
         .await
@@ -201,10 +216,8 @@ async fn recovers_from_region_loss_without_quorum() {
         .into_owned();
     let load = cluster.load(RATE, Mix::PAYMENTS, 52).await.unwrap();
     let paid = async |more: u64| {
-        let (deadline, expected) = (
-            Instant::now() + TIMEOUT,
-            load.progress().acknowledged + more,
-        );
+        let deadline = Instant::now() + TIMEOUT;
+        let expected = load.progress().acknowledged + more;
         while load.progress().acknowledged < expected {
             assert!(Instant::now() < deadline, "no payments");
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -263,6 +276,7 @@ async fn recovers_from_region_loss_without_quorum() {
             &bob,
         )
         .await;
+
         // The estimate must survive the loss of the servers that received the reports.
         let lag = &request["status"]["approval"]["data_loss"]["lag"];
         assert!(

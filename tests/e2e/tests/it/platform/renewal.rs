@@ -39,6 +39,7 @@ fn databases_are_renewed(data: &Path) -> bool {
         let units = fs::read_dir(dc.join("units"))
             .unwrap()
             .map(|entry| entry.unwrap().path());
+
         units
             .into_iter()
             .all(|unit| fs::read_to_string(unit.join("conf/identity.pem")).unwrap() == newest)
@@ -63,19 +64,22 @@ async fn renews_certificates_under_load() {
     loop {
         for file in identities(cluster.data())
             .into_iter()
-            .filter(|file| file.extension().is_some_and(|e| e == "pem"))
+            .filter(|file| file.extension().is_some_and(|extension| extension == "pem"))
         {
             let not_after = Bundle::read(&file).unwrap().not_after().unwrap();
             seen.entry(file).or_default().insert(not_after);
         }
+
         let renewed = seen.values().all(|seen| seen.len() >= SEEN_MIN);
         if renewed && databases_are_renewed(cluster.data()) {
             break;
         }
+
         assert!(
             Instant::now() < deadline,
             "not every identity is renewed: {seen:#?}"
         );
+
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     // Agent, gateway, telemetry collector, PostgreSQL, bank and etcd in each data center.

@@ -41,7 +41,8 @@ pub(super) fn run_suite(cluster: &Cluster, class: &str, image: Option<&str>) {
 async fn kubernetes_platform(test: &str) -> Option<Cluster> {
     let script = Path::new(ROOT).join("scripts/kubernetes");
     if env::var_os(ENV_ISOLATED).is_none() {
-        let (_lock, dir) = (exclusive_lock().unwrap(), tempfile::tempdir().unwrap());
+        let _lock = exclusive_lock().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut isolated = Command::new(script);
         isolated
             .arg("isolated")
@@ -59,8 +60,10 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
             dir.path().join("started").exists(),
             "the test did not run on the private host"
         );
+
         return None;
     }
+
     fs::write(env::var_os(ENV_ISOLATED).unwrap(), "").unwrap();
     let cluster = Cluster::prepare_in(Networks {
         prefix: PREFIX.to_owned(),
@@ -73,6 +76,7 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
         .args(["image", PLATFORM_IMAGE])
         .args(["dujiang", "dujiang-bank"].map(|name| cluster.binary(name))));
     run(Command::new(&script).args(["image", "--python", PYTHON_IMAGE]));
+
     let kubernetes = format!(
         "{{ kubeconfig: {}, sidecar_image: {PLATFORM_IMAGE:?} }}",
         env::var("KUBECONFIG").unwrap()
@@ -92,6 +96,7 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
     .unwrap();
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
+
     Some(cluster)
 }
 
@@ -135,6 +140,7 @@ async fn bank_runs_as_pods() {
     let Some(cluster) = kubernetes_platform("bank_runs_as_pods").await else {
         return;
     };
+
     let status = cluster.wait_healthy().await.unwrap();
     assert!(
         status.agents[&dc(0)].instances["bank-0"]

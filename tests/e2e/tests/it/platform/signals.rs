@@ -33,10 +33,12 @@ async fn until_replaced(cluster: &Cluster, victim: &Process, before: usize, seed
         if now.len() >= before && now.iter().all(|process| process.pid != victim.pid) {
             return;
         }
+
         assert!(
             Instant::now() < deadline,
             "{victim:?} was not restarted (seed {seed})"
         );
+
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -54,6 +56,7 @@ async fn run(signal: Signal, seed: u64) {
         Kind::Application,
         Kind::Postmaster,
     ];
+
     for kind in kinds {
         tokio::time::sleep(Duration::from_millis(rng.random_range(PAUSE_MS))).await;
         let before = cluster.processes(&kind, None).unwrap().len();
@@ -65,6 +68,7 @@ async fn run(signal: Signal, seed: u64) {
         } else {
             until_replaced(&cluster, &process, before, seed).await;
         }
+
         if let Err(error) = cluster.wait_healthy().await {
             panic!(
                 "after {signal} of {kind:?} in {:?} (seed {seed}): {error}",
@@ -72,6 +76,7 @@ async fn run(signal: Signal, seed: u64) {
             );
         }
     }
+
     // Nothing restarts the supervisor: its children keep running until the next `up` adopts them.
     let supervisor = pick(&cluster, &Kind::Supervisor, &mut rng);
     if signal == Signal::SIGSTOP {
@@ -82,8 +87,10 @@ async fn run(signal: Signal, seed: u64) {
         supervisor.kill().unwrap();
         cluster.up().await.unwrap();
     }
+
     cluster.wait_healthy().await.unwrap();
     let summary = load.stop().await.unwrap();
+
     // At most one of three units is unavailable at a time.
     let minimum = started_at.elapsed().as_secs() * u64::from(RATE) / 3;
     assert!(

@@ -36,6 +36,7 @@ impl SlowClient {
             Stall::InBody => format!("{head}\r\n{}", &"{\"name\": \"slow\"}"[..number]),
         };
         stream.write_all(partial.as_bytes()).await.unwrap();
+
         Self {
             port,
             stall,
@@ -84,7 +85,7 @@ pub(crate) async fn open(ports: &[Port], credentials: &Credentials) -> Vec<SlowC
     let http = ports.iter().filter(|port| port.is_http());
     let each = http.flat_map(|port| kinds.map(|stall| (*port, stall)));
     let clients = each.flat_map(|(port, stall)| {
-        (0..CLIENTS).map(move |n| SlowClient::open(port, stall, n, credentials))
+        (0..CLIENTS).map(move |index| SlowClient::open(port, stall, index, credentials))
     });
     join_all(clients).await
 }

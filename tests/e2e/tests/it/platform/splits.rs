@@ -31,10 +31,8 @@ async fn splits_unit_without_failed_request() {
     let median =
         "SELECT percentile_disc(0.75) WITHIN GROUP (ORDER BY account_slot(account)) FROM accounts";
     let first: u16 = query(&cluster, "unit-1", median).await.parse().unwrap();
-    let (from, to) = (
-        account(&cluster, &format!("{first}, NULL")).await,
-        account(&cluster, &format!("0, {first}")).await,
-    );
+    let from = account(&cluster, &format!("{first}, NULL")).await;
+    let to = account(&cluster, &format!("0, {first}")).await;
     let client = Options::new(cluster.environment().unwrap(), cluster.journal(), RATE, 0)
         .client()
         .unwrap();

@@ -56,6 +56,7 @@ async fn epochs(cluster: &Cluster) -> Vec<Epoch> {
 async fn overload() {
     let mut command = Command::new("setsid");
     command.args(["timeout", BUSY_TIME, "sh", "-c", "while :; do :; done"]);
+
     let loops: Vec<_> = (0..BUSY_LOOPS).map(|_| command.spawn().unwrap()).collect();
     for mut child in loops {
         assert_eq!(

@@ -44,6 +44,7 @@ fn persisted_state(cluster: &Cluster, unit: &UnitId) -> (Epoch, DcId) {
             dc(number),
         )
     };
+
     let replicas: Vec<_> = (0..DATA_CENTERS.len()).map(replica).collect();
     let seen = replicas.iter().map(|(seen, ..)| *seen).max().unwrap();
     let (_, _, leader) = replicas
@@ -112,6 +113,7 @@ async fn backup_and_restore(cluster: &Cluster) {
             .unwrap()
             .operation(&format!("failover-{name}-{first}"))
             .await;
+
         let expected = Failover {
             unit: name.clone(),
             from: leader.clone(),

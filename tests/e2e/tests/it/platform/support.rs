@@ -54,10 +54,8 @@ pub(super) async fn drill(
     seed: u64,
     duration: Duration,
 ) -> dujiang_drill::Report {
-    let (environment, options) = (
-        cluster.environment().unwrap(),
-        cluster.drill_options(seed, duration),
-    );
+    let environment = cluster.environment().unwrap();
+    let options = cluster.drill_options(seed, duration);
     let report = dujiang_drill::run(&environment, &scenario, &options, &|_| {})
         .await
         .unwrap();
@@ -68,6 +66,7 @@ pub(super) async fn drill(
         "{:?}",
         report.verification
     );
+
     report
 }
 
@@ -155,6 +154,7 @@ pub(super) async fn approved(cluster: &Cluster, command: &str) -> serde_json::Va
             .await
             .unwrap();
     }
+
     let request = json_of(cluster, command).await;
     let name = request["metadata"]["name"].as_str().unwrap();
     assert!(
@@ -162,6 +162,7 @@ pub(super) async fn approved(cluster: &Cluster, command: &str) -> serde_json::Va
             .await
             .contains("another operator")
     );
+
     cluster
         .dujiang(&["approve", name, "--yes", "--identity", &approver])
         .await

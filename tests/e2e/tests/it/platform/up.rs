@@ -30,6 +30,7 @@ async fn expect(cluster: &Cluster, code: i32, args: &[&str]) -> String {
         Some(code),
         "dujiang {args:?}: {output_text}"
     );
+
     output_text
 }
 
@@ -41,6 +42,7 @@ fn pids(cluster: &Cluster, kind: &Kind) -> Vec<i32> {
         .map(|process| process.pid)
         .collect();
     pids.sort_unstable();
+
     pids
 }
 

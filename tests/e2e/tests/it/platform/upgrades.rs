@@ -20,16 +20,15 @@ use super::support::{
 async fn start(version: Option<&str>) -> Cluster {
     let cluster = Cluster::prepare().unwrap();
     if let Some(version) = version {
-        let (manifest, pinned) = (
-            fs::read_to_string(cluster.manifest()).unwrap(),
-            format!("    version: \"{version}\"\n    durability:"),
-        );
+        let manifest = fs::read_to_string(cluster.manifest()).unwrap();
+        let pinned = format!("    version: \"{version}\"\n    durability:");
         fs::write(
             cluster.manifest(),
             manifest.replace("    durability:", &pinned),
         )
         .unwrap();
     }
+
     let mut up = cluster.command(&["up", "--detach", "-f", cluster.manifest().to_str().unwrap()]);
     up.env(
         "DUJIANG_PG_PATH",
@@ -40,6 +39,7 @@ async fn start(version: Option<&str>) -> Cluster {
         tool("pgbackrest/usr").join("pgbackrest"),
     );
     assert!(up.status().await.unwrap().success());
+
     cluster.wait_healthy().await.unwrap();
     cluster
 }
@@ -50,7 +50,7 @@ async fn versions(cluster: &Cluster, unit: &str) -> Vec<String> {
         .as_object()
         .unwrap()
         .values()
-        .map(|it| it["version"].as_str().unwrap().to_owned())
+        .map(|replica| replica["version"].as_str().unwrap().to_owned())
         .collect()
 }
 
@@ -113,10 +113,8 @@ async fn upgrades_major_version_and_rolls_back() {
     let cluster = start(None).await;
     let load = cluster.load(RATE, Mix::default(), 9).await.unwrap();
     approved(&cluster, "db request-write unit-1 --reason test").await;
-    let (dba, publications) = (
-        superuser(&cluster, 0).await,
-        "SELECT count(*) FROM pg_publication",
-    );
+    let dba = superuser(&cluster, 0).await;
+    let publications = "SELECT count(*) FROM pg_publication";
 
     // A table without a replica identity is named before a publication could break its updates.
     write(
@@ -258,7 +256,7 @@ async fn upgrades_major_version_and_rolls_back() {
         .unwrap()
         .units
         .into_keys()
-        .map(|it| it.to_string())
+        .map(|unit| unit.to_string())
         .collect();
     assert_eq!(units, ["unit-1-pg18", "unit-2-pg18", "unit-3-pg18"]);
     close_day(&cluster).await;
@@ -278,15 +276,12 @@ enum Victim {
 #[ignore = "full: a fault during each of many transfers"]
 async fn transfer_survives_kill_at_each_step() {
     let cluster = start(None).await;
-    let (load, control) = (
-        cluster.load(RATE, Mix::default(), 10).await.unwrap(),
-        cluster.control().unwrap(),
-    );
+    let load = cluster.load(RATE, Mix::default(), 10).await.unwrap();
+    let control = cluster.control().unwrap();
     json_of(&cluster, UPGRADE).await;
-    let (operations, pair) = (
-        control.resources::<OperationSpec>(),
-        [unit(1), UnitId::new(NEW).unwrap()],
-    );
+
+    let operations = control.resources::<OperationSpec>();
+    let pair = [unit(1), UnitId::new(NEW).unwrap()];
     let steps = [
         "link",
         "compare",
@@ -296,8 +291,9 @@ async fn transfer_survives_kill_at_each_step() {
         "take-over",
         "open-target",
     ];
+
     let cases = steps.iter().enumerate().flat_map(|(step, _)| {
-        [Victim::Controller, Victim::Source, Victim::Target].map(|it| (step, it))
+        [Victim::Controller, Victim::Source, Victim::Target].map(|victim| (step, victim))
     });
     for (step, victim) in cases.chain([(1, Victim::DataCenter), (5, Victim::DataCenter)]) {
         let status = cluster.wait_healthy().await.unwrap();
@@ -312,28 +308,32 @@ async fn transfer_survives_kill_at_each_step() {
             Victim::Controller => cluster.processes(&Kind::Control, None).unwrap().pop(),
             _ => cluster.postmaster(home, unit).unwrap(),
         };
+
         let request = json_of(
             &cluster,
             &format!("{} --no-wait", [UPGRADE, ROLLBACK][owner]),
         )
         .await;
         let name = request["metadata"]["name"].as_str().unwrap();
+
         loop {
             let status = operations.get(name).await.unwrap().status;
             if status.state.is_finished()
                 || status
                     .step
-                    .is_some_and(|it| steps[step..].contains(&it.name.as_str()))
+                    .is_some_and(|current| steps[step..].contains(&current.name.as_str()))
             {
                 break;
             }
+
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
+
         if let Victim::DataCenter = victim {
             cluster.set_power(home, false).unwrap();
             control
-                .wait_for(TIMEOUT, |it: &Status| {
-                    (it.units[unit].unit.status.home == *home).then(String::new)
+                .wait_for(TIMEOUT, |status: &Status| {
+                    (status.units[unit].unit.status.home == *home).then(String::new)
                 })
                 .await
                 .unwrap();
@@ -341,6 +341,7 @@ async fn transfer_survives_kill_at_each_step() {
         } else {
             process.unwrap().kill().unwrap();
         }
+
         let outcome = loop {
             match operations.get(name).await {
                 Ok(operation) if operation.status.state.is_finished() => break operation.status,
@@ -354,12 +355,14 @@ async fn transfer_survives_kill_at_each_step() {
         );
         println!("{case}");
         until_acknowledged(&load, load.progress().acknowledged + 20).await;
+
         let status = cluster.wait_healthy().await.unwrap();
         let expected = if outcome.state == OperationState::Succeeded {
             1 - owner
         } else {
             owner
         };
+
         for (index, unit) in pair.iter().enumerate() {
             assert_eq!(
                 status.units[unit].unit.spec.slots.is_empty(),
@@ -368,6 +371,7 @@ async fn transfer_survives_kill_at_each_step() {
             );
             json_of(&cluster, &format!("unit allow-failover {unit}")).await;
         }
+
         let can_write = "SELECT rolcanlogin FROM pg_roles WHERE rolname = 'bank'";
         assert_eq!(
             query(&cluster, pair[1 - expected].as_str(), can_write).await,
@@ -375,6 +379,7 @@ async fn transfer_survives_kill_at_each_step() {
             "{case}"
         );
     }
+
     load.stop().await.unwrap();
     verify_and_audit(&cluster, 400).await;
 }

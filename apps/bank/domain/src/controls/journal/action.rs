@@ -106,6 +106,7 @@ impl JournalAction {
         check_field(&self.name, "action name")?;
         check_field(&self.kind, "object type")?;
         check_field(&self.object, "object ID")?;
+
         if [&self.before, &self.after]
             .into_iter()
             .flatten()
@@ -113,6 +114,7 @@ impl JournalAction {
         {
             return Err(AppendError::StateTooLarge);
         }
+
         if let Some(approval) = &self.approval {
             check_field(&approval.by.id, "approver ID")?;
             check_field(&approval.by.role, "approver role")?;
@@ -120,6 +122,7 @@ impl JournalAction {
                 return Err(AppendError::SelfApproval);
             }
         }
+
         Ok(())
     }
 

@@ -11,7 +11,7 @@ impl JournalId {
     /// A journal's name: 1 to 63 visible ASCII characters; `None` for anything else.
     pub fn new(name: impl Into<String>) -> Option<Self> {
         let name = name.into();
-        let ok = (1..=63).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic());
+        let ok = (1..=63).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic());
         ok.then_some(Self(name))
     }
 
@@ -101,6 +101,7 @@ impl Chain {
     pub fn append(&mut self, action: JournalAction) -> Result<Record, AppendError> {
         let action = action.in_microseconds();
         action.check()?;
+
         let number = self.head.number.checked_add(1).ok_or(AppendError::Full)?;
         let previous = self.head.digest;
         let digest = digest_of(&self.journal, number, previous, &action);

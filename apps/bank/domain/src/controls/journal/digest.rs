@@ -46,6 +46,7 @@ impl FromStr for Digest {
         if digits.len() != 64 {
             return Err(DigestError);
         }
+
         let mut bytes = [0; 32];
         for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
             let digit = |at: usize| match pair[at] {
@@ -55,6 +56,7 @@ impl FromStr for Digest {
             };
             *byte = digit(0)? << 4 | digit(1)?;
         }
+
         Ok(Self(bytes))
     }
 }

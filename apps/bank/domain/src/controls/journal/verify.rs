@@ -70,8 +70,10 @@ pub fn verify(
     let mut proven = head.number;
     let mut checkpoints = checkpoints.to_vec();
     checkpoints.sort_unstable_by_key(|checkpoint| checkpoint.number);
+
     let first = checkpoints.partition_point(|checkpoint| checkpoint.number < head.number);
     let mut ahead = checkpoints[first..].iter().peekable();
+
     // A checkpoint may also cover the starting point.
     while let Some(known) = ahead.next_if(|checkpoint| checkpoint.number == head.number) {
         if known.digest != head.digest {
@@ -81,6 +83,7 @@ pub fn verify(
             });
         }
     }
+
     for (at, record) in records.iter().enumerate() {
         // No record can follow the maximum sequence number.
         let Some(position) = head.number.checked_add(1) else {
@@ -88,6 +91,7 @@ pub fn verify(
                 position: head.number,
             });
         };
+
         check_record(journal, head, &records[at..], record, position)?;
         head = Checkpoint {
             number: record.number,
@@ -103,6 +107,7 @@ pub fn verify(
             proven = position;
         }
     }
+
     let highest = checkpoints.last().map_or(0, |checkpoint| checkpoint.number);
     if highest > head.number {
         return Err(Tampering::Truncated {
@@ -110,6 +115,7 @@ pub fn verify(
             checkpoint: highest,
         });
     }
+
     Ok(VerifiedChain {
         head,
         unproven: head.number - proven,
@@ -131,6 +137,7 @@ fn check_record(
     if follows(record) {
         return Ok(());
     }
+
     let later = &rest[1..];
     // The expected record comes next, so this one was inserted or swapped.
     if later.first().is_some_and(follows) {
@@ -144,12 +151,14 @@ fn check_record(
             Tampering::Inserted { position }
         });
     }
+
     if later.iter().any(follows) {
         return Err(Tampering::Reordered {
             position,
             found: record.number,
         });
     }
+
     if !digest_matches(record) {
         return Err(Tampering::Changed { position });
     }
@@ -159,6 +168,7 @@ fn check_record(
     if record.number < position {
         return Err(Tampering::Inserted { position });
     }
+
     // The record is self-consistent but has the wrong predecessor. If its successor links to it, the
     // predecessor was modified and rehashed.
     let original = later

@@ -83,6 +83,7 @@ impl LoanAgreement {
         if rate == self.terms.rate {
             return Ok(Cow::Borrowed(self));
         }
+
         Ok(Cow::Owned(Self {
             terms: LoanTerms { rate, ..self.terms },
             ..self.clone()

@@ -50,6 +50,7 @@ impl ReplayedLoan {
                 .map(|due| due.principal_paid_minor + due.interest_paid_minor)
                 .sum::<i64>()
         };
+
         penalty(&self.state) < penalty(actual) && repaid(&self.state) >= repaid(actual)
     }
 }
@@ -69,6 +70,7 @@ impl LoanState {
         if self.credit.is_some() {
             return Err(ProcessingError::ProductMismatch);
         }
+
         let first = self
             .dues
             .iter()
@@ -80,20 +82,25 @@ impl LoanState {
             penalty_paid_minor: 0,
             ..self.clone()
         };
+
         for due in &mut state.dues {
-            (
-                due.principal_paid_minor,
-                due.interest_paid_minor,
-                due.in_grace,
-            ) = (0, 0, Interest::ZERO);
+            due.principal_paid_minor = 0;
+            due.interest_paid_minor = 0;
+            due.in_grace = Interest::ZERO;
         }
-        let (mut collections, mut collected) = (Vec::new(), 0_i64);
+
+        let mut collections = Vec::new();
+        let mut collected = 0_i64;
         loop {
             let day = state.until;
             state.begin_day(agreement, day)?;
-            for repayment in repayments.iter().filter(|it| it.value_on.max(first) == day) {
+            for repayment in repayments
+                .iter()
+                .filter(|repayment| repayment.value_on.max(first) == day)
+            {
                 state.apply_oldest_first(repayment)?;
             }
+
             let funds = available(day).saturating_sub(collected);
             if funds > 0 {
                 let allocation = state.pay(agreement, day, funds)?;
@@ -101,15 +108,18 @@ impl LoanState {
                 collections
                     .extend(Some((day, allocation.paid)).filter(|(_, paid)| !paid.is_empty()));
             }
+
             if day == self.until {
                 return Ok(ReplayedLoan { state, collections });
             }
+
             state.end_day(agreement.on(day, posted)?.as_ref(), day)?;
         }
     }
 
     fn apply_oldest_first(&mut self, repayment: &Repayment) -> Result<(), ProcessingError> {
-        let (mut principal, mut interest) = (repayment.principal_minor, repayment.interest_minor);
+        let mut principal = repayment.principal_minor;
+        let mut interest = repayment.interest_minor;
         for due in &mut self.dues {
             for (left, paid, scheduled) in [
                 (
@@ -124,9 +134,11 @@ impl LoanState {
                 ),
             ] {
                 let taken = (*left).min(scheduled - *paid);
-                (*left, *paid) = (*left - taken, *paid + taken);
+                *left = *left - taken;
+                *paid = *paid + taken;
             }
         }
+
         self.penalty_paid_minor += repayment.penalty_minor;
         if principal == 0 && interest == 0 {
             Ok(())

@@ -130,10 +130,12 @@ impl InstalmentState {
             ..
         } = self.instalment;
         let days = |to: Date| i128::from((to - from).get_days());
-        let (elapsed, all) = (days(tomorrow(day)?), days(due));
+        let elapsed = days(tomorrow(day)?);
+        let all = days(due);
         if elapsed >= all {
             return Ok(interest_minor);
         }
+
         let twice = i128::from(interest_minor) * elapsed.max(0) * 2 + all;
         i64::try_from(twice.div_euclid(all * 2)).map_err(|_| RuleError::OutOfRange)
     }
@@ -208,12 +210,14 @@ impl LoanState {
         if self.until != day {
             return Err(ProcessingError::UnprocessedDays { until: self.until });
         }
+
         for due in &mut self.dues {
             if due.is_open() && agreement.penalty.applies(due.payable, day) {
                 self.penalty = self.penalty.plus(due.in_grace)?;
                 due.in_grace = Interest::ZERO;
             }
         }
+
         Ok(())
     }
 
@@ -227,11 +231,13 @@ impl LoanState {
         if agreement.floating.is_none() {
             return Ok(());
         }
+
         let rates = agreement.rates(day, posted)?;
         let before = rates.at(day.yesterday().map_err(|_| ProcessingError::OutOfRange)?);
         if before.is_none() || before == rates.at(day) {
             return Ok(());
         }
+
         let (first, unpaid) = self.not_due(day);
         let rows = reprice(&agreement.terms, &rates, &unpaid, day)?;
         self.dues.truncate(first);
@@ -248,6 +254,7 @@ impl LoanState {
         let Some(convention) = agreement.business_days else {
             return Ok(());
         };
+
         for due in self
             .dues
             .iter_mut()
@@ -257,6 +264,7 @@ impl LoanState {
                 .adjust(due.instalment.due, convention)?
                 .max(self.until);
         }
+
         Ok(())
     }
 
@@ -310,6 +318,7 @@ impl LoanState {
                 });
             }
         }
+
         Ok(allocation)
     }
 
@@ -318,6 +327,7 @@ impl LoanState {
         if self.until != day {
             return Err(ProcessingError::UnprocessedDays { until: self.until });
         }
+
         let owed = self.amounts_due(day)?;
         let owed_minor = owed
             .iter()
@@ -326,6 +336,7 @@ impl LoanState {
         if owed_minor > 0 {
             return Err(ProcessingError::PaymentDue { owed_minor });
         }
+
         let drawn = self
             .credit
             .as_mut()
@@ -334,6 +345,7 @@ impl LoanState {
             .minor
             .checked_add(minor)
             .ok_or(ProcessingError::OutOfRange)?;
+
         Ok(())
     }
 
@@ -348,6 +360,7 @@ impl LoanState {
         let Some(terms) = &agreement.credit else {
             return Ok(());
         };
+
         let overdue = self
             .dues
             .iter()
@@ -359,6 +372,7 @@ impl LoanState {
             .credit
             .as_mut()
             .ok_or(ProcessingError::ProductMismatch)?;
+
         let resolved = terms.interest.resolve_rates(
             posted,
             Opening {
@@ -369,15 +383,18 @@ impl LoanState {
             day,
             day,
         )?;
+
         let currency = drawn.accrual.currency();
         let next = tomorrow(day)?;
         drawn
             .accrual
             .advance(next, Money::new(drawn.minor - overdue, currency), &resolved)?;
+
         let settlement = terms.interest.settlement;
         if settlement.next(day)? != Some(day) {
             return Ok(());
         }
+
         let due = settlement.next(next)?.ok_or(ProcessingError::OutOfRange)?;
         let settled = drawn.accrual.settle(day, &resolved)?;
         let opening_minor = drawn.minor - billed;
@@ -386,6 +403,7 @@ impl LoanState {
             .compute(opening_minor)?
             .min(opening_minor)
             .max(0);
+
         // Billed interest is floored at zero.
         let interest_minor = settled.interest.minor.max(0);
         if principal_minor + interest_minor > 0 {
@@ -402,6 +420,7 @@ impl LoanState {
                 interest_minor,
             }));
         }
+
         Ok(())
     }
 
@@ -424,6 +443,7 @@ impl LoanState {
         if owed_minor > 0 {
             return Err(ProcessingError::PaymentDue { owed_minor });
         }
+
         let moved = self
             .dues
             .iter()
@@ -436,9 +456,11 @@ impl LoanState {
                 until: due.max(payable),
             });
         }
+
         let (first, unpaid) = self.not_due(on);
         let all = unpaid.first().map_or(0, |current| current.opening_minor);
         let principal_minor = minor.unwrap_or(all);
+
         // The open day's rate is not final yet.
         let rates = agreement.rates(
             on.yesterday().map_err(|_| ProcessingError::OutOfRange)?,
@@ -452,6 +474,7 @@ impl LoanState {
             on,
             principal_minor,
         )?;
+
         self.dues.truncate(first);
         if let Some(current) = unpaid.first() {
             let repaid = Instalment {
@@ -467,6 +490,7 @@ impl LoanState {
                 ..InstalmentState::of(repaid)
             });
         }
+
         let later = result.remaining.iter().map(|row| Instalment {
             number: row.number + 1,
             ..*row
@@ -512,6 +536,7 @@ impl LoanState {
                 minor: open.principal_open(),
             });
         }
+
         let penalty = self.penalty.rounded()?.checked_sub(self.penalty_paid_minor);
         let minor = penalty.ok_or(RuleError::OutOfRange)?;
         let due = owed.first().map_or(day, |owed| owed.due);
@@ -521,6 +546,7 @@ impl LoanState {
             minor,
         });
         owed.retain(|owed| owed.minor > 0);
+
         Ok(owed)
     }
 
@@ -541,6 +567,7 @@ impl LoanState {
                 }
                 (_, None) => return Err(ProcessingError::OutOfRange),
             };
+
             *sum = sum
                 .checked_add(paid.minor)
                 .ok_or(ProcessingError::OutOfRange)?;
@@ -565,6 +592,7 @@ impl LoanState {
                 due.in_grace = Interest::ZERO;
                 continue;
             }
+
             let cost = agreement
                 .penalty
                 .penalty(&due.arrears(), agreement.terms.rate, day, to)?;
@@ -577,6 +605,7 @@ impl LoanState {
             };
             *sum = sum.plus(cost)?;
         }
+
         self.until = to;
         Ok(())
     }
@@ -595,6 +624,7 @@ impl LoanState {
                 .iter()
                 .try_fold(0, |all, due| sum(all, due.earned(day)?));
         };
+
         // Billed interest is fully accrued.
         let billed = self
             .dues
@@ -610,6 +640,7 @@ impl LoanState {
             day,
             day,
         )?;
+
         sum(
             billed,
             drawn.accrual.value(day, &resolved)?.rounded()?.max(0),
@@ -626,15 +657,18 @@ impl LoanState {
     ) -> Result<(), RuleError> {
         let overdue = self.days_overdue(day);
         self.class = risk.classes.class(overdue);
+
         let mut paid = self.dues.iter().map(|due| due.interest_paid_minor);
         let interest_paid = paid
             .try_fold(0_i64, i64::checked_add)
             .ok_or(RuleError::OutOfRange)?;
-        let (mut interest, mut penalty) = (interest_paid, self.penalty_paid_minor);
+        let mut interest = interest_paid;
+        let mut penalty = self.penalty_paid_minor;
         if overdue <= risk.suspended_after_days {
             interest = interest.max(self.earned(agreement, day, posted)?);
             penalty = penalty.max(self.penalty.rounded()?);
         }
+
         let provision_minor = risk
             .provisions
             .provision(self.class, self.outstanding_minor()?)?;
@@ -643,6 +677,7 @@ impl LoanState {
             penalty_minor: penalty,
             provision_minor,
         };
+
         Ok(())
     }
 }

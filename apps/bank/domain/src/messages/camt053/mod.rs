@@ -148,6 +148,7 @@ impl Statement {
         };
         let amounts = self.entries.iter().map(|entry| entry.amount);
         let of_account = self.account.currency.unwrap_or(currency);
+
         let others = amounts
             .clone()
             .chain([self.closing.amount])
@@ -156,6 +157,7 @@ impl Statement {
             let detail = format!("a {currency} statement contains {other}");
             return Err(violation(MessageErrorCode::CurrencyMixed, detail));
         }
+
         // Use 128 bits because intermediate sums can overflow.
         let entries: i128 = amounts.map(|amount| i128::from(amount.minor)).sum();
         if i128::from(self.opening.amount.minor) + entries != i128::from(self.closing.amount.minor)
@@ -168,6 +170,7 @@ impl Statement {
             );
             return Err(violation(MessageErrorCode::StatementUnbalanced, detail));
         }
+
         Ok(())
     }
 }

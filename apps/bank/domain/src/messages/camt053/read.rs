@@ -19,12 +19,14 @@ use crate::money::Money;
 pub fn read(bytes: &[u8]) -> Result<Statements, MessageErrors> {
     let document = parse_document(bytes, &[NAMESPACE], &SCHEMA)?;
     check(&document.root, &SCHEMA).into_result()?;
+
     let body = required(&document.root, "BkToCstmrStmt")?;
     let header = required(body, "GrpHdr")?;
     let mut statements = Vec::new();
     for (n, element) in body.children_named("Stmt").enumerate() {
         let statement = read_statement(element)?;
         statement.check_balance(&path_of(n))?;
+
         let summary = Summary::of(&statement.entries);
         if element
             .child("TxsSummry")
@@ -40,8 +42,10 @@ pub fn read(bytes: &[u8]) -> Result<Statements, MessageErrors> {
             }
             .into());
         }
+
         statements.push(statement);
     }
+
     Ok(Statements {
         message_id: required_text(header, "MsgId")?,
         created: required_date_time(header, "CreDtTm")?,
@@ -78,6 +82,7 @@ fn read_statement(element: &Element) -> Result<Statement, MessageError> {
             _ => Err(missing_element(element, &format!("Bal with {code}, once"))),
         }
     };
+
     let period = |period: &Element| {
         Ok((
             required_date_time(period, "FrDtTm")?,
@@ -120,6 +125,7 @@ fn read_entry(element: &Element) -> Result<Entry, MessageError> {
             scope: Scope::Message,
         });
     }
+
     let domain = required(required(element, "BkTxCd")?, "Domn")?;
     let family = required(domain, "Fmly")?;
     Ok(Entry {
@@ -154,6 +160,7 @@ fn read_details(element: &Element) -> Result<Details, MessageError> {
             .map(Account::read)
             .transpose()
     };
+
     Ok(Details {
         instruction_id: id("InstrId"),
         end_to_end_id: id("EndToEndId"),
@@ -167,7 +174,7 @@ fn read_details(element: &Element) -> Result<Details, MessageError> {
         remittance: Remittance::read(element),
         return_reason: element
             .child("RtrInf")
-            .and_then(|it| it.child("Rsn"))
+            .and_then(|information| information.child("Rsn"))
             .map(CodeChoice::read)
             .transpose()?,
     })

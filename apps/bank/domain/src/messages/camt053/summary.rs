@@ -46,9 +46,12 @@ impl Summary {
             ("TtlCdtNtries", self.credits),
             ("TtlDbtNtries", self.debits),
         ];
-        let groups = groups
-            .iter()
-            .all(|(name, totals)| declared.child(name).is_none_or(|s| totals.matches(s)));
+        let groups = groups.iter().all(|(name, totals)| {
+            declared
+                .child(name)
+                .is_none_or(|summary| totals.matches(summary))
+        });
+
         let net = declared
             .child("TtlNtries")
             .and_then(|all| all.child("TtlNetNtry"));
@@ -59,6 +62,7 @@ impl Summary {
         let Some(amount) = declared.text_at(&["Amt"]).and_then(ExactDecimal::parse) else {
             return false;
         };
+
         let debit = declared.text_at(&["CdtDbtInd"]) == Some("DBIT");
         self.net.is_some_and(|net| {
             net.magnitude() == amount
@@ -94,6 +98,7 @@ impl EntryTotals {
             let declared = ExactDecimal::parse(text);
             declared.is_some() && declared == self.sum
         });
+
         count && sum
     }
 }

@@ -21,6 +21,7 @@ pub fn write(message: &Statements) -> Result<Vec<u8>, MessageErrors> {
         statement.check_balance(&path_of(n))?;
         body = body.push(write_statement(statement)?);
     }
+
     write_document(NAMESPACE, &SCHEMA, body.build(), |_, _| {})
 }
 
@@ -64,6 +65,7 @@ fn write_statement(statement: &Statement) -> Result<Element, MessageError> {
                 .map(|servicer| servicer.write("Svcr")),
         )
         .build();
+
     let entries = statement
         .entries
         .iter()
@@ -104,6 +106,7 @@ fn write_entry(entry: &Entry) -> Result<Element, MessageError> {
                 .build(),
         )
         .build();
+
     let details = entry
         .details
         .as_ref()
@@ -136,6 +139,7 @@ fn write_details(details: &Details, amount: Money) -> Result<Element, MessageErr
     };
     let account =
         |name: &str, account: Option<&Account>| account.map(|account| account.write(name));
+
     let parties = ElementBuilder::new("RltdPties")
         .optional(party("Dbtr", details.debtor.as_ref()))
         .optional(account("DbtrAcct", details.debtor_account.as_ref()))
@@ -156,7 +160,7 @@ fn write_details(details: &Details, amount: Money) -> Result<Element, MessageErr
                 details
                     .return_reason
                     .as_ref()
-                    .map(|it| Element::with("RtrInf", vec![it.write("Rsn")])),
+                    .map(|reason| Element::with("RtrInf", vec![reason.write("Rsn")])),
             )
             .build(),
     )

@@ -67,6 +67,7 @@ impl AccountId {
         if let Some(iban) = element.child("IBAN") {
             return Ok(Self::Iban(iban.text.clone()));
         }
+
         let other = required(element, "Othr")?;
         Ok(Self::Other {
             number: required_text(other, "Id")?,

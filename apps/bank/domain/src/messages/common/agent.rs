@@ -120,6 +120,7 @@ impl Agent {
             name: optional_text(branch, "Nm"),
             address: branch.child("PstlAdr").map(Address::read),
         };
+
         Ok(Self {
             bic: optional_text(institution, "BICFI"),
             clearing: institution.child("ClrSysMmbId").map(clearing).transpose()?,
@@ -143,6 +144,7 @@ impl Agent {
                 .text("MmbId", &clearing.member)
                 .build()
         });
+
         let institution = ElementBuilder::new("FinInstnId")
             .optional_text("BICFI", self.bic.as_ref())
             .optional(clearing)
@@ -159,6 +161,7 @@ impl Agent {
                 .optional(branch.address.as_ref().map(Address::write))
                 .build()
         });
+
         ElementBuilder::new(name)
             .push(institution)
             .optional(branch)

@@ -303,7 +303,8 @@ pub(crate) fn parse_document(
     namespaces: &[&str],
     schema: &ElementDecl,
 ) -> Result<Document, MessageErrors> {
-    let (mut document, namespace) = (crate::messages::xml::parse(bytes)?, namespaces[0]);
+    let mut document = crate::messages::xml::parse(bytes)?;
+    let namespace = namespaces[0];
     if namespaces.contains(&document.namespace.as_str()) {
         check_counts(&document.root)?;
         if document.namespace != namespace {
@@ -312,6 +313,7 @@ pub(crate) fn parse_document(
         normalize(&mut document.root, schema.content);
         return Ok(document);
     }
+
     let detail = format!(
         "found message type {}, expected {}",
         crate::messages::error::quote(document.namespace.rsplit(':').next().unwrap_or_default()),
@@ -361,10 +363,12 @@ pub(crate) fn write_document(
         root: Element::with("Document", vec![body]),
     };
     check_counts(&document.root)?;
+
     let mut validation = crate::messages::schema::check(&document.root, schema);
     if let Some(body) = document.root.children.first() {
         rules(body, &mut validation);
     }
+
     validation.into_result()?;
     let elements = document.root.size();
     if elements > ELEMENTS_MAX {
@@ -372,6 +376,7 @@ pub(crate) fn write_document(
             "{elements} elements exceed the limit of {ELEMENTS_MAX}"
         )));
     }
+
     let bytes = crate::messages::xml::write(&document);
     if bytes.len() > BYTES_MAX {
         return Err(too_large(format!(
@@ -379,5 +384,6 @@ pub(crate) fn write_document(
             bytes.len()
         )));
     }
+
     Ok(bytes)
 }

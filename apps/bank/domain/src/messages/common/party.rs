@@ -229,6 +229,7 @@ impl PartyId {
                 .map(OtherId::read)
                 .collect::<Result<Vec<_>, _>>()
         };
+
         if let Some(organisation) = element.child("OrgId") {
             return Ok(Some(Self::Organisation {
                 bic: super::optional_text(organisation, "AnyBIC"),
@@ -236,6 +237,7 @@ impl PartyId {
                 others: others(organisation)?,
             }));
         }
+
         let person = element.child("PrvtId").map(others).transpose()?;
         Ok(person.map(|others| Self::Person { others }))
     }

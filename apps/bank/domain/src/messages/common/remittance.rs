@@ -44,6 +44,7 @@ impl Remittance {
         let Some(element) = parent.child("RmtInf") else {
             return Self::default();
         };
+
         let mut lines: Vec<String> = element
             .children_named("Ustrd")
             .map(|line| line.text.clone())
@@ -52,23 +53,26 @@ impl Remittance {
         for structured in element.children_named("Strd") {
             let reference = structured.text_at(&["CdtrRefInf", "Ref"]);
             let reference =
-                reference.filter(|it| Value::Text(REFERENCE_CHARS_MAX).check(it).is_ok());
+                reference.filter(|text| Value::Text(REFERENCE_CHARS_MAX).check(text).is_ok());
             references.extend(reference.map(str::to_owned));
+
             let mut values = Vec::new();
             for child in structured
                 .children
                 .iter()
-                .filter(|it| reference.is_none() || &*it.name != "CdtrRefInf")
+                .filter(|child| reference.is_none() || &*child.name != "CdtrRefInf")
             {
                 collect_values(child, &mut values);
             }
+
             let text: Vec<char> = values.join(" ").chars().collect();
             lines.extend(
                 text.chunks(LINE_CHARS_MAX)
                     .map(String::from_iter)
-                    .filter(|it| !it.trim().is_empty()),
+                    .filter(|line| !line.trim().is_empty()),
             );
         }
+
         Self { lines, references }
     }
 
@@ -82,6 +86,7 @@ impl Remittance {
                 )],
             )
         };
+
         let lines = self.lines.iter().map(|line| Element::leaf("Ustrd", line));
         let children = lines
             .chain(self.references.iter().map(structured))

@@ -23,6 +23,7 @@ pub fn read(bytes: &[u8], window: DateWindow) -> Result<Transfers, MessageErrors
     if let Some(errors) = validation.take(Scope::Message) {
         return Err(errors);
     }
+
     Ok(message(body, &mut validation)?)
 }
 
@@ -33,7 +34,9 @@ fn message(body: &Element, validation: &mut Validation) -> Result<Transfers, Mes
     let method = Method::ALL
         .into_iter()
         .find(|known| Some(known.code()) == method);
-    let (mut transfers, mut rejected) = (Vec::new(), Vec::new());
+    let mut transfers = Vec::new();
+    let mut rejected = Vec::new();
+
     for (index, element) in body.children_named("CdtTrfTxInf").enumerate() {
         match validation.take(Scope::Transfer(0, index)) {
             None => transfers.push(transfer(element, header)?),
@@ -49,6 +52,7 @@ fn message(body: &Element, validation: &mut Validation) -> Result<Transfers, Mes
             }
         }
     }
+
     Ok(Transfers {
         message_id: required_text(header, "MsgId")?,
         created: required_date_time(header, "CreDtTm")?,
@@ -88,6 +92,7 @@ fn transfer(element: &Element, header: &Element) -> Result<Transfer, MessageErro
             agent: Agent::read(required(charge, "Agt")?)?,
         })
     };
+
     let priority = element.text_at(&["SttlmPrty"]);
     Ok(Transfer {
         instruction_id: optional_text(id, "InstrId"),

@@ -17,6 +17,7 @@ pub(super) fn validate(body: &Element, window: Option<DateWindow>, validation: &
     let Some(header) = body.child("GrpHdr") else {
         return;
     };
+
     let totals = Totals::of(body.children_named("CdtTrfTxInf"), &["IntrBkSttlmAmt"]);
     let path = format!("{ROOT}/GrpHdr");
     totals.check(header, &path, Scope::Message, validation);
@@ -29,6 +30,7 @@ pub(super) fn validate(body: &Element, window: Option<DateWindow>, validation: &
         Scope::Message,
         validation,
     );
+
     if let Some((code, detail)) =
         optional_date(header, "IntrBkSttlmDt").and_then(|day| window?.check_settlement(day))
     {
@@ -39,6 +41,7 @@ pub(super) fn validate(body: &Element, window: Option<DateWindow>, validation: &
             scope: Scope::Message,
         });
     }
+
     let mut seen = SeenIds::new(UNIQUE);
     for (n, transfer) in body.children_named("CdtTrfTxInf").enumerate() {
         let path = format!("{ROOT}/CdtTrfTxInf[{}]", n + 1);
@@ -53,6 +56,7 @@ fn validate_total(body: &Element, header: &Element, validation: &mut Validation)
     let Some(total) = optional_money(header, "TtlIntrBkSttlmAmt") else {
         return;
     };
+
     let amounts = || {
         body.children_named("CdtTrfTxInf")
             .filter_map(|transfer| optional_money(transfer, "IntrBkSttlmAmt"))
@@ -63,6 +67,7 @@ fn validate_total(body: &Element, header: &Element, validation: &mut Validation)
         detail,
         scope: Scope::Message,
     };
+
     let is_other = |currency: Currency| currency != total.currency;
     if let Some(other) = amounts()
         .map(|amount| amount.currency)
@@ -80,6 +85,7 @@ fn validate_settlement(header: &Element, validation: &mut Validation) {
     let Some(settlement) = header.child("SttlmInf") else {
         return;
     };
+
     if settlement.text_at(&["SttlmMtd"]) == Some("COVE") {
         validation.push(MessageError {
             path: format!("{ROOT}/GrpHdr/SttlmInf/SttlmMtd"),
@@ -88,12 +94,14 @@ fn validate_settlement(header: &Element, validation: &mut Validation) {
             scope: Scope::Message,
         });
     }
+
     let clearing = settlement.text_at(&["SttlmMtd"]) == Some("CLRG");
     let (name, detail) = if clearing {
         ("SttlmAcct", "not allowed with settlement method CLRG")
     } else {
         ("ClrSys", "only allowed with settlement method CLRG")
     };
+
     if settlement.child(name).is_some() {
         validation.push(MessageError {
             path: format!("{ROOT}/GrpHdr/SttlmInf/{name}"),
@@ -114,6 +122,7 @@ fn validate_transfer(
 ) {
     let agents = ["InstgAgt", "InstdAgt", "IntrmyAgt1", "DbtrAgt", "CdtrAgt"];
     validate_agents(transfer, &agents, path, scope, validation);
+
     let required: [&[&str]; 4] = [
         &["Dbtr", "Nm"],
         &["DbtrAcct"],
@@ -121,6 +130,7 @@ fn validate_transfer(
         &["CdtrAcct"],
     ];
     require_elements(transfer, &required, path, scope, validation);
+
     let mut report = |name: &str, code, detail: String| {
         validation.push(MessageError {
             path: format!("{path}/{name}"),
@@ -129,6 +139,7 @@ fn validate_transfer(
             scope,
         });
     };
+
     for name in ["InstgAgt", "InstdAgt", "IntrBkSttlmDt", "PmtTpInf"] {
         if transfer.child(name).is_some() && header.child(name).is_some() {
             report(
@@ -138,6 +149,7 @@ fn validate_transfer(
             );
         }
     }
+
     if transfer.child("IntrBkSttlmDt").is_none() && header.child("IntrBkSttlmDt").is_none() {
         report(
             "IntrBkSttlmDt",
@@ -145,6 +157,7 @@ fn validate_transfer(
             "required in the group header or the transfer".into(),
         );
     }
+
     if let Some((code, detail)) =
         optional_date(transfer, "IntrBkSttlmDt").and_then(|day| window?.check_settlement(day))
     {

@@ -32,6 +32,7 @@ pub fn write(message: &Transfers) -> Result<Vec<u8>, MessageErrors> {
                 .map(|system| system.write("ClrSys")),
         )
         .build();
+
     let header = ElementBuilder::new("GrpHdr")
         .text("MsgId", &message.message_id)
         .text("CreDtTm", message.created)
@@ -52,6 +53,7 @@ pub fn write(message: &Transfers) -> Result<Vec<u8>, MessageErrors> {
                 .map(|agent| agent.write("InstdAgt")),
         )
         .build();
+
     let transfers = message.transfers.iter().map(write_transfer);
     let body = ElementBuilder::new("FIToFICstmrCdtTrf")
         .push(header)
@@ -76,6 +78,7 @@ fn write_transfer(transfer: &Transfer) -> Element {
             .push(charge.agent.write("Agt"))
             .build()
     };
+
     let agent = |name: &str, agent: Option<&Agent>| agent.map(|agent| agent.write(name));
     let party = |name: &str, party: Option<&Party>| party.map(|party| party.write(name));
     ElementBuilder::new("CdtTrfTxInf")

@@ -19,6 +19,7 @@ impl Report {
         if !self.transfers.is_empty() {
             return Err(misplaced("CstmrPmtStsRpt", "a transfer outside of an instruction").into());
         }
+
         let instructions = self.instructions.iter().map(|instruction| {
             ElementBuilder::new("OrgnlPmtInfAndSts")
                 .text("OrgnlPmtInfId", &instruction.id)
@@ -28,6 +29,7 @@ impl Report {
                 .build()
         });
         let body = self.begin("CstmrPmtStsRpt").extend(instructions).build();
+
         write_document(CUSTOMER_NAMESPACE, &CUSTOMER_SCHEMA, body, |_, _| {})
     }
 
@@ -36,6 +38,7 @@ impl Report {
         if !self.instructions.is_empty() {
             return Err(misplaced("FIToFIPmtStsRpt", "an instruction").into());
         }
+
         let body = self
             .begin("FIToFIPmtStsRpt")
             .extend(self.transfers.iter().map(write_transfer))
@@ -56,6 +59,7 @@ impl Report {
             .optional_text("GrpSts", self.status.map(Status::code))
             .extend(self.reasons.iter().map(Reason::write))
             .build();
+
         ElementBuilder::new(name).push(header).push(original)
     }
 }
@@ -134,6 +138,7 @@ fn report(body: &Element) -> Result<Report, MessageError> {
             },
         })
     };
+
     let transfers = |element: &Element| {
         element
             .children_named("TxInfAndSts")
@@ -148,6 +153,7 @@ fn report(body: &Element) -> Result<Report, MessageError> {
             transfers: transfers(element)?,
         })
     };
+
     Ok(Report {
         message_id: required_text(header, "MsgId")?,
         created: required_date_time(header, "CreDtTm")?,

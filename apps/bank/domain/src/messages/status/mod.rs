@@ -82,7 +82,7 @@ impl Status {
                 | (_, Self::PartiallyAccepted | Self::Rejected) => Self::PartiallyAccepted,
                 (a, b) => Self::ALL
                     .into_iter()
-                    .find(|s| *s == a || *s == b)
+                    .find(|status| *status == a || *status == b)
                     .unwrap_or(a),
             })
     }
@@ -100,13 +100,15 @@ pub struct Reason {
 impl Reason {
     /// Creates a reason, splitting the text into lines, after spaces where possible.
     pub fn new(code: impl Into<String>, text: &str) -> Self {
-        let (mut lines, mut rest) = (Vec::new(), text);
+        let mut lines = Vec::new();
+        let mut rest = text;
         while let Some((limit, _)) = rest.char_indices().nth(LINE_CHARS_MAX) {
             let (line, tail) =
                 rest.split_at(rest[..limit].rfind(' ').map_or(limit, |space| space + 1));
             lines.push(line.to_owned());
             rest = tail;
         }
+
         lines.push(rest.to_owned());
         lines.retain(|line| !line.trim().is_empty());
         Self {
@@ -228,19 +230,22 @@ impl OriginalMessage {
             .and_then(|document| document.namespace.rsplit(':').next());
         let valid = |element: &&str, kind: Value| kind.check(element).is_ok();
         let at = |name: &str| header.and_then(|header| header.text_at(&[name]));
+
         Self {
             message_id: at("MsgId")
                 .filter(|id| valid(id, Value::Text(35)))
                 .unwrap_or(UNKNOWN)
                 .to_owned(),
             name: version
-                .filter(|it| it.get(..8) == name.get(..8) && valid(it, Value::Text(35)))
+                .filter(|version| {
+                    version.get(..8) == name.get(..8) && valid(version, Value::Text(35))
+                })
                 .unwrap_or(name)
                 .to_owned(),
             created: at("CreDtTm").and_then(|text| text.parse().ok()),
             transfers: at("NbOfTxs")
-                .filter(|n| valid(n, Value::Count))
-                .and_then(|n| n.parse().ok()),
+                .filter(|count| valid(count, Value::Count))
+                .and_then(|count| count.parse().ok()),
         }
     }
 }
@@ -327,6 +332,7 @@ impl Report {
                 uetr: None,
                 outcome: Outcome::rejected(&rejected.errors),
             });
+
             let transfers: Vec<_> = accepted.into_iter().chain(rejected).collect();
             let status = Status::of_group(transfers.iter().map(|transfer| transfer.outcome.status));
             instructions.push(InstructionStatus {
@@ -336,12 +342,14 @@ impl Report {
                 transfers,
             });
         }
+
         instructions.extend(message.rejected.iter().map(|rejected| InstructionStatus {
             id: identifier(rejected.id.as_ref()).unwrap_or_else(|| UNKNOWN.into()),
             status: Some(Status::Rejected),
             reasons: Reason::of(&rejected.errors),
             transfers: Vec::new(),
         }));
+
         let count = |batch: &pain001::Instruction| batch.transfers.len() + batch.rejected.len();
         let rejected: usize = message
             .rejected
@@ -349,6 +357,7 @@ impl Report {
             .map(|rejected| rejected.transfers)
             .sum();
         let transfers = message.instructions.iter().map(count).sum::<usize>() + rejected;
+
         Self {
             message_id: header.message_id,
             created: header.created,
@@ -390,6 +399,7 @@ impl Report {
             uetr: None,
             outcome: Outcome::rejected(&rejected.errors),
         });
+
         let transfers: Vec<_> = accepted.into_iter().chain(rejected).collect();
         Self {
             message_id: header.message_id,

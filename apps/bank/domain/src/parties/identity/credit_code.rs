@@ -35,6 +35,7 @@ impl CreditCode {
         if text.chars().count() != CHECK + 1 {
             return Err(CreditCodeError::Length);
         }
+
         let mut values = [0_u32; CHECK + 1];
         for (at, c) in text.chars().enumerate() {
             values[at] = value(c).ok_or(CreditCodeError::Character(at + 1))?;
@@ -45,6 +46,7 @@ impl CreditCode {
         if check_value(&values[..CHECK]) != values[CHECK] {
             return Err(CreditCodeError::Check);
         }
+
         Ok(Self(text))
     }
 
@@ -88,6 +90,7 @@ mod tests {
         let code = CreditCode::parse("91350100M000100Y43").unwrap();
         assert_eq!(code.organisation(), "M000100Y4");
         assert_eq!(CreditCode::parse("91350100m000100y43"), Ok(code));
+
         for (text, error) in [
             ("", CreditCodeError::Length),
             ("91350100M000100Y4", CreditCodeError::Length),
@@ -114,7 +117,10 @@ mod tests {
         )
             .prop_map(|(kind, region, organisation)| {
                 let body = format!("{kind}{region}{organisation}");
-                let values: Vec<_> = body.chars().map(|c| value(c).unwrap()).collect();
+                let values: Vec<_> = body
+                    .chars()
+                    .map(|character| value(character).unwrap())
+                    .collect();
                 format!(
                     "{body}{}",
                     char::from(ALPHABET[check_value(&values) as usize])
@@ -127,7 +133,7 @@ mod tests {
         fn detects_single_character_errors(text in valid(), at in 0..18_usize, by in 1..31_usize) {
             prop_assert!(CreditCode::parse(&text).is_ok());
             let mut wrong = text.into_bytes();
-            let now = ALPHABET.iter().position(|c| *c == wrong[at]).unwrap();
+            let now = ALPHABET.iter().position(|character| *character == wrong[at]).unwrap();
             wrong[at] = ALPHABET[(now + by) % 31];
             prop_assert!(CreditCode::parse(std::str::from_utf8(&wrong).unwrap()).is_err());
         }

@@ -91,10 +91,11 @@ impl fmt::Debug for DocumentNumber {
 impl IdentityDocument {
     /// A passport.
     pub fn passport(number: &str, country: &str) -> Result<Self, IdentityError> {
-        let plain = |b: u8| b.is_ascii_uppercase() || b.is_ascii_digit();
+        let plain = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
         if !(5..=20).contains(&number.len()) || !number.bytes().all(plain) {
             return Err(IdentityError::Passport);
         }
+
         let country: [u8; 2] = country
             .as_bytes()
             .try_into()
@@ -102,6 +103,7 @@ impl IdentityDocument {
         if !country.iter().all(u8::is_ascii_uppercase) {
             return Err(IdentityError::Country);
         }
+
         Ok(Self::Passport {
             number: DocumentNumber::new(number)?,
             country,
@@ -169,6 +171,7 @@ mod tests {
                 "{number} {country}"
             );
         }
+
         assert!(IdentityDocument::other("军字第1234567号", "军官证").is_ok());
         for number in [
             "",
@@ -201,6 +204,7 @@ mod tests {
                 "军字第",
             ),
         ];
+
         for (document, secret) in documents {
             let printed = format!(
                 "{document:?} {document:#?} {} {:?}",

@@ -62,12 +62,14 @@ impl ResidentId {
         if b.len() == 15 && b.iter().all(u8::is_ascii_digit) {
             return Err(ResidentIdError::FirstGeneration);
         }
+
         let well_formed = b.len() == CHECK + 1
             && b[..CHECK].iter().all(u8::is_ascii_digit)
             && matches!(b[CHECK], b'0'..=b'9' | b'X' | b'x');
         if !well_formed {
             return Err(ResidentIdError::Format);
         }
+
         let text = text.to_ascii_uppercase();
         let number = |from: usize, to: usize| {
             text[from..to]
@@ -80,6 +82,7 @@ impl ResidentId {
         if !PROVINCES.contains(&province) {
             return Err(ResidentIdError::Region);
         }
+
         let part = |from, to| i8::try_from(number(from, to)?).map_err(|_| ResidentIdError::Birth);
         let born = Date::new(number(6, 10)?, part(10, 12)?, part(12, 14)?)
             .map_err(|_| ResidentIdError::Birth)?;
@@ -89,6 +92,7 @@ impl ResidentId {
         if check_character(&text.as_bytes()[..CHECK]) != text.as_bytes()[CHECK] {
             return Err(ResidentIdError::Check);
         }
+
         Ok(Self { text, born })
     }
 
@@ -146,6 +150,7 @@ mod tests {
             (woman.born(), woman.sex(), woman.region()),
             (date(1949, 12, 31), Sex::Female, "110105")
         );
+
         let man = ResidentId::parse("440524188001010014", date(1999, 7, 1)).unwrap();
         assert_eq!((man.born(), man.sex()), (date(1880, 1, 1), Sex::Male));
         assert_eq!(ResidentId::parse("11010519491231002x", TODAY), Ok(woman));
@@ -189,6 +194,7 @@ mod tests {
         ] {
             assert_eq!(ResidentId::parse(text, TODAY), Err(error), "{text}");
         }
+
         assert!(ResidentId::parse("11010519491231002X", date(1949, 12, 31)).is_ok());
         assert_eq!(
             ResidentId::parse("11010519491231002X", date(1949, 12, 30)),
@@ -198,14 +204,15 @@ mod tests {
 
     /// Reference implementation of ISO 7064 MOD 11-2.
     fn checksum_is_valid(text: &str) -> bool {
-        let value = |c: char| {
-            if c == 'X' {
+        let value = |character: char| {
+            if character == 'X' {
                 10
             } else {
-                c.to_digit(10).unwrap()
+                character.to_digit(10).unwrap()
             }
         };
         let weights = (0..18).map(|at| (0..17 - at).fold(1, |weight, _| weight * 2 % 11));
+
         text.chars()
             .map(value)
             .zip(weights)

@@ -96,6 +96,7 @@ impl AllocationOrder {
         if payment_minor < 0 || owed.iter().any(|owed| owed.minor < 0) {
             return Err(RuleError::NotPositive);
         }
+
         let rank = |kind: DebtComponent| {
             self.kinds
                 .iter()
@@ -107,6 +108,7 @@ impl AllocationOrder {
             Sequence::OldestFirst => (Some(owed.due), rank(owed.kind), None),
             Sequence::KindFirst => (None, rank(owed.kind), Some(owed.due)),
         });
+
         let mut left_minor = payment_minor;
         let mut paid = Vec::new();
         for owed in sorted {
@@ -116,6 +118,7 @@ impl AllocationOrder {
                 paid.push(AmountDue { minor, ..owed });
             }
         }
+
         Ok(Allocation {
             paid,
             unallocated_minor: left_minor,

@@ -17,6 +17,7 @@ pub fn instalment(
     if days.is_empty() {
         return Err(RuleError::NotPositive);
     }
+
     let one = BigInt::from(Rate::ONE) * year_days;
     let mut future_value = BigInt::from(principal_minor);
     let mut annuity_factor = BigInt::from(0);
@@ -27,9 +28,11 @@ pub fn instalment(
         future_value *= &growth;
         annuity_factor = annuity_factor * &growth + &scale;
     }
+
     if annuity_factor <= BigInt::from(0) {
         return Err(RuleError::OutOfRange);
     }
+
     // Round half up: floor((2a + b) / 2b) for non-negative a and b.
     let rounded: BigInt = (future_value * 2 + &annuity_factor) / (annuity_factor * 2);
     i64::try_from(rounded).map_err(|_| RuleError::OutOfRange)

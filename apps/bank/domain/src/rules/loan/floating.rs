@@ -60,11 +60,13 @@ impl FloatingRate {
     ) -> Result<Timeline<Rate>, RuleError> {
         let mut rates = Timeline::new(Vec::new())?;
         rates.push(self.drawn, initial)?;
+
         let mut day = self.next(self.drawn)?;
         while day <= as_of {
             rates.push(day, self.rate.on(day, posted)?.max(Rate::ZERO))?;
             day = self.next(day)?;
         }
+
         Ok(rates)
     }
 }

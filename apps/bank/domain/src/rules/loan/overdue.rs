@@ -76,6 +76,7 @@ impl PenaltyTerms {
                 to: to.min(from),
             });
         }
+
         let days = i128::from(self.day_count.days_within(arrears.due, from, to));
         let rate = self.rate(loan)?;
         let on =
@@ -85,6 +86,7 @@ impl PenaltyTerms {
         } else {
             Interest::ZERO
         };
+
         Ok(Penalty {
             on_principal: on(arrears.principal_minor)?,
             on_interest,

@@ -63,6 +63,7 @@ impl PrepaymentTerms {
                 available_minor: 0,
             });
         };
+
         check_available(minor, current.opening_minor)?;
         if on < current.from || on >= current.due {
             return Err(RuleError::InvalidDateRange {
@@ -70,12 +71,14 @@ impl PrepaymentTerms {
                 to: on,
             });
         }
+
         if minor < self.min_minor && minor < current.opening_minor {
             return Err(RuleError::BelowMinimum {
                 minor,
                 min_minor: self.min_minor,
             });
         }
+
         Ok(PrepaymentQuote {
             interest_minor: terms.interest_until(minor, &Period::of(current), on, rates)?,
             fee_minor: self.fee(drawn, on, minor)?,
@@ -105,6 +108,7 @@ impl PrepaymentTerms {
         else {
             return Ok(Vec::new());
         };
+
         let left = current.opening_minor - minor;
         let periods: Vec<Period> = unpaid.iter().map(Period::of).collect();
         let pay = match (self.effect, terms.method) {
@@ -120,6 +124,7 @@ impl PrepaymentTerms {
                 PaymentRule::Principal(current.principal_minor)
             }
         };
+
         reschedule(terms, rates, left, pay, &periods)
     }
 }

@@ -135,9 +135,11 @@ pub fn schedule(
     if terms.periods > PERIODS_MAX {
         return Err(RuleError::TooManyPeriods(usize::from(PERIODS_MAX)));
     }
+
     let periods = terms.periods(drawn, first_due)?;
     let pay = terms.payment_rule(principal.minor, &periods)?;
     let rows = amortize(terms, principal.minor, pay, &periods)?;
+
     // Reject negative amortization at origination. After repricing, interest may exceed the instalment.
     if let PaymentRule::Amount(amount_minor) = pay
         && let Some(row) = rows
@@ -156,6 +158,7 @@ pub fn schedule(
             interest_minor,
         });
     }
+
     Ok(rows)
 }
 
@@ -178,6 +181,7 @@ impl LoanTerms {
             if due <= from {
                 return Err(RuleError::InvalidDateRange { from, to: due });
             }
+
             let odd = number == 1 && first_due.is_some();
             let days = match self.count {
                 PeriodCount::Days(count) => count.days(from, due),
@@ -195,6 +199,7 @@ impl LoanTerms {
             });
             from = due;
         }
+
         Ok(periods)
     }
 
@@ -236,7 +241,8 @@ impl LoanTerms {
         until: Date,
         rates: &Timeline<Rate>,
     ) -> Result<i64, RuleError> {
-        let (mut from, mut sum) = (period.from, Interest::ZERO);
+        let mut from = period.from;
+        let mut sum = Interest::ZERO;
         for to in rates.changes(period.from, until).chain([until]) {
             let days = period.elapsed_days(self.count, to) - period.elapsed_days(self.count, from);
             let minor_days = i128::from(minor) * i128::from(days);
@@ -247,6 +253,7 @@ impl LoanTerms {
             )?)?;
             from = to;
         }
+
         sum.rounded()
     }
 
@@ -258,7 +265,8 @@ impl LoanTerms {
 
 /// Divides two positive numbers, rounding half up.
 fn half_up(dividend: i64, divisor: i64) -> i64 {
-    let (whole, rest) = (dividend / divisor, dividend % divisor);
+    let whole = dividend / divisor;
+    let rest = dividend % divisor;
     if rest >= divisor - rest {
         whole + 1
     } else {
@@ -279,6 +287,7 @@ fn amortize(
         if opening_minor == 0 {
             break;
         }
+
         let interest_minor = terms.interest(opening_minor, period.days)?;
         let requested = match pay {
             _ if index + 1 == periods.len() => opening_minor,
@@ -289,6 +298,7 @@ fn amortize(
             PaymentRule::Principal(principal) => principal,
             PaymentRule::AtEnd => 0,
         };
+
         let principal_minor = requested.min(opening_minor);
         rows.push(Instalment {
             number: period.number,
@@ -301,6 +311,7 @@ fn amortize(
         });
         opening_minor -= principal_minor;
     }
+
     Ok(rows)
 }
 

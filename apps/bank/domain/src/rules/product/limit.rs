@@ -81,17 +81,20 @@ impl Limits {
                 _ => Ok(()),
             };
         }
+
         let out = movement_minor.checked_neg().ok_or(Breach::OutOfRange)?;
         let day = day_minor.checked_add(out).ok_or(Breach::OutOfRange)?;
         if let Some(max_minor) = self.transaction_max_minor.filter(|max| out > *max) {
             return Err(Breach::TransactionTooLarge { max_minor });
         }
+
         if let Some(max_minor) = self.day_max_minor.filter(|max| day > *max) {
             return Err(Breach::DailyLimitExceeded {
                 day_minor: day,
                 max_minor,
             });
         }
+
         match self.balance_min_minor {
             Some(min_minor) if out > 0 && after < min_minor => Err(Breach::BalanceTooLow {
                 balance_minor: after,

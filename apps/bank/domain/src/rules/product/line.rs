@@ -136,9 +136,11 @@ impl ProductLine {
         if !errors.is_empty() {
             return Err(LineError::Invalid(errors));
         }
+
         if let Some(last) = self.versions.last() {
             let same_kind =
                 std::mem::discriminant(&last.kind) == std::mem::discriminant(&product.kind);
+
             // Accounts opened with compounding have no payout account.
             let compounds =
                 |product: &Product| product.kind.interest().map(|terms| terms.compounds);
@@ -149,6 +151,7 @@ impl ProductLine {
                 return Err(LineError::Incompatible);
             }
         }
+
         self.versions.push(product);
         Ok(u32::try_from(self.versions.len()).map_err(|_| RuleError::OutOfRange)?)
     }
@@ -181,12 +184,14 @@ impl ProductLine {
                 today,
             });
         }
+
         if let Some(number) = launch.version {
             let new = self.version(number)?;
             for before in self.launches.iter().filter_map(|before| before.version) {
                 check_period(self.version(before)?, new, launch.from)?;
             }
         }
+
         self.launches.push(launch);
         Ok(())
     }
@@ -228,6 +233,7 @@ impl ProductLine {
         let sold = self.in_force(&agreement.member, &agreement.cohort, day, |launch| {
             launch.version.is_some()
         });
+
         // Fall back to the opening version if no launch covers the customer's member and cohort.
         let today = match sold.and_then(|launch| launch.version) {
             Some(number) => self.version(number)?,
@@ -237,6 +243,7 @@ impl ProductLine {
             VersionSelector::Opening => opening,
             VersionSelector::Day => today,
         };
+
         Ok(Terms {
             kind: &of(opening.version_policy.kind).kind,
             fees: &of(opening.version_policy.fees).fees,
@@ -258,6 +265,7 @@ impl ProductLine {
         days.push(agreement.opened);
         days.sort_unstable();
         days.dedup();
+
         let mut by_day: Vec<DatedValue<&InterestTerms>> = Vec::new();
         for from in days {
             let Some(value) = self.terms(agreement, from)?.kind.interest() else {
@@ -267,6 +275,7 @@ impl ProductLine {
                 by_day.push(DatedValue { from, value });
             }
         }
+
         Ok(Some(Timeline::new(by_day)?))
     }
 }
@@ -276,6 +285,7 @@ fn check_period(before: &Product, after: &Product, from: Date) -> Result<(), Lin
     let (Some(old), Some(new)) = (before.kind.interest(), after.kind.interest()) else {
         return Ok(());
     };
+
     let deferred = [old, new]
         .iter()
         .any(|terms| terms.fixing == Fixing::SettlementDay);
@@ -283,12 +293,14 @@ fn check_period(before: &Product, after: &Product, from: Date) -> Result<(), Lin
     if !deferred || !follows || same_shape(old, new) {
         return Ok(());
     }
+
     let eve = from.yesterday().map_err(|_| RuleError::OutOfRange)?;
     for terms in [old, new] {
         if terms.settlement.next(eve)? != Some(eve) {
             return Err(LineError::WithinPeriod(from));
         }
     }
+
     Ok(())
 }
 
@@ -310,5 +322,6 @@ fn same_shape(old: &InterestTerms, new: &InterestTerms) -> bool {
             terms.balance_basis,
         )
     };
+
     thresholds(&old.rate) == thresholds(&new.rate) && rest(old) == rest(new)
 }

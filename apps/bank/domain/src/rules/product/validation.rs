@@ -62,6 +62,7 @@ impl Product {
             "name is empty or too long",
             "use 1 to 100 characters",
         );
+
         match &self.kind {
             ProductKind::Current { interest } => {
                 check_interest(&mut errors, "kind.interest", interest)
@@ -89,6 +90,7 @@ impl Product {
                     "unsupported notice period",
                     "use 1 or 7",
                 );
+
                 let opening = notice.opening_min_minor > 0;
                 errors.require(
                     opening,
@@ -96,6 +98,7 @@ impl Product {
                     "must be positive",
                     "use 1 or more",
                 );
+
                 let withdrawal =
                     (1..=notice.opening_min_minor.max(1)).contains(&notice.withdrawal_min_minor);
                 errors.require(
@@ -133,6 +136,7 @@ impl Product {
                 check_order(&mut errors, order);
             }
         }
+
         check_fees(&mut errors, &self.kind, &self.fees);
         check_limits(&mut errors, &self.limits);
         errors.0
@@ -153,6 +157,7 @@ fn check_interest(errors: &mut Validator, path: &str, terms: &InterestTerms) {
             "use single, whole_balance or marginal",
         ),
     }
+
     let (day, month) = match terms.settlement {
         Settlement::Monthly { day } | Settlement::Quarterly { day } => (day, 1),
         Settlement::Yearly { month, day } => (day, month),
@@ -172,6 +177,7 @@ fn check_interest(errors: &mut Validator, path: &str, terms: &InterestTerms) {
         "use each_day or settlement_day",
     );
     check_tax(errors, &format!("{path}.tax"), terms.tax.as_ref());
+
     if let Some(overdraft) = &terms.overdraft {
         check_source(errors, &format!("{path}.overdraft"), overdraft);
     }
@@ -209,6 +215,7 @@ fn is_percentage(rate: Rate) -> bool {
 fn check_tiers(errors: &mut Validator, path: &str, tiers: &[BalanceTier]) {
     let count = (1..=TIERS_MAX).contains(&tiers.len());
     errors.require(count, path, "invalid number of tiers", "use 1 to 16 tiers");
+
     let zero = tiers.first().is_none_or(|tier| tier.from_minor == 0);
     errors.require(
         zero,
@@ -216,6 +223,7 @@ fn check_tiers(errors: &mut Validator, path: &str, tiers: &[BalanceTier]) {
         "lower balances have no rate",
         "start at 0",
     );
+
     for (index, pair) in tiers.windows(2).enumerate() {
         let ascending = pair[0].from_minor < pair[1].from_minor;
         let field = format!("{path}[{}].from_minor", index + 1);
@@ -226,6 +234,7 @@ fn check_tiers(errors: &mut Validator, path: &str, tiers: &[BalanceTier]) {
             "sort tiers ascending",
         );
     }
+
     for (index, tier) in tiers.iter().enumerate() {
         check_source(errors, &format!("{path}[{index}].rate"), &tier.rate);
     }
@@ -238,6 +247,7 @@ fn check_months(errors: &mut Validator, months: &[u16], rates: &[TermTier]) {
         "must not be empty",
         "add a term",
     );
+
     let count = (1..=TIERS_MAX).contains(&rates.len());
     errors.require(
         count,
@@ -245,6 +255,7 @@ fn check_months(errors: &mut Validator, months: &[u16], rates: &[TermTier]) {
         "invalid number of tiers",
         "use 1 to 16 tiers",
     );
+
     for (index, pair) in rates.windows(2).enumerate() {
         let ascending = pair[0].from_months < pair[1].from_months;
         let field = format!("kind.rates[{}].from_months", index + 1);
@@ -255,9 +266,11 @@ fn check_months(errors: &mut Validator, months: &[u16], rates: &[TermTier]) {
             "sort tiers ascending",
         );
     }
+
     for (index, tier) in rates.iter().enumerate() {
         check_source(errors, &format!("kind.rates[{index}].rate"), &tier.rate);
     }
+
     for (index, term) in months.iter().enumerate() {
         let field = format!("kind.months[{index}]");
         let possible = (1..=MONTHS_MAX).contains(term);
@@ -267,6 +280,7 @@ fn check_months(errors: &mut Validator, months: &[u16], rates: &[TermTier]) {
             "term is out of range",
             "use 1 to 600 months",
         );
+
         let covered = rates.iter().any(|tier| tier.from_months <= *term);
         errors.require(
             covered,
@@ -291,6 +305,7 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
         "a fixed rate cannot be repriced",
         "remove the field or use a posted rate",
     );
+
     let every = loan.every_months > 0;
     errors.require(
         every,
@@ -298,6 +313,7 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
         "must be positive",
         "use 1, 3 or 12",
     );
+
     let terms =
         loan.months_min > 0 && loan.months_min <= loan.months_max && loan.months_max <= MONTHS_MAX;
     errors.require(
@@ -306,6 +322,7 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
         "invalid term range",
         "use 1 <= months_min <= months_max <= 600",
     );
+
     let whole = |months: u16| !every || months.is_multiple_of(loan.every_months);
     for (field, months) in [
         ("kind.months_min", loan.months_min),
@@ -318,6 +335,7 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
             "use multiples of every_months",
         );
     }
+
     let principal =
         loan.principal_min_minor > 0 && loan.principal_min_minor <= loan.principal_max_minor;
     errors.require(
@@ -326,6 +344,7 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
         "must be positive and not exceed the maximum principal",
         "use an amount from 1 to principal_max_minor",
     );
+
     if let Some(early) = &loan.early {
         errors.require(
             is_percentage(early.fee),
@@ -340,6 +359,7 @@ fn check_loan(errors: &mut Validator, loan: &TermLoan, currency: Currency) {
             "use 0 or more",
         );
     }
+
     check_penalty(errors, &loan.penalty, currency);
     check_order(errors, &loan.order);
 }
@@ -392,6 +412,7 @@ fn check_amount(errors: &mut Validator, path: &str, amount: FeeAmount) {
                 "negative amount",
                 "use 0 or more",
             );
+
             let bounds = max_minor.is_none_or(|max| max >= min_minor);
             errors.require(
                 bounds,
@@ -425,6 +446,7 @@ fn check_fees(errors: &mut Validator, kind: &ProductKind, fees: &[Fee]) {
             "unsupported fee event",
             "only current accounts have fees: opening, month, deposit, withdrawal, transfer and transfer_out",
         );
+
         let flat = matches!(fee.amount, FeeAmount::Flat { .. }) && fee.free_per_month == 0;
         errors.require(
             flat || !fee.event.is_scheduled(),
@@ -447,6 +469,7 @@ fn check_limits(errors: &mut Validator, limits: &Limits) {
         "below the minimum balance",
         "use at least balance_min_minor",
     );
+
     let movements = ascending(limits.transaction_max_minor, limits.day_max_minor);
     errors.require(
         movements,
@@ -454,6 +477,7 @@ fn check_limits(errors: &mut Validator, limits: &Limits) {
         "below the per-transaction limit",
         "use at least transaction_max_minor",
     );
+
     for (field, bound) in [
         ("limits.transaction_max_minor", limits.transaction_max_minor),
         ("limits.day_max_minor", limits.day_max_minor),

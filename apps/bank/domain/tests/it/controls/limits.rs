@@ -9,10 +9,8 @@ use dujiang_bank_domain::{Currency, Money};
 use proptest::prelude::*;
 
 fn officer(id: &str, role: Role, member: &str, branch: &str) -> Officer {
-    let (member, branch) = (
-        MemberId::new(member).unwrap(),
-        BranchId::new(branch).unwrap(),
-    );
+    let member = MemberId::new(member).unwrap();
+    let branch = BranchId::new(branch).unwrap();
     Officer {
         id: id.into(),
         role,
@@ -136,6 +134,7 @@ fn decides_by_amount_role_and_daily_total() {
             Decision::Denied(MakerDenial::Amount),
         ),
     ];
+
     for (role, minor, today, expected) in cases {
         assert_eq!(
             limits.decide(&maker(role), &order(minor), today),
@@ -143,6 +142,7 @@ fn decides_by_amount_role_and_daily_total() {
             "{role:?} {minor} {today}"
         );
     }
+
     let dollars = LimitRequest {
         amount: Money::new(1, "USD".parse().unwrap()),
         ..order(1)
@@ -155,12 +155,14 @@ fn decides_by_amount_role_and_daily_total() {
         business: TransactionType::Reversal,
         ..order(1)
     };
+
     for other in [dollars, by_telephone, reversal] {
         assert_eq!(
             limits.decide(&maker(Role::HeadOffice), &other, 0),
             Decision::Denied(MakerDenial::NoRule)
         );
     }
+
     let foreign = LimitRequest {
         member: MemberId::new("danling").unwrap(),
         ..order(1)
@@ -195,6 +197,7 @@ fn enforces_checker_eligibility() {
             Err(CheckerDenial::SelfApproval),
         ),
     ];
+
     for (checker, expected) in cases {
         assert_eq!(
             check(Role::BranchManager, &maker, &checker),
@@ -202,10 +205,9 @@ fn enforces_checker_eligibility() {
             "{checker:?}"
         );
     }
-    let (manager, senior) = (
-        officer("m", Role::BranchManager, "qingshen", "1"),
-        officer("s", Role::SeniorTeller, "qingshen", "1"),
-    );
+
+    let manager = officer("m", Role::BranchManager, "qingshen", "1");
+    let senior = officer("s", Role::SeniorTeller, "qingshen", "1");
     assert_eq!(
         check(Role::SeniorTeller, &manager, &senior),
         Err(CheckerDenial::RoleTooLow),
@@ -252,9 +254,11 @@ fn rejects_inconsistent_rules() {
             ..rule()
         },
     ];
+
     for rule in bad {
         assert!(Limits::new(vec![rule.clone()]).is_err(), "{rule:?}");
     }
+
     assert_eq!(Limits::new(vec![rule(), rule()]).unwrap_err().rule, 1);
 }
 

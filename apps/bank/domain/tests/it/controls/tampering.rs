@@ -60,25 +60,25 @@ fn number(at: usize) -> u64 {
 /// One mutation per record field.
 fn changes() -> Vec<fn(&mut Record)> {
     vec![
-        |r| r.action.actor.id.push('x'),
-        |r| r.action.actor.role = "HeadOffice".into(),
-        |r| r.action.at += jiff::SignedDuration::from_micros(1),
-        |r| r.action.name = "account.unblock".into(),
-        |r| r.action.kind.push('x'),
-        |r| r.action.object.push('0'),
-        |r| r.action.before = Some("{}".into()),
-        |r| r.action.after = None,
-        |r| {
-            r.action.approval = Some(Approval {
+        |record| record.action.actor.id.push('x'),
+        |record| record.action.actor.role = "HeadOffice".into(),
+        |record| record.action.at += jiff::SignedDuration::from_micros(1),
+        |record| record.action.name = "account.unblock".into(),
+        |record| record.action.kind.push('x'),
+        |record| record.action.object.push('0'),
+        |record| record.action.before = Some("{}".into()),
+        |record| record.action.after = None,
+        |record| {
+            record.action.approval = Some(Approval {
                 by: Actor {
                     id: "m".into(),
                     role: "r".into(),
                 },
-                at: r.action.at,
+                at: record.action.at,
             });
         },
-        |r| r.previous = Digest::from_bytes([7; 32]),
-        |r| r.digest = Digest::from_bytes([7; 32]),
+        |record| record.previous = Digest::from_bytes([7; 32]),
+        |record| record.digest = Digest::from_bytes([7; 32]),
     ]
 }
 
@@ -94,12 +94,14 @@ fn accepts_intact_journal() {
     .unwrap();
     assert_eq!((intact.head, intact.unproven), (checkpoint(&records[9]), 3));
     assert_eq!(verify(&journal(), None, &[], &[]).unwrap().head.number, 0);
+
     let middle = Some(checkpoint(&records[3]));
     assert_eq!(
         verify(&journal(), middle, &records[4..], &[]).unwrap().head,
         intact.head,
         "chunked"
     );
+
     let forged = Checkpoint {
         number: 4,
         digest: Digest::from_bytes([7; 32]),
@@ -113,11 +115,13 @@ fn accepts_intact_journal() {
         }),
         "the starting point is verified"
     );
+
     let origin = Checkpoint {
         number: 0,
         digest: Digest::from_bytes([7; 32]),
     };
     assert!(verify(&journal(), None, &records, &[origin]).is_err());
+
     let end = Some(Checkpoint {
         number: u64::MAX,
         ..forged
@@ -126,6 +130,7 @@ fn accepts_intact_journal() {
         verify(&journal(), end, &records, &[]),
         Err(Tampering::Inserted { position: u64::MAX })
     );
+
     let other = JournalId::new("unit-2").unwrap();
     assert_eq!(
         verify(&other, None, &records, &[]),
@@ -138,6 +143,7 @@ fn resumes_after_restart() {
     let records = records(3);
     let mut chain = Chain::resume(journal(), checkpoint(&records[1]));
     assert_eq!(chain.append(act(2)).unwrap(), records[2]);
+
     let mut finer = Chain::resume(journal(), checkpoint(&records[1]));
     let at = act(2).at + jiff::SignedDuration::from_nanos(999);
     assert_eq!(

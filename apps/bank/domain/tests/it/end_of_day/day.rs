@@ -40,6 +40,7 @@ fn cut_off_opens_next_day() {
         (TUESDAY, Some(MONDAY), Phase::Due(Step::Loans))
     );
     assert_eq!(day.cut_off(TUESDAY), Err(DayError::StillClosing(MONDAY)));
+
     run_steps(&mut day);
     assert_eq!(day.phase(), Phase::TrialBalance);
     assert_eq!(day.close(&TrialBalance::default()), Ok(MONDAY));
@@ -47,6 +48,7 @@ fn cut_off_opens_next_day() {
         (day.open(), day.closing(), day.phase()),
         (TUESDAY, None, Phase::Open)
     );
+
     // Tuesday cannot be cut off on Monday.
     assert_eq!(
         day.cut_off(MONDAY),
@@ -73,6 +75,7 @@ fn enforces_step_order() {
         day.close(&TrialBalance::default()),
         Err(DayError::WrongPhase(Phase::Open))
     );
+
     day.cut_off(MONDAY).unwrap();
     assert_eq!(
         day.start(Step::Deposits, &[]),
@@ -83,11 +86,13 @@ fn enforces_step_order() {
         Err(DayError::WrongPhase(Phase::Due(Step::Loans)))
     );
     assert_eq!(day.next_slice(0), None);
+
     day.start(Step::Loans, &[account(5)]).unwrap();
     assert_eq!(
         day.start(Step::Loans, &[]),
         Err(DayError::WrongPhase(Phase::Running(Step::Loans)))
     );
+
     day.advance(day.next_slice(1).unwrap(), SliceExtent::End)
         .unwrap();
     assert_eq!(
@@ -96,6 +101,7 @@ fn enforces_step_order() {
         "the other range is not done"
     );
     assert_eq!(day.next_slice(1), None);
+
     day.advance(day.next_slice(0).unwrap(), SliceExtent::End)
         .unwrap();
     assert_eq!(day.phase(), Phase::Due(Step::Deposits));
@@ -106,11 +112,13 @@ fn rejects_stale_slice() {
     let mut day = UnitDay::begin(MONDAY);
     day.cut_off(MONDAY).unwrap();
     day.start(Step::Loans, &[account(5), account(9)]).unwrap();
+
     let slice = day.next_slice(1).unwrap();
     assert_eq!(
         (slice.after, slice.through),
         (Some(account(5)), Some(account(9)))
     );
+
     for outside in [account(5), account(3), account(10)] {
         assert_eq!(
             day.clone().advance(slice, SliceExtent::Account(outside)),
@@ -118,8 +126,10 @@ fn rejects_stale_slice() {
             "{outside}"
         );
     }
+
     day.advance(slice, SliceExtent::Account(account(7)))
         .unwrap();
+
     let before = day.clone();
     assert_eq!(
         day.advance(slice, SliceExtent::Account(account(8))),
@@ -128,6 +138,7 @@ fn rejects_stale_slice() {
     assert_eq!(day.advance(slice, SliceExtent::End), Err(DayError::Stale));
     assert_eq!(day, before, "a rejected slice changes nothing");
     assert_eq!(day.next_slice(1).unwrap().after, Some(account(7)));
+
     // The same range and step on a different day.
     day = UnitDay::begin(TUESDAY);
     day.cut_off(TUESDAY).unwrap();
@@ -139,6 +150,7 @@ fn rejects_stale_slice() {
 fn ranges_cover_all_accounts_once() {
     let mut day = UnitDay::begin(MONDAY);
     day.cut_off(MONDAY).unwrap();
+
     let many: Vec<_> = (0..RANGES_MAX as u64).map(account).collect();
     for bad in [
         &[account(9), account(5)][..],
@@ -147,6 +159,7 @@ fn ranges_cover_all_accounts_once() {
     ] {
         assert_eq!(day.start(Step::Loans, bad), Err(DayError::InvalidRanges));
     }
+
     day.start(Step::Loans, &[account(5), account(9)]).unwrap();
     for serial in 0..20 {
         let within = |range: &&dujiang_bank_domain::end_of_day::day::Range| {
@@ -177,8 +190,10 @@ fn imbalance_prevents_close() {
         .entries(Event::CashDeposit, &entity, &class, None, money)
         .unwrap();
     let mut day = UnitDay::begin(MONDAY);
+
     day.cut_off(MONDAY).unwrap();
     run_steps(&mut day);
+
     let half = TrialBalance::of(&chart, &entries[..1]).unwrap();
     assert!(matches!(day.close(&half), Err(DayError::Unbalanced(off)) if off.len() == 1));
     assert_eq!(day.phase(), Phase::TrialBalance);
@@ -195,6 +210,7 @@ fn state_round_trips() {
     day.start(Step::Loans, &[account(5)]).unwrap();
     day.advance(day.next_slice(0).unwrap(), SliceExtent::Account(account(2)))
         .unwrap();
+
     let stored = serde_json::to_string(&day).unwrap();
     assert_eq!(serde_json::from_str::<UnitDay>(&stored).unwrap(), day);
     assert!(serde_json::from_str::<UnitDay>(&stored.replace("cursor", "course")).is_err());

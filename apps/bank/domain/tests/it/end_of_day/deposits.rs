@@ -131,18 +131,23 @@ fn balanced(postings: &[Posting]) -> bool {
 /// The known vector: 10,000 yuan at 0.72 % less 20 % tax give 57.72 a year when settled quarterly.
 #[test]
 fn one_year_matches_published_example() {
-    let (terms, opened) = (terms(), date(2002, 12, 21));
-    let (mut state, mut balance) = (None, 1_000_000);
+    let terms = terms();
+    let opened = date(2002, 12, 21);
+    let mut state = None;
+    let mut balance = 1_000_000;
     let mut paid = Vec::new();
     let mut booked = 0;
     let mut day = opened;
+
     while day <= date(2003, 12, 20) {
         let slice = close(day, &[row(&terms, opened, balance, state.clone())]).unwrap();
         assert!(balanced(&slice.postings));
+
         for accrual in of_kind(&slice, PostingKind::DepositAccrual) {
             assert_eq!((accrual.booked_on, accrual.lines.len()), (day, 2));
             booked += accrual.lines[0].entry.amount.minor;
         }
+
         let settled: Vec<_> = slice
             .postings
             .iter()
@@ -153,6 +158,7 @@ fn one_year_matches_published_example() {
             .iter()
             .map(|posting| net_credit(posting, account, "201101"))
             .sum();
+
         if !settled.is_empty() {
             assert_eq!(
                 (day.day(), settled[0].value_on),
@@ -161,14 +167,17 @@ fn one_year_matches_published_example() {
             );
             paid.push(net);
         }
+
         balance += net;
         state = Some(slice.states[0].1.clone());
         day = day.tomorrow().unwrap();
     }
+
     assert_eq!(
         (paid.as_slice(), paid.iter().sum::<i64>()),
         (&[1440, 1442, 1444, 1446][..], 5772)
     );
+
     let settled = state.unwrap().settled;
     assert_eq!(
         (settled.interest_minor, settled.tax_minor, booked),
@@ -178,7 +187,8 @@ fn one_year_matches_published_example() {
 
 #[test]
 fn skips_processed_account() {
-    let (terms, day) = (terms(), date(2026, 11, 23));
+    let terms = terms();
+    let day = date(2026, 11, 23);
     let state = close(day, &[row(&terms, day, 1_000_000, None)])
         .unwrap()
         .states[0]
@@ -186,11 +196,13 @@ fn skips_processed_account() {
         .clone();
     let again = close(day, &[row(&terms, day, 9_000_000, Some(state.clone()))]).unwrap();
     assert_eq!(again, DepositSlice::default());
+
     // Opened after the cut-off: its first day is the next one.
     assert_eq!(
         close(day, &[row(&terms, day.tomorrow().unwrap(), 5, None)]).unwrap(),
         DepositSlice::default()
     );
+
     // Skipping a day is an error.
     let late = close(
         date(2026, 11, 25),
@@ -206,7 +218,8 @@ fn skips_processed_account() {
 
 #[test]
 fn aggregates_accruals_exactly() {
-    let (terms, day) = (terms(), date(2026, 11, 23));
+    let terms = terms();
+    let day = date(2026, 11, 23);
     let rows: Vec<_> = (0..1000)
         .map(|serial| DepositRow {
             account_ref: test_account(serial, "qingshen", "1"),
@@ -215,6 +228,7 @@ fn aggregates_accruals_exactly() {
         .collect();
     let slice = close(day, &rows).unwrap();
     assert_eq!((slice.states.len(), slice.postings.len()), (1000, 1));
+
     // Each has earned two fen exactly.
     assert_eq!(slice.postings[0].lines[0].entry.amount.minor, 2000);
     assert!(
@@ -223,6 +237,7 @@ fn aggregates_accruals_exactly() {
             .iter()
             .all(|line| line.account.is_none())
     );
+
     let many = vec![rows[0].clone(); dujiang_bank_domain::end_of_day::ACCOUNTS_PER_SLICE_MAX + 1];
     assert!(matches!(
         close(day, &many).unwrap_err().cause,
@@ -234,9 +249,11 @@ fn aggregates_accruals_exactly() {
 fn negative_interest_debits_account() {
     let mut terms = terms();
     terms.rate = RateRule::Single(RateSource::Fixed("-0.72%".parse().unwrap()));
+
     let opened = date(2026, 12, 20);
     let slice = close(opened, &[row(&terms, opened, 100_000_000, None)]).unwrap();
     assert!(balanced(&slice.postings));
+
     let interest = of_kind(&slice, PostingKind::Interest);
     assert_eq!(
         net_credit(
@@ -255,16 +272,20 @@ fn negative_interest_debits_account() {
 /// The provision follows the risk class, is released on repayment, and restarts with a new overdraft.
 #[test]
 fn provisions_overdraft_by_age() {
-    let (terms, fell) = (terms(), date(2026, 1, 5));
-    let (mut state, mut booked) = (None, 0);
+    let terms = terms();
+    let fell = date(2026, 1, 5);
+    let mut state = None;
+    let mut booked = 0;
     let mut end_day = |days: i32, balance_minor| {
         let day = fell + days.days();
         let slice = close(day, &[row(&terms, fell, balance_minor, state.clone())]).unwrap();
         assert!(balanced(&slice.postings));
+
         for posting in of_kind(&slice, PostingKind::Provision) {
             assert_eq!((posting.booked_on, posting.lines[1].account), (day, None));
             let allowance = &posting.lines[1].entry;
             assert_eq!(allowance.code.to_string(), "130401");
+
             booked += allowance.amount.minor
                 * if allowance.side == Side::Credit {
                     1
@@ -272,9 +293,11 @@ fn provisions_overdraft_by_age() {
                     -1
                 };
         }
+
         state = Some(slice.states[0].1.clone());
         (state.clone().unwrap().overdraft, booked)
     };
+
     let classed = [
         (8, RiskClass::Normal, 1_000),
         (91, RiskClass::SpecialMention, 2_000),
@@ -282,6 +305,7 @@ fn provisions_overdraft_by_age() {
         (361, RiskClass::Doubtful, 50_000),
         (365, RiskClass::Loss, 100_000),
     ];
+
     for days in 0..365 {
         let (_, class, allowance_minor) =
             *classed.iter().find(|(until, ..)| days < *until).unwrap();
@@ -296,6 +320,7 @@ fn provisions_overdraft_by_age() {
             "{days}"
         );
     }
+
     assert_eq!(end_day(365, 0), (None, 0));
     let again = Overdraft {
         since: fell + 366.days(),
@@ -307,7 +332,8 @@ fn provisions_overdraft_by_age() {
 
 #[test]
 fn closure_releases_allowance() {
-    let (terms, day) = (terms(), date(2026, 1, 5));
+    let terms = terms();
+    let day = date(2026, 1, 5);
     let state = close(day, &[row(&terms, day, -100_000, None)])
         .unwrap()
         .states[0]
@@ -315,6 +341,7 @@ fn closure_releases_allowance() {
         .clone();
     let chart = Chart::standard().unwrap();
     let mapping = Mapping::standard(&chart).unwrap();
+
     let ledger = PostingRules {
         chart: &chart,
         mapping: &mapping,
@@ -327,6 +354,7 @@ fn closure_releases_allowance() {
         ledger,
     )
     .unwrap();
+
     let released = &of_kind(&slice, PostingKind::Provision)[0].lines[1].entry;
     assert_eq!((released.side, released.amount.minor), (Side::Debit, 1_000));
     assert_eq!(slice.states[0].1.overdraft, None);
@@ -336,6 +364,7 @@ fn closure_releases_allowance() {
 fn pays_interest_across_branches() {
     let mut terms = terms();
     terms.compounds = false;
+
     let day = date(2026, 12, 20);
     let to = |payee| DepositRow {
         paid_to: payee,
@@ -345,29 +374,32 @@ fn pays_interest_across_branches() {
         close(day, &[to(None)]).unwrap_err().cause,
         ProcessingError::NoPayee
     ));
+
     let stranger = close(day, &[to(Some(test_account(2, "danling", "1")))]).unwrap_err();
     assert!(matches!(stranger.cause, ProcessingError::OtherMember));
+
     let payee = test_account(2, "qingshen", "2");
     let slice = close(day, &[to(Some(payee.clone()))]).unwrap();
     assert!(balanced(&slice.postings));
+
     let brought = |kind| {
         of_kind(&slice, kind)
             .iter()
             .map(|posting| net_credit(posting, payee.account, "201101"))
             .sum()
     };
-    let (interest, tax): (i64, i64) = (
-        brought(PostingKind::Interest),
-        brought(PostingKind::InterestTax),
-    );
+    let interest: i64 = brought(PostingKind::Interest);
+    let tax: i64 = brought(PostingKind::InterestTax);
     assert_eq!((interest, tax), (2000, -400));
     assert_eq!(of_kind(&slice, PostingKind::Interest)[0].lines.len(), 4);
 }
 
 #[test]
 fn corrects_backdated_entry_across_settlement() {
-    let (mut terms, opened) = (terms(), date(2026, 12, 11));
+    let mut terms = terms();
+    let opened = date(2026, 12, 11);
     terms.tax = None;
+
     let state = {
         let mut state = None;
         let mut day = opened;
@@ -379,8 +411,10 @@ fn corrects_backdated_entry_across_settlement() {
             );
             day = day.tomorrow().unwrap();
         }
+
         state
     };
+
     // A credit of 100,000 yuan is backdated by ten days on the 21st, so 20 yuan of interest is owed.
     let day = date(2026, 12, 21);
     let found = |movements: Vec<Movement>, balance_minor| DepositRow {
@@ -390,6 +424,7 @@ fn corrects_backdated_entry_across_settlement() {
         }),
         ..row(&terms, opened, balance_minor, state.clone())
     };
+
     let moved = vec![Movement {
         value_date: opened,
         minor: 10_000_000,
@@ -404,6 +439,7 @@ fn corrects_backdated_entry_across_settlement() {
         ),
         2000
     );
+
     // And 2.0004 yuan for the 21st, of 100,020 yuan.
     let accrued = of_kind(&slice, PostingKind::DepositAccrual)[0].lines[0]
         .entry
@@ -414,6 +450,7 @@ fn corrects_backdated_entry_across_settlement() {
         (2200, 2000)
     );
     assert!(balanced(&slice.postings));
+
     // A history that does not match the balance is an error.
     let cause = close(day, &[found(moved, 10_000_001)]).unwrap_err().cause;
     assert!(
@@ -431,19 +468,23 @@ fn corrects_backdated_entry_across_settlement() {
 #[test]
 fn closure_uses_closing_day_rate() {
     let mut terms = terms();
-    (terms.fixing, terms.tax) = (Fixing::SettlementDay, None);
+    terms.fixing = Fixing::SettlementDay;
+    terms.tax = None;
     terms.rate = RateRule::Single(RateSource::Posted {
         name: "current".into(),
         spread: "0%".parse().unwrap(),
     });
+
     let mut posted = PostedRates::default();
-    let (opened, on) = (date(2026, 11, 1), date(2026, 11, 11));
+    let opened = date(2026, 11, 1);
+    let on = date(2026, 11, 11);
     posted
         .publish("current", opened, "0.36%".parse().unwrap())
         .unwrap();
     posted
         .publish("current", on, "0.72%".parse().unwrap())
         .unwrap();
+
     let chart = Chart::standard().unwrap();
     let mapping = Mapping::standard(&chart).unwrap();
     let ledger = PostingRules {
@@ -452,6 +493,7 @@ fn closure_uses_closing_day_rate() {
     };
     let mut state = None;
     let mut day = opened;
+
     while day < on {
         let slice = accrue(
             day,
@@ -463,9 +505,11 @@ fn closure_uses_closing_day_rate() {
         state = Some(slice.states[0].1.clone());
         day = day.tomorrow().unwrap();
     }
+
     let closing = row(&terms, opened, 1_000_000, state.clone());
     let slice = deposits::close(on, &closing, &posted, ledger).unwrap();
     assert!(balanced(&slice.postings));
+
     // Ten days of 10,000 yuan at 0.72 % is 2 yuan; half was already accrued at the old rate.
     let interest = of_kind(&slice, PostingKind::Interest)[0];
     assert_eq!(
@@ -480,6 +524,7 @@ fn closure_uses_closing_day_rate() {
             .minor,
         100
     );
+
     // Closure requires the previous day to be processed.
     let early = deposits::close(on.tomorrow().unwrap(), &closing, &posted, ledger).unwrap_err();
     assert!(matches!(early.cause, ProcessingError::UnprocessedDays { until } if until == on));
@@ -487,7 +532,8 @@ fn closure_uses_closing_day_rate() {
 
 #[test]
 fn aggregate_key_uses_first_unprocessed_account() {
-    let (terms, day) = (terms(), date(2026, 11, 23));
+    let terms = terms();
+    let day = date(2026, 11, 23);
     let of = |serial, state| DepositRow {
         account_ref: test_account(serial, "qingshen", "1"),
         ..row(&terms, day, 1_000_000, state)

@@ -62,6 +62,7 @@ fn loan(grace_days: u16) -> LoanRow {
         day_count: DayCount::Act360,
         grace_days,
     };
+
     LoanRow {
         account_ref: test_account(2, "2", "farmer-loan"),
         currency: Currency::CNY,
@@ -117,6 +118,7 @@ fn close(day: Date, row: &LoanRow, balance: i64) -> Result<(LoanSlice, i64), Sli
         holidays: &holidays(),
         rates: &posted(),
     };
+
     let slice = close_day(
         day,
         std::slice::from_ref(row),
@@ -129,6 +131,7 @@ fn close(day: Date, row: &LoanRow, balance: i64) -> Result<(LoanSlice, i64), Sli
         .iter()
         .flat_map(|posting| &posting.lines)
         .map(|line| &line.entry);
+
     assert!(
         TrialBalance::of(&chart, entries)
             .unwrap()
@@ -141,6 +144,7 @@ fn close(day: Date, row: &LoanRow, balance: i64) -> Result<(LoanSlice, i64), Sli
             .iter()
             .all(|posting| posting.lines.len() <= 16 && posting.booked_on == day)
     );
+
     Ok((slice, balance - available[&source().account]))
 }
 
@@ -155,10 +159,12 @@ fn run_until(row: &mut LoanRow, until: Date, funds: &[(Date, i64)]) -> Vec<i64> 
             .map_or(0, |(_, balance)| *balance);
         let (slice, amount) = close(day, row, balance).unwrap();
         row.state = slice.states[0].1.clone();
+
         if balance > 0 {
             collected.push(amount);
         }
     }
+
     collected
 }
 
@@ -191,6 +197,7 @@ fn collects_only_amount_due() {
 fn posts_repayment_across_branches() {
     let mut row = loan(0);
     run_until(&mut row, date(2026, 7, 9), &[]);
+
     let (slice, _) = close(DUE, &row, 50_000).unwrap();
     let repayment: Vec<_> = slice
         .postings
@@ -210,7 +217,9 @@ fn posts_repayment_across_branches() {
             )
         })
         .collect();
-    let (from, to) = (Some(source().account), Some(row.account_ref.account));
+
+    let from = Some(source().account);
+    let to = Some(row.account_ref.account);
     let line = |account, branch: &str, code: &str, minor| {
         (account, branch.to_owned(), code.to_owned(), minor)
     };
@@ -224,6 +233,7 @@ fn posts_repayment_across_branches() {
         line(None, "1", "300102", 49_000),
         line(None, "2", "300102", 49_000),
     ];
+
     assert_eq!(lines, expected);
 }
 
@@ -289,6 +299,7 @@ fn classifies_and_suspends_accrual() {
         (271, RiskClass::Doubtful, 0, 0, 50_000),
         (361, RiskClass::Loss, 0, 0, 100_000),
     ];
+
     let mut row = loan(0);
     for (days, class, interest, penalty, provision) in cases {
         run_until(&mut row, DUE + days.days(), &[]);
@@ -304,6 +315,7 @@ fn classifies_and_suspends_accrual() {
             "{days} days late"
         );
     }
+
     // Income is recognized on receipt, penalty first. Full payment restores the normal class.
     let days = |days: i64| DUE + days.days();
     assert_eq!(
@@ -317,6 +329,7 @@ fn classifies_and_suspends_accrual() {
         ),
         (10_000, 0)
     );
+
     let rest = run_until(&mut row, days(363), &[(days(363), 999_999)])[0];
     assert_eq!(
         rest,
@@ -349,7 +362,9 @@ fn due_date_adjustment_keeps_interest() {
         for (late, collected) in [(0, 101_000), (1, 101_051)] {
             let mut row = loan(0);
             row.agreement.business_days = convention;
-            let (eve, day) = (payable.yesterday().unwrap(), payable + late.days());
+
+            let eve = payable.yesterday().unwrap();
+            let day = payable + late.days();
             assert_eq!(
                 run_until(&mut row, eve, &[(eve, 999_999)]),
                 [0],
@@ -360,6 +375,7 @@ fn due_date_adjustment_keeps_interest() {
                 [collected],
                 "{convention:?}, {late} days late"
             );
+
             run_until(&mut row, date(2026, 7, 15), &[]);
             assert_eq!(row.state.booked.interest_minor, 1_000, "{convention:?}");
         }
@@ -379,9 +395,11 @@ fn rejects_prepayment_during_adjustment() {
         min_minor: 0,
         effect: PrepaymentEffect::ShorterTerm,
     };
+
     let mut row = loan(0);
     row.agreement.business_days = Some(BusinessDayConvention::Following);
-    (row.agreement.terms, row.state) = (terms, LoanState::term_loan(DRAWN, &rows));
+    row.agreement.terms = terms;
+    row.state = LoanState::term_loan(DRAWN, &rows);
     for (on, until) in [
         (date(2026, 7, 9), None),
         (DUE, Some(date(2026, 7, 12))),
@@ -392,6 +410,7 @@ fn rejects_prepayment_during_adjustment() {
             on.yesterday().unwrap(),
             &[(date(2026, 7, 12), 999_999)],
         );
+
         let result =
             row.state
                 .clone()
@@ -413,6 +432,7 @@ fn repricing_updates_interest_and_penalty() {
         name: "lpr".into(),
         spread: "0%".parse().unwrap(),
     };
+
     // 22 days at 12 % and 9 at 6 % are 883.3 fen; a day late costs 100,883 fen at 9 %.
     for (days, collected) in [(0, 100_883), (1, 100_908)] {
         let mut row = loan(0);
@@ -431,8 +451,10 @@ fn repricing_updates_interest_and_penalty() {
         });
         run_until(&mut row, date(2026, 12, 31), &[]);
         assert_eq!(row.state.dues[0].instalment.interest_minor, 1_033);
+
         run_until(&mut row, date(2027, 1, 1), &[]);
         assert_eq!(row.state.dues[0].instalment.interest_minor, 883);
+
         let day = date(2027, 1, 10) + days.days();
         assert_eq!(
             run_until(&mut row, day, &[(day, 999_999)]),
@@ -447,6 +469,7 @@ fn processes_each_day_once() {
     let mut row = loan(0);
     run_until(&mut row, DUE, &[]);
     assert_eq!(close(DUE, &row, 999_999).unwrap().0, LoanSlice::default());
+
     let late = close(DUE + 2.days(), &row, 0).unwrap_err();
     assert!(
         matches!(late.cause, ProcessingError::UnprocessedDays { until } if until == DUE + 1.day()),
@@ -458,6 +481,7 @@ fn processes_each_day_once() {
 fn loans_share_repayment_account() {
     let mut first = loan(0);
     run_until(&mut first, date(2026, 7, 9), &[]);
+
     let second = LoanRow {
         account_ref: test_account(3, "1", "farmer-loan"),
         ..first.clone()
@@ -469,6 +493,7 @@ fn loans_share_repayment_account() {
         chart: &chart,
         mapping: &mapping,
     };
+
     let reference = LoanParameters {
         risk: &risk(),
         holidays: &holidays(),
@@ -476,6 +501,7 @@ fn loans_share_repayment_account() {
     };
     let slice = close_day(DUE, &[first, second], &mut available, reference, ledger).unwrap();
     assert_eq!(available[&source().account], 0);
+
     let left: Vec<_> = slice
         .states
         .iter()
@@ -501,6 +527,7 @@ fn credit() -> LoanRow {
         tax: None,
         overdraft: None,
     };
+
     let share = FeeAmount::Share {
         rate: "10%".parse().unwrap(),
         min_minor: 5_000,
@@ -512,6 +539,7 @@ fn credit() -> LoanRow {
         minimum_payment: share,
     });
     row.state = LoanState::credit_line(DRAWN, Currency::CNY);
+
     row
 }
 
@@ -519,8 +547,10 @@ fn credit() -> LoanRow {
 fn bills_revolving_credit_monthly() {
     let mut row = credit();
     row.state.draw(DRAWN, 100_000).unwrap();
+
     // Eleven days of 100,000 fen at 12 % are 366.7 fen; a tenth is to be paid by the next bill.
     run_until(&mut row, date(2026, 6, 20), &[(date(2026, 6, 20), 999_999)]);
+
     let bill = row.state.dues[0].instalment;
     assert_eq!(
         (bill.due, bill.principal_minor, bill.interest_minor),
@@ -533,6 +563,7 @@ fn bills_revolving_credit_monthly() {
         ),
         (367, 1_000)
     );
+
     // An early overpayment covers billed amounts first.
     let paid = row
         .state
@@ -555,19 +586,23 @@ fn bills_revolving_credit_monthly() {
         (paid.unallocated_minor, row.state.outstanding_minor()),
         (0, Ok(70_000))
     );
+
     // 30 days of 70,000 fen is 700, plus the carried remainder.
     run_until(&mut row, date(2026, 7, 20), &[(date(2026, 7, 20), 999_999)]);
+
     let bill = row.state.dues[1].instalment;
     assert_eq!(
         (bill.due, bill.principal_minor, bill.interest_minor),
         (date(2026, 8, 20), 7_000, 700)
     );
+
     // Unpaid: arrears accrue penalty interest, the rest regular interest, and drawing is blocked.
     run_until(&mut row, date(2026, 8, 20), &[]);
     assert!(matches!(
         row.state.draw(date(2026, 8, 21), 1),
         Err(ProcessingError::PaymentDue { .. })
     ));
+
     let bill = row.state.dues[2].instalment;
     // 30 days of 70,000 and one, the due date, of 63,000.
     assert_eq!((bill.principal_minor, bill.interest_minor), (6_300, 721));
@@ -576,11 +611,13 @@ fn bills_revolving_credit_monthly() {
         Ok(0),
         "a day of 7,700 fen at 18 %, unless it is paid on that day"
     );
+
     let all = row
         .state
         .repay(&row.agreement, date(2026, 8, 21), 999_999)
         .unwrap();
     assert_eq!(all.unallocated_minor, 999_999 - 70_000 - 700 - 721 - 4);
+
     run_until(&mut row, date(2026, 9, 20), &[]);
     assert_eq!(
         (
@@ -641,14 +678,18 @@ fn prepayment_charges_interest_and_reschedules() {
         min_minor: 10_000,
         effect: then,
     };
+
     for (then, instalments) in [
         (PrepaymentEffect::ShorterTerm, 6),
         (PrepaymentEffect::SmallerInstalments, 11),
     ] {
         let mut row = loan(0);
-        (row.agreement.terms, row.state) = (terms, LoanState::term_loan(DRAWN, &rows));
+        row.agreement.terms = terms;
+        row.state = LoanState::term_loan(DRAWN, &rows);
+
         let on = date(2026, 7, 25);
         run_until(&mut row, on.yesterday().unwrap(), &[(DUE, 999_999)]);
+
         let left = row.state.outstanding_minor().unwrap();
         let agreement = row.agreement.clone();
         let result = row
@@ -661,6 +702,7 @@ fn prepayment_charges_interest_and_reschedules() {
                 &posted(),
             )
             .unwrap();
+
         // Fifteen days of 5,000 yuan at 12 %, and one percent.
         assert_eq!((result.interest_minor, result.fee_minor), (2_500, 5_000));
         assert_eq!(row.state.outstanding_minor(), Ok(left - 500_000));
@@ -673,6 +715,7 @@ fn prepayment_charges_interest_and_reschedules() {
             instalments,
             "{then:?}"
         );
+
         let numbers: Vec<u16> = row
             .state
             .dues
@@ -680,12 +723,14 @@ fn prepayment_charges_interest_and_reschedules() {
             .map(|due| due.instalment.number)
             .collect();
         assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
+
         // After six months, full prepayment is free.
         let on = date(2026, 12, 10);
         let dates: Vec<_> = (8..=12)
             .map(|month| (date(2026, month, 10), 999_999))
             .collect();
         run_until(&mut row, on, &dates);
+
         let on = date(2026, 12, 11);
         let result = row
             .state
@@ -693,25 +738,25 @@ fn prepayment_charges_interest_and_reschedules() {
             .unwrap();
         assert_eq!(result.fee_minor, 0);
         assert_eq!(row.state.outstanding_minor(), Ok(0));
+
         run_until(&mut row, date(2026, 12, 12), &[]);
-        let (booked, paid) = (
-            row.state.booked,
-            row.state
-                .dues
-                .iter()
-                .map(|due| due.interest_paid_minor)
-                .sum(),
-        );
+        let booked = row.state.booked;
+        let paid = row
+            .state
+            .dues
+            .iter()
+            .map(|due| due.interest_paid_minor)
+            .sum();
         assert_eq!((booked.interest_minor, booked.provision_minor), (paid, 0));
     }
+
     // Amounts due must be paid before a prepayment.
     let mut row = loan(0);
     run_until(&mut row, DUE, &[]);
+
     let agreement = row.agreement.clone();
-    let (terms, late) = (
-        early(PrepaymentEffect::ShorterTerm),
-        DUE.tomorrow().unwrap(),
-    );
+    let terms = early(PrepaymentEffect::ShorterTerm);
+    let late = DUE.tomorrow().unwrap();
     let cause = row
         .state
         .prepay(&agreement, (&terms, DRAWN), late, None, &posted());

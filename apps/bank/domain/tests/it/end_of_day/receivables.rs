@@ -43,10 +43,12 @@ fn booked(posting: &Posting) -> (String, String, i64) {
     let [debit, credit] = &posting.lines[..] else {
         panic!("{posting:?}")
     };
+
     assert_eq!(
         (debit.entry.side, credit.entry.side),
         (Side::Debit, Side::Credit)
     );
+
     (
         debit.entry.code.to_string(),
         credit.entry.code.to_string(),
@@ -68,6 +70,7 @@ fn charges_fee_at_month_end() {
             free_per_month: 0,
         },
     ];
+
     let fee = |day, fees: &[Fee]| {
         with_rules(|ledger| month_fee(day, &test_account(), Currency::CNY, fees, ledger).unwrap())
     };
@@ -81,6 +84,7 @@ fn charges_fee_at_month_end() {
     ] {
         let fee = fee(day, &fees);
         assert_eq!(fee.is_some(), due, "{day}");
+
         let Some(fee) = fee else { continue };
         assert_eq!(booked(&fee), ("122102".into(), "602101".into(), 500));
         assert_eq!(
@@ -92,6 +96,7 @@ fn charges_fee_at_month_end() {
             format!("fee for {}-{:02}", day.year(), day.month())
         );
     }
+
     assert_eq!(fee(DAY, &fees[..1]), None);
     let opening = with_rules(|ledger| {
         opening_fee(DAY, &test_account(), Money::new(300, Currency::CNY), ledger).unwrap()
@@ -101,6 +106,7 @@ fn charges_fee_at_month_end() {
         (booked(&opening).2, opening.key.kind),
         (300, PostingKind::OpeningFee)
     );
+
     let nothing = with_rules(|ledger| {
         opening_fee(DAY, &test_account(), Money::zero(Currency::CNY), ledger).unwrap()
     });
@@ -153,6 +159,7 @@ fn collects_oldest_first() {
             "{open:?} {available}"
         );
     }
+
     let (_, postings) = collect(&debtor(&[70, 500], 100), INTRADAY_PART);
     let keys: Vec<_> = postings
         .iter()

@@ -94,6 +94,7 @@ impl Fixture<'_> {
             if let Some((_, next)) = slice.matured.pop() {
                 self.holding = next;
             }
+
             self.today = self.today.tomorrow().unwrap();
         }
     }
@@ -109,6 +110,7 @@ impl Fixture<'_> {
             .withdraw(minor, self.today, &self.posted, ledger)?;
         self.postings.append(&mut result.postings);
         self.holding = result.remaining;
+
         Ok(result.interest_minor)
     }
 
@@ -157,6 +159,7 @@ fn open(kind: &ProductKind, on: Date, months: u16, renews: bool) -> Fixture<'_> 
     ] {
         posted.publish(name, from, rate.parse().unwrap()).unwrap();
     }
+
     let principal = Money::new(10_000_000, Currency::CNY);
     let holding = match kind {
         ProductKind::FixedTerm { count, .. } => {
@@ -169,6 +172,7 @@ fn open(kind: &ProductKind, on: Date, months: u16, renews: bool) -> Fixture<'_> 
                 count: *count,
                 ends: None,
             };
+
             Holding::FixedTerm { deposit, renews }
         }
         _ => Holding::Notice {
@@ -180,6 +184,7 @@ fn open(kind: &ProductKind, on: Date, months: u16, renews: bool) -> Fixture<'_> 
             notice: None,
         },
     };
+
     let holidays = BusinessDays::default();
     Fixture {
         kind,
@@ -201,12 +206,15 @@ fn pays_out_at_maturity() {
         (date(2024, 12, 31), 12, date(2025, 12, 31), 150_000),
     ];
     let kind = fixed();
+
     for (opened, months, matures, interest) in cases {
         let mut fixture = open(&kind, opened, months, false);
         fixture.run_until(matures.yesterday().unwrap());
         assert!(fixture.holding.is_some(), "{opened}");
+
         fixture.run_until(matures.tomorrow().unwrap());
         fixture.check();
+
         let paid = fixture
             .postings
             .iter()
@@ -220,6 +228,7 @@ fn pays_out_at_maturity() {
             (true, 3),
             "interest, tax and principal"
         );
+
         // Interest payable is cleared, and the current account receives principal and net interest.
         assert_eq!(
             (fixture.net_credit(PAYABLE), fixture.net_credit("641102")),
@@ -254,13 +263,16 @@ fn adjusts_payout_for_holidays() {
         let ProductKind::FixedTerm { business_days, .. } = &mut kind else {
             unreachable!()
         };
+
         *business_days = convention;
         let mut fixture = open(&kind, date(2024, 2, 29), 12, false);
         fixture.holidays.closed.insert(date(2025, 2, 28));
         fixture.run_until(paid_on.yesterday().unwrap());
         assert!(fixture.holding.is_some(), "{convention:?}");
+
         fixture.run_until(date(2025, 3, 10));
         fixture.check();
+
         let paid = fixture
             .postings
             .iter()
@@ -279,23 +291,28 @@ fn renews_with_interest_at_current_rate() {
     let kind = fixed();
     let mut fixture = open(&kind, date(2024, 2, 29), 3, true);
     fixture.run_until(date(2024, 5, 30));
+
     let Some(Holding::FixedTerm { deposit, .. }) = fixture.holding.clone() else {
         panic!("{:?}", fixture.holding)
     };
+
     // 300 yuan less 20 % tax is capitalized. The negative rate applies from the next renewal.
     assert_eq!(
         (deposit.opened, deposit.principal.minor),
         (date(2024, 5, 29), 10_024_000)
     );
     assert_eq!(deposit.rate.to_string(), "1.2%");
+
     fixture.run_until(date(2024, 8, 29));
     let Some(Holding::FixedTerm { deposit, .. }) = fixture.holding.clone() else {
         panic!("{:?}", fixture.holding)
     };
+
     assert_eq!(
         (deposit.principal.minor, deposit.rate.to_string()),
         (10_048_058, "-0.4%".to_owned())
     );
+
     fixture.run_until(date(2024, 11, 29));
     assert_eq!(
         fixture.holding.as_ref().unwrap().principal().minor,
@@ -303,6 +320,7 @@ fn renews_with_interest_at_current_rate() {
         "negative interest is not taxed"
     );
     assert_eq!(fixture.net_credit(PAYABLE), 0);
+
     fixture.check();
 }
 
@@ -315,6 +333,7 @@ fn early_withdrawal_earns_demand_rate() {
         0,
         "on the day it was opened"
     );
+
     fixture.run_until(date(2024, 8, 29));
     // 182 days of 40,000 yuan at the rate of that day.
     assert_eq!(fixture.withdraw(4_000_000).unwrap(), 3_033);
@@ -328,6 +347,7 @@ fn early_withdrawal_earns_demand_rate() {
         fixture.withdraw(4_000_001),
         Err(ProcessingError::Rule(_))
     ));
+
     fixture.run_until(date(2025, 3, 1));
     assert_eq!(
         (
@@ -337,6 +357,7 @@ fn early_withdrawal_earns_demand_rate() {
         ),
         (None, 0, -(60_000 + 3_033 + 758))
     );
+
     fixture.check();
 }
 
@@ -350,8 +371,10 @@ fn notice_accrual_forfeits_lapsed_days() {
         600,
         "six days at the current rate"
     );
+
     fixture.run_until(date(2024, 3, 8));
     assert_eq!(fixture.net_credit(PAYABLE), 2_625, "seven at its own");
+
     fixture.run_until(date(2024, 5, 24));
     let give = |fixture: &mut Fixture<'_>, minor, withdraws| {
         let Some(Holding::Notice { notice, .. }) = &mut fixture.holding else {
@@ -370,8 +393,10 @@ fn notice_accrual_forfeits_lapsed_days() {
         17_063,
         "91 days of 50,000 yuan"
     );
+
     give(&mut fixture, 5_000_000, date(2024, 6, 7));
     fixture.run_until(date(2024, 6, 10));
+
     // 101 days, less the seven of the lapsed notice.
     assert_eq!(fixture.net_credit(PAYABLE), 18_938 - 1_313);
     assert_eq!(
@@ -383,5 +408,6 @@ fn notice_accrual_forfeits_lapsed_days() {
         (fixture.holding.clone(), fixture.net_credit(PAYABLE)),
         (None, 0)
     );
+
     fixture.check();
 }

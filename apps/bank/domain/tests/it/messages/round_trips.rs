@@ -89,6 +89,7 @@ fn address() -> BoxedStrategy<Address> {
                 line(AddressLine::Country, Some("CN".into())),
             ];
             let free = free.into_iter().map(|text| (AddressLine::Free, text));
+
             Address {
                 lines: first.into_iter().flatten().chain(free).collect(),
             }
@@ -108,6 +109,7 @@ fn party() -> BoxedStrategy<Party> {
         organisation,
         others().prop_map(|others| PartyId::Person { others })
     ];
+
     (text(140), of(address()), of(id), of(Just("CN".to_owned())))
         .prop_map(|(name, address, id, country)| Party {
             name: Some(name),
@@ -128,6 +130,7 @@ fn agent() -> BoxedStrategy<Agent> {
             name,
             address,
         });
+
     (
         select(vec!["PCBCCNBJ", "ABOCCNBJ110"]),
         of(member),
@@ -158,6 +161,7 @@ fn account() -> BoxedStrategy<Account> {
         Just(AccountId::Iban("GB29NWBK60161331926819".into())),
         other
     ];
+
     (id, of(coded()), of(currency()), of(text(70)))
         .prop_map(|(id, kind, currency, name)| Account {
             id,
@@ -208,6 +212,7 @@ fn customer_transfer() -> BoxedStrategy<pain001::Transfer> {
         remittance(),
     );
     let parties = (of(party()), party(), account(), of(party()));
+
     (kind, parties)
         .prop_map(|(kind, parties)| pain001::Transfer {
             instruction_id: None,
@@ -239,6 +244,7 @@ fn instruction() -> BoxedStrategy<pain001::Instruction> {
         execution,
         of(bearer()),
     );
+
     let parties = (party(), account(), agent(), of(party()));
     (
         kind,
@@ -273,6 +279,7 @@ fn initiation() -> BoxedStrategy<pain001::Initiation> {
                 instructions,
                 rejected: Vec::new(),
             };
+
             for (n, batch) in message.instructions.iter_mut().enumerate() {
                 batch.id = format!("批次-{n}");
                 for (t, transfer) in batch.transfers.iter_mut().enumerate() {
@@ -284,9 +291,11 @@ fn initiation() -> BoxedStrategy<pain001::Initiation> {
                     if batch.ultimate_debtor.is_some() {
                         transfer.ultimate_debtor = None;
                     }
+
                     transfer.uetr = Some(format!("00000000-0000-4000-8000-{n:06}{t:06}"));
                 }
             }
+
             message
         })
         .boxed()
@@ -348,6 +357,7 @@ fn interbank_message() -> BoxedStrategy<pacs008::Transfers> {
                 }
             },
         );
+
     let parts = (
         text(35),
         moment(),
@@ -355,6 +365,7 @@ fn interbank_message() -> BoxedStrategy<pacs008::Transfers> {
         of(agent()),
         proptest::collection::vec(transfer, 1..4),
     );
+
     parts
         .prop_map(
             |(message_id, created, payment_type, instructing_agent, transfers)| {
@@ -408,6 +419,7 @@ fn entry() -> BoxedStrategy<(i64, Entry)> {
                 ..Details::default()
             },
         );
+
     let parts = (
         -1_000_000_000_000..1_000_000_000_000_i64,
         any::<bool>(),
@@ -416,6 +428,7 @@ fn entry() -> BoxedStrategy<(i64, Entry)> {
         of(details),
         of(text(500)),
     );
+
     parts
         .prop_map(|(minor, reversal, booked_on, value_on, details, info)| {
             let entry = Entry {
@@ -448,6 +461,7 @@ fn statement() -> BoxedStrategy<Statement> {
         currency(),
         proptest::collection::vec(entry(), 0..5),
     );
+
     (parts, amounts, day())
         .prop_map(|(parts, (opening, currency, entries), day)| {
             let closing = opening + entries.iter().map(|(minor, _)| minor).sum::<i64>();
@@ -458,6 +472,7 @@ fn statement() -> BoxedStrategy<Statement> {
                     ..entry
                 })
                 .collect();
+
             Statement {
                 id: parts.0,
                 sequence: Some(parts.1),
@@ -544,6 +559,7 @@ fn writer_enforces_schema() {
         instructions: Vec::new(),
         rejected: Vec::new(),
     };
+
     let errors = pain001::write(&message).unwrap_err();
     let codes: Vec<_> = errors
         .listed()
@@ -577,6 +593,7 @@ fn writer_enforces_cross_element_rules() {
         purpose: None,
         remittance: Remittance::default(),
     };
+
     let batch = pain001::Instruction {
         id: "A".into(),
         batch_booking: None,
@@ -590,6 +607,7 @@ fn writer_enforces_cross_element_rules() {
         transfers: vec![transfer.clone()],
         rejected: Vec::new(),
     };
+
     let write = |batch: pain001::Instruction| {
         let created = IsoDateTime::china(date(2026, 11, 23).at(0, 0, 0, 0));
         let message = pain001::Initiation {
@@ -600,8 +618,10 @@ fn writer_enforces_cross_element_rules() {
             instructions: vec![batch],
             rejected: Vec::new(),
         };
+
         pain001::write(&message)
     };
+
     assert!(write(batch.clone()).is_ok());
     let code = |batch| write(batch).unwrap_err().listed()[0].code;
     let duplicate = pain001::Instruction {
@@ -609,6 +629,7 @@ fn writer_enforces_cross_element_rules() {
         ..batch.clone()
     };
     assert_eq!(code(duplicate), MessageErrorCode::IdentifierDuplicate);
+
     let anonymous = pain001::Transfer {
         intermediary: Some(Agent::default()),
         ..transfer.clone()
@@ -618,8 +639,9 @@ fn writer_enforces_cross_element_rules() {
         ..batch.clone()
     };
     assert_eq!(code(anonymous), MessageErrorCode::AgentIdentifier);
-    let many = (0..=dujiang_bank_domain::messages::TRANSFERS_MAX).map(|n| pain001::Transfer {
-        end_to_end_id: n.to_string(),
+
+    let many = (0..=dujiang_bank_domain::messages::TRANSFERS_MAX).map(|index| pain001::Transfer {
+        end_to_end_id: index.to_string(),
         ..transfer.clone()
     });
     let many = pain001::Instruction {
@@ -658,12 +680,14 @@ fn detects_modified_statement_totals() {
             info: None,
         }],
     };
+
     let message = Statements {
         message_id: "1".into(),
         created: IsoDateTime::china(day.at(0, 0, 0, 0)),
         statements: vec![statement],
     };
     let written = String::from_utf8(camt053::write(&message).unwrap()).unwrap();
+
     for (from, to, code) in [
         (
             "<NbOfNtries>1<",
@@ -683,6 +707,7 @@ fn detects_modified_statement_totals() {
         let errors = camt053::read(written.replacen(from, to, 1).as_bytes()).expect_err(to);
         assert_eq!(errors.listed()[0].code, code, "{errors}");
     }
+
     let net = |amount: &str, direction: &str| {
         let net = format!(
             "<TtlNetNtry><Amt>{amount}</Amt><CdtDbtInd>{direction}</CdtDbtInd></TtlNetNtry>"
@@ -695,6 +720,7 @@ fn detects_modified_statement_totals() {
         Ok(true),
         "totals are compared numerically"
     );
+
     for (amount, direction) in [("1.5", "CRDT"), ("1.51", "DBIT")] {
         assert_eq!(
             net(amount, direction).unwrap_err().listed()[0].code,

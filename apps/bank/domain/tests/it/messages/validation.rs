@@ -89,6 +89,7 @@ fn assert_error(errors: &MessageErrors, code: MessageErrorCode, path: &str) {
 fn parses_valid_messages() {
     let message = wages("W-1", "W-1").unwrap();
     assert!(message.is_fully_valid());
+
     let batch = &message.instructions[0];
     assert_eq!(
         (batch.debtor.name.as_deref(), batch.transfers.len()),
@@ -101,6 +102,7 @@ fn parses_valid_messages() {
         batch.transfers[1].creditor.name.as_deref(),
         Some("𠮷田 and O'Neil")
     );
+
     let message = cleared("T1", "T1").unwrap();
     assert_eq!((message.transfers.len(), message.rejected.len()), (2, 0));
     assert_eq!(message.transfers[1].settled_on, date(2026, 11, 23));
@@ -111,7 +113,7 @@ fn rejects_unsafe_xml() {
     let laughs = "<!DOCTYPE d [<!ENTITY a \"ha\"><!ENTITY b \"&a;&a;&a;\"><!ENTITY c \"&b;&b;&b;\">]>\n<Document";
     let external = "<!DOCTYPE d [<!ENTITY x SYSTEM \"file:///etc/passwd\">]>\n<Document";
     let deep = format!("{}W-1{}", "<a>".repeat(40), "</a>".repeat(40));
-    let attributes: Vec<_> = (0..33).map(|n| format!("a{n}=\"\"")).collect();
+    let attributes: Vec<_> = (0..33).map(|index| format!("a{index}=\"\"")).collect();
     let attributes = format!("<MsgId {}>", attributes.join(" "));
     let cases: &[(&str, &str, MessageErrorCode)] = &[
         ("<Document", laughs, MessageErrorCode::XmlForbidden),
@@ -168,9 +170,11 @@ fn rejects_unsafe_xml() {
         ),
         ("xmlns=", "xmlns:x=", MessageErrorCode::MessageUnexpected),
     ];
+
     for (from, to, code) in cases {
         assert_error(&wages(from, to).expect_err(to), *code, "");
     }
+
     assert_eq!(
         xml::parse(&[0xff, 0xfe, 0x3c]).unwrap_err().listed()[0].code,
         MessageErrorCode::XmlEncoding
@@ -182,11 +186,13 @@ fn rejects_unsafe_xml() {
             .code,
         MessageErrorCode::XmlTooLarge
     );
+
     let many = format!("<a xmlns=\"u\">{}</a>", "<b/>".repeat(xml::ELEMENTS_MAX));
     assert_eq!(
         xml::parse(many.as_bytes()).unwrap_err().listed()[0].code,
         MessageErrorCode::XmlTooLarge
     );
+
     // Errors for these empty elements would amplify memory use a hundredfold.
     let empty = "<PmtInf/>".repeat(dujiang_bank_domain::messages::TRANSFERS_MAX + 1);
     assert_error(
@@ -194,6 +200,7 @@ fn rejects_unsafe_xml() {
         MessageErrorCode::XmlTooLarge,
         "/Document",
     );
+
     // Errors must truncate long element names.
     let long = "x".repeat(1 << 20);
     for (from, to) in [
@@ -207,6 +214,7 @@ fn rejects_unsafe_xml() {
             errors.to_string().len()
         );
     }
+
     for nothing in ["", " ", "<!-- -->", "<a", "plain"] {
         assert!(
             pain001::read(nothing.as_bytes(), terms()).is_err(),
@@ -227,6 +235,7 @@ fn accepts_equivalent_xml_syntax() {
         pain001::read(prefixed.as_bytes(), terms()),
         wages("W-1", "W-1")
     );
+
     let dressed = WAGES.replace("王小丫", "<!-- who --><![CDATA[王小丫]]>").replace(
         "<Document ",
         "<Document xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:schemaLocation=\"a b\" ",
@@ -260,6 +269,7 @@ fn reads_any_envelope_encoding_and_lexical_form() {
     ] {
         assert_eq!(wages(from, to), expected, "{to}");
     }
+
     let (_, document) = WAGES.split_once('\n').unwrap();
     let header = r#"<h:AppHdr xmlns:h="urn:iso:std:iso:20022:tech:xsd:head.001.001.02"><h:BizMsgIdr>1</h:BizMsgIdr></h:AppHdr>"#;
     let enveloped = |count| {
@@ -269,6 +279,7 @@ fn reads_any_envelope_encoding_and_lexical_form() {
         )
     };
     let chinese = WAGES.replace("UTF-8", "GB18030");
+
     let utf16 = format!("\u{feff}{WAGES}")
         .encode_utf16()
         .flat_map(u16::to_le_bytes)
@@ -280,12 +291,14 @@ fn reads_any_envelope_encoding_and_lexical_form() {
     ] {
         assert_eq!(pain001::read(&bytes, terms()), expected);
     }
+
     for count in [0, 2] {
         assert!(
             pain001::read(enveloped(count).as_bytes(), terms()).is_err(),
             "{count} documents"
         );
     }
+
     let old = WAGES
         .replace(".001.09", ".001.03")
         .replace("BICFI", "BIC")
@@ -296,6 +309,7 @@ fn reads_any_envelope_encoding_and_lexical_form() {
         ..expected.unwrap()
     };
     assert_eq!(pain001::read(old.as_bytes(), terms()), Ok(expected));
+
     let converted = cleared(
         "<ChrgBr>SLEV",
         "<InstdAmt Ccy=\"USD\">14</InstdAmt><XchgRate>7.1</XchgRate><ChrgBr>SLEV",
@@ -557,6 +571,7 @@ fn transfer_error_rejects_only_transfer() {
             "PmtId/UETR",
         ),
     ];
+
     for (from, to, code, path) in cases {
         let message = wages(from, to).expect(to);
         let batch = &message.instructions[0];
@@ -567,6 +582,7 @@ fn transfer_error_rejects_only_transfer() {
         );
         assert_error(&batch.rejected[0].errors, code, path);
     }
+
     // Adjust the control sums to isolate the zero amount.
     let zero = WAGES
         .replace(">4000<", ">0<")
@@ -635,9 +651,11 @@ fn validates_pacs008_rules() {
             "GrpHdr/IntrBkSttlmDt",
         ),
     ];
+
     for (from, to, code, path) in whole {
         assert_error(&cleared(from, to).expect_err(to), code, path);
     }
+
     let alone = [
         (
             "T2",
@@ -664,6 +682,7 @@ fn validates_pacs008_rules() {
             "ChrgBr",
         ),
     ];
+
     for (from, to, code, path) in alone {
         let message = cleared(from, to).expect(to);
         assert_eq!(
@@ -673,6 +692,7 @@ fn validates_pacs008_rules() {
         );
         assert_error(&message.rejected[0].errors, code, path);
     }
+
     let late = CLEARED.replacen("<IntrBkSttlmDt>2026-11-23</IntrBkSttlmDt>", "", 1);
     let message = pacs008::read(late.as_bytes(), terms()).unwrap();
     assert_eq!(message.rejected.len(), 2, "no day of settlement anywhere");
@@ -681,10 +701,8 @@ fn validates_pacs008_rules() {
 #[test]
 fn pacs008_allows_only_duplicate_end_to_end_ids() {
     let uetr = "<UETR>6f9619ff-8b86-4011-b42d-00cf4fc964ff</UETR>";
-    let (first, second) = (
-        format!("<TxId>T1</TxId>{uetr}"),
-        format!("<TxId>T2</TxId>{uetr}"),
-    );
+    let first = format!("<TxId>T1</TxId>{uetr}");
+    let second = format!("<TxId>T2</TxId>{uetr}");
     let cases = [
         (
             "<EndToEndId>SALARY</EndToEndId>",
@@ -711,6 +729,7 @@ fn pacs008_allows_only_duplicate_end_to_end_ids() {
             Some("PmtId/InstrId"),
         ),
     ];
+
     for (same, first, second, violation) in cases {
         let document = CLEARED
             .replace("<EndToEndId>NOTPROVIDED</EndToEndId>", same)
@@ -722,6 +741,7 @@ fn pacs008_allows_only_duplicate_end_to_end_ids() {
             usize::from(violation.is_some()),
             "{same}{first} and {second}"
         );
+
         if let Some(path) = violation {
             assert_error(
                 &message.rejected[0].errors,
@@ -730,6 +750,7 @@ fn pacs008_allows_only_duplicate_end_to_end_ids() {
             );
             continue;
         }
+
         let written = pacs008::write(&message).unwrap();
         assert_eq!(
             pacs008::read(&written, terms()).unwrap(),
@@ -741,17 +762,18 @@ fn pacs008_allows_only_duplicate_end_to_end_ids() {
 
 #[test]
 fn rejects_every_invalid_transfer() {
-    let transfer = |n: usize| {
-        let iban = if n.is_multiple_of(2) {
+    let transfer = |index: usize| {
+        let iban = if index.is_multiple_of(2) {
             "GB29NWBK60161331926819"
         } else {
             "GB30NWBK60161331926819"
         };
         format!(
-            "<CdtTrfTxInf><PmtId><EndToEndId>E{n}</EndToEndId></PmtId><Amt><InstdAmt Ccy=\"CNY\">1</InstdAmt></Amt>\
+            "<CdtTrfTxInf><PmtId><EndToEndId>E{index}</EndToEndId></PmtId><Amt><InstdAmt Ccy=\"CNY\">1</InstdAmt></Amt>\
              <Cdtr><Nm>某</Nm></Cdtr><CdtrAcct><Id><IBAN>{iban}</IBAN></Id></CdtrAcct></CdtTrfTxInf>"
         )
     };
+
     let (head, rest) = WAGES.split_once("<CdtTrfTxInf>").unwrap();
     let (_, tail) = rest.rsplit_once("</CdtTrfTxInf>").unwrap();
     let document = |count: usize| {
@@ -761,6 +783,7 @@ fn rejects_every_invalid_transfer() {
             .replace("8200.50", &count.to_string())
             .replace("8200.5", &count.to_string())
     };
+
     let message = pain001::read(document(400).as_bytes(), terms()).unwrap();
     let batch = &message.instructions[0];
     assert_eq!((batch.transfers.len(), batch.rejected.len()), (200, 200));
@@ -770,6 +793,7 @@ fn rejects_every_invalid_transfer() {
             .iter()
             .all(|rejected| rejected.index % 2 == 1)
     );
+
     let much = document(dujiang_bank_domain::messages::TRANSFERS_MAX + 1);
     assert_error(
         &pain001::read(much.as_bytes(), terms()).unwrap_err(),
@@ -831,7 +855,7 @@ fn reports_status_per_transfer() {
     let actual: Vec<_> = response
         .transfers
         .iter()
-        .map(|t| (t.transaction_id.as_deref(), t.outcome.status))
+        .map(|transfer| (transfer.transaction_id.as_deref(), transfer.outcome.status))
         .collect();
     assert_eq!(
         actual,
@@ -852,6 +876,7 @@ fn reports_message_rejection() {
         let errors = pain001::read(document.as_bytes(), terms()).unwrap_err();
         let original = OriginalMessage::peek(document.as_bytes(), pain001::NAME);
         assert_eq!(original.message_id, id);
+
         let report = Report::rejection(stamp(), original, &errors);
         let response = status::read_pain002(&report.write_pain002().unwrap()).unwrap();
         assert_eq!(
@@ -869,6 +894,7 @@ fn debug_redacts_personal_data() {
     );
     let message = pain001::read(with_id.as_bytes(), terms()).unwrap();
     let printed = format!("{message:?} {:?}", xml::parse(with_id.as_bytes()).unwrap());
+
     for secret in [
         "11010519491231002X",
         "6200010000000025",

@@ -68,13 +68,13 @@ const OWNER: fn(u16) -> RelationKind = |share_bp| RelationKind::BeneficialOwner 
 fn enforces_role_eligibility() {
     use RelationError as Error;
     use RelationKind::{AuthorisedSignatory, Guardian, LegalRepresentative};
-    let (a, b, kid, ward) = (
-        adult("a"),
-        adult("b"),
-        child("kid"),
-        person("ward", date(1960, 1, 1), true),
-    );
-    let (firm, other_firm) = (company("firm"), company("other"));
+
+    let a = adult("a");
+    let b = adult("b");
+    let kid = child("kid");
+    let ward = person("ward", date(1960, 1, 1), true);
+    let firm = company("firm");
+    let other_firm = company("other");
     let cases = [
         (LegalRepresentative, &a, &firm, Ok(())),
         (LegalRepresentative, &kid, &firm, Err(Error::NotCapable)),
@@ -111,6 +111,7 @@ fn enforces_role_eligibility() {
         (Guardian, &kid, &ward, Err(Error::NotCapable)),
         (Guardian, &ward, &kid, Err(Error::NotCapable)),
     ];
+
     for (kind, holder, subject, expected) in cases {
         let result = validate_relation(&relation(kind, holder, subject), holder, subject, &[]);
         assert_eq!(
@@ -121,8 +122,10 @@ fn enforces_role_eligibility() {
             subject.id().as_str()
         );
     }
+
     let mixed_up = validate_relation(&relation(LegalRepresentative, &a, &firm), &b, &firm, &[]);
     assert_eq!(mixed_up, Err(Error::PartyMismatch));
+
     let inverse = Relation {
         until: Some(date(2026, 11, 22)),
         ..relation(LegalRepresentative, &a, &firm)
@@ -135,7 +138,9 @@ fn enforces_role_eligibility() {
 
 #[test]
 fn rejects_overlapping_legal_representatives() {
-    let (a, b, firm) = (adult("a"), adult("b"), company("firm"));
+    let a = adult("a");
+    let b = adult("b");
+    let firm = company("firm");
     let first = Relation {
         from: date(2025, 1, 1),
         until: Some(TODAY),
@@ -145,6 +150,7 @@ fn rejects_overlapping_legal_representatives() {
         from,
         ..relation(RelationKind::LegalRepresentative, &b, &firm)
     };
+
     let existing = [first];
     assert_eq!(
         validate_relation(&next(TODAY), &b, &firm, &existing),
@@ -158,7 +164,10 @@ fn rejects_overlapping_legal_representatives() {
 
 #[test]
 fn rejects_ownership_above_100_percent() {
-    let (a, b, c, firm) = (adult("a"), adult("b"), adult("c"), company("firm"));
+    let a = adult("a");
+    let b = adult("b");
+    let c = adult("c");
+    let firm = company("firm");
     let existing = [
         relation(OWNER(6_000), &a, &firm),
         relation(OWNER(0), &c, &firm),
@@ -167,16 +176,20 @@ fn rejects_ownership_above_100_percent() {
         |share| validate_relation(&relation(OWNER(share), &b, &firm), &b, &firm, &existing);
     assert_eq!(result(4_000), Ok(()));
     assert_eq!(result(4_001), Err(RelationError::SharesExceedTotal));
+
     let again = validate_relation(&relation(OWNER(2_500), &a, &firm), &a, &firm, &existing);
     assert_eq!(again, Err(RelationError::Overlap));
 }
 
 #[test]
 fn reports_kyc_gaps() {
-    let (a, kid, firm) = (adult("a"), child("kid"), company("firm"));
+    let a = adult("a");
+    let kid = child("kid");
+    let firm = company("firm");
     assert_eq!(kyc_gaps(&a, &[], TODAY), []);
     assert_eq!(kyc_gaps(&a, &[], date(2030, 1, 2)), [KycGap::Document]);
     assert_eq!(kyc_gaps(&kid, &[], TODAY), [KycGap::Guardian]);
+
     let guardian = [relation(RelationKind::Guardian, &a, &kid)];
     assert_eq!(kyc_gaps(&kid, &guardian, TODAY), []);
     assert_eq!(kyc_gaps(&kid, &[], date(2029, 12, 31)), [KycGap::Guardian]);
@@ -184,6 +197,7 @@ fn reports_kyc_gaps() {
         kyc_gaps(&firm, &[], TODAY),
         [KycGap::LegalRepresentative, KycGap::BeneficialOwner]
     );
+
     let relations = [
         relation(RelationKind::LegalRepresentative, &a, &firm),
         relation(OWNER(10_000), &a, &firm),

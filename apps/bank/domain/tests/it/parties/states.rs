@@ -36,9 +36,10 @@ fn table(mark: &str) -> BTreeMap<(String, String), String> {
     let cells = |line: &str| {
         line.trim_matches('|')
             .split('|')
-            .map(|c| c.trim().to_owned())
+            .map(|cell| cell.trim().to_owned())
             .collect::<Vec<_>>()
     };
+
     let rows: Vec<_> = rows.map(cells).collect();
     let mut table = BTreeMap::new();
     for row in &rows[2..] {
@@ -46,6 +47,7 @@ fn table(mark: &str) -> BTreeMap<(String, String), String> {
             table.insert((row[0].clone(), column.clone()), cell.clone());
         }
     }
+
     table
 }
 
@@ -86,6 +88,7 @@ fn account_permissions_match_readme() {
             );
         }
     }
+
     assert_eq!(table("account-table"), expected);
 }
 
@@ -128,6 +131,7 @@ fn transitions_match_readme() {
             );
         }
     }
+
     assert_eq!(table("life-table"), expected);
 }
 
@@ -143,10 +147,12 @@ fn party_permissions_match_readme() {
         };
         cell("open", PartyAction::Open);
         cell("amend", PartyAction::Amend);
+
         for action in AccountAction::ALL {
             cell(action.name(), PartyAction::Account(action));
         }
     }
+
     assert_eq!(table("party-table"), expected);
 }
 
@@ -154,6 +160,7 @@ fn party_permissions_match_readme() {
 fn enforces_party_transitions() {
     use PartyState as S;
     use PartyTransition as T;
+
     let steps = [T::Verify, T::Suspend, T::Resume, T::End, T::Close];
     let allowed = [
         (S::Pending, T::Verify, S::Active),
@@ -166,6 +173,7 @@ fn enforces_party_transitions() {
         (S::Suspended, T::End, S::Ended),
         (S::Ended, T::Close, S::Closed),
     ];
+
     for state in S::ALL {
         for step in steps {
             let expected = allowed
@@ -186,6 +194,7 @@ fn closure_requires_empty_account() {
     };
     let state = AccountState::from_parts(Lifecycle::Closing, Vec::new());
     assert_eq!(close(&state, EMPTY), Ok(()));
+
     for minor in [1, -1] {
         let rest = AccountPosition {
             balance: yuan(minor),
@@ -196,6 +205,7 @@ fn closure_requires_empty_account() {
             Err(StateError::NonZeroBalance(yuan(minor)))
         );
     }
+
     assert_eq!(
         close(
             &state,
@@ -206,6 +216,7 @@ fn closure_requires_empty_account() {
         ),
         Err(StateError::PendingItems)
     );
+
     let mut blocked = state.clone();
     blocked
         .block(Block {
@@ -214,6 +225,7 @@ fn closure_requires_empty_account() {
         })
         .unwrap();
     assert_eq!(close(&blocked, EMPTY), Err(StateError::StillBlocked(7)));
+
     let tomorrow = TODAY.tomorrow().unwrap();
     assert_eq!(
         blocked.transition(LifecycleTransition::Close, EMPTY, tomorrow),
@@ -239,6 +251,7 @@ fn frozen_amounts_accumulate() {
         };
         state.block(court).unwrap();
     }
+
     let take = |minor, day| state.permits_debit(AccountAction::Debit, yuan(minor), yuan(1000), day);
     assert_eq!(take(500, TODAY), Ok(()));
     assert_eq!(take(501, TODAY), Err(StateError::FundsFrozen(yuan(500))));
@@ -248,6 +261,7 @@ fn frozen_amounts_accumulate() {
         state.permits(AccountAction::Closing, TODAY),
         Err(StateError::Blocked { id: 1, .. })
     ));
+
     let dollars = Money::new(1, "USD".parse().unwrap());
     assert!(matches!(
         state.permits_debit(AccountAction::Debit, dollars, dollars, TODAY),
@@ -301,6 +315,7 @@ fn rejects_invalid_blocks() {
             ..block(1, BlockScope::All)
         },
     ];
+
     for block in bad {
         let mut state = AccountState::opened();
         assert!(
@@ -309,6 +324,7 @@ fn rejects_invalid_blocks() {
         );
         assert!(state.blocks().is_empty());
     }
+
     let mut state = AccountState::opened();
     assert!((0..20).all(|id| state.block(block(id, BlockScope::All)).is_ok()));
     assert!(state.block(block(3, BlockScope::All)).is_err());

@@ -70,6 +70,7 @@ fn run(
         .iter()
         .map(|&(value_date, minor)| Movement { value_date, minor })
         .collect();
+
     replay(
         &movements,
         opening,
@@ -107,8 +108,10 @@ fn quarterly_settlement_gives_57_72_and_yearly_57_60() {
         next_year,
     )
     .unwrap();
+
     assert_eq!(nets(&quarterly), [1440, 1442, 1444, 1446]);
     assert_eq!(quarterly.balance.minor, 1_005_772);
+
     let yearly = InterestTerms {
         settlement: Settlement::Yearly { month: 9, day: 20 },
         ..taxed.clone()
@@ -124,6 +127,7 @@ fn quarterly_settlement_gives_57_72_and_yearly_57_60() {
         (nets(&yearly), yearly.settled[0].tax.minor),
         (vec![5760], 1440)
     );
+
     // Carrying the remainder instead of dropping it, and letting fen bear interest, changes nothing here.
     for (remainder, balance_basis) in [
         (Remainder::Carried, BalanceBasis::MajorUnits),
@@ -141,6 +145,7 @@ fn quarterly_settlement_gives_57_72_and_yearly_57_60() {
             next_year,
         )
         .unwrap();
+
         assert_eq!(
             same.balance.minor, 1_005_772,
             "{remainder:?} {balance_basis:?}"
@@ -159,6 +164,7 @@ fn personal_deposit_uses_settlement_day_rate() {
         (replayed.settled[0].from, replayed.settled[0].until),
         (date(2024, 3, 21), date(2024, 6, 21))
     );
+
     // 100,038.33 from 21 June on, of which 100,038 bear interest: 10,003,800 · 0.0015 · 92 / 360 = 3834.79.
     assert_eq!(replayed.balance.minor, 10_007_668);
 }
@@ -171,6 +177,7 @@ fn overdraft_uses_daily_rate() {
         overdraft: Some(fixed("18%")),
         ..personal()
     };
+
     // Overdraft interest on 10,000.50 yuan for 10 days is 50.0025; credit interest at 0.15 % for 82 days is
     // 3.4167.
     let movements = [
@@ -189,6 +196,7 @@ fn overdraft_uses_daily_rate() {
         ),
         (342, 5000)
     );
+
     let free = run(&personal(), &posted, &movements, date(2024, 6, 21)).unwrap();
     assert_eq!(nets(&free), [342]);
 }
@@ -223,8 +231,10 @@ fn closure_excludes_closing_day() {
             .resolve_rates(&posted, opening, opening.on, on)
             .unwrap();
         let closed = replayed.accrual.close(on, &resolved).unwrap();
+
         // 50 days of 100,000 yuan.
         assert_eq!(closed.interest.minor, fen, "{:?}", terms.fixing);
+
         let again = replayed.accrual.settle(on, &resolved).unwrap_err();
         assert_eq!(
             again,
@@ -240,6 +250,7 @@ fn closure_excludes_closing_day() {
 fn counts_first_day_but_not_last() {
     let terms = corporate();
     let posted = posted(&[(date(2024, 1, 1), "0.36%")]);
+
     // In on the 1st, out on the 4th: three days of one yuan a day. Out on the same day: none.
     let three = [
         (date(2024, 4, 1), 10_000_000),
@@ -249,6 +260,7 @@ fn counts_first_day_but_not_last() {
         nets(&run(&terms, &posted, &three, date(2024, 6, 21)).unwrap()),
         [300]
     );
+
     let none = [
         (date(2024, 4, 1), 10_000_000),
         (date(2024, 4, 1), -10_000_000),
@@ -294,6 +306,7 @@ fn applies_balance_tiers() {
             months: None,
             carried_minor: 0,
         };
+
         let resolved = terms
             .resolve_rates(&PostedRates::default(), opening, day, day)
             .unwrap();
@@ -305,8 +318,10 @@ fn applies_balance_tiers() {
                 &resolved,
             )
             .unwrap();
+
         accrual.value(day, &resolved).unwrap().rounded().unwrap()
     };
+
     // Per day 100, 200 and 300 fen for 10,000,000.
     let cases = [
         (0, 0, 0),
@@ -314,6 +329,7 @@ fn applies_balance_tiers() {
         (5_000_000, 100, 50),
         (10_000_000, 300, 150),
     ];
+
     for (minor, whole, marginal) in cases
         .into_iter()
         .chain([(20_000_000, 600, 450), (-20_000_000, 0, 0)])
@@ -340,6 +356,7 @@ fn applies_term_tiers_at_opening_rate() {
     posted
         .publish("12m", date(2024, 7, 25), rate("1.35%"))
         .unwrap();
+
     let twelve = RateSource::Posted {
         name: "12m".into(),
         spread: rate("0.1%"),
@@ -354,6 +371,7 @@ fn applies_term_tiers_at_opening_rate() {
             rate: twelve,
         },
     ];
+
     let terms = InterestTerms {
         rate: RateRule::ByTerm(tiers),
         fixing: Fixing::OpeningDay,
@@ -361,7 +379,8 @@ fn applies_term_tiers_at_opening_rate() {
         ..corporate()
     };
     let earned = |months| {
-        let (opened, until) = (date(2024, 7, 1), date(2024, 8, 6));
+        let opened = date(2024, 7, 1);
+        let until = date(2024, 8, 6);
         let resolved = terms.resolve_rates(
             &posted,
             Opening {
@@ -372,10 +391,12 @@ fn applies_term_tiers_at_opening_rate() {
             opened,
             until,
         )?;
+
         let mut accrual = Accrual::start(opened, Currency::CNY);
         accrual.advance(until, Money::new(10_000_000, Currency::CNY), &resolved)?;
         accrual.value(until, &resolved)?.rounded()
     };
+
     // 36 days are a tenth of a year.
     assert_eq!(
         (earned(3), earned(11), earned(12)),
@@ -398,6 +419,7 @@ fn negative_interest_is_untaxed() {
         date(2024, 6, 21),
     )
     .unwrap();
+
     let settled = replayed.settled[0];
     assert_eq!(
         (settled.interest.minor, settled.tax.minor, settled.net.minor),
@@ -419,6 +441,7 @@ fn errors_leave_accrual_unchanged() {
         terms.resolve_rates(&posted, opening, day, day),
         Err(RuleError::NoValue { .. })
     ));
+
     let resolved = terms
         .resolve_rates(&posted, opening, date(2024, 4, 3), date(2024, 4, 5))
         .unwrap();
@@ -429,6 +452,7 @@ fn errors_leave_accrual_unchanged() {
         .advance(date(2024, 4, 7), balance, &resolved)
         .unwrap_err();
     assert!(matches!(too_far, RuleError::NoValue { .. }));
+
     let yen = Money::new(1, "JPY".parse().unwrap());
     assert!(matches!(
         accrual.advance(date(2024, 4, 4), yen, &resolved),

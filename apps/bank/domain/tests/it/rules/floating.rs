@@ -68,6 +68,7 @@ fn reprices_annually() {
         (Anniversary, leap, leap, date(2025, 2, 28)),
         (Anniversary, leap, date(2027, 3, 1), date(2028, 2, 29)),
     ];
+
     for (repricing, drawn, after, next) in cases {
         assert_eq!(
             floating(repricing, drawn).next(after),
@@ -75,6 +76,7 @@ fn reprices_annually() {
             "{repricing:?} {drawn} {after}"
         );
     }
+
     let last = date(9999, 12, 31);
     assert_eq!(
         floating(NewYear, DRAWN).next(last),
@@ -94,12 +96,14 @@ fn rate_is_stable_and_floored_at_zero() {
     ] {
         posted.publish("lpr", from, rate(text)).unwrap();
     }
+
     let by = |known| {
         floating(Repricing::NewYear, DRAWN)
             .rates(rate("3.6%"), known, &posted)
             .unwrap()
     };
     let all = by(date(2028, 6, 1));
+
     for (day, text) in [
         (DRAWN, "3.6%"),
         (date(2025, 12, 31), "3.6%"),
@@ -110,6 +114,7 @@ fn rate_is_stable_and_floored_at_zero() {
     ] {
         assert_eq!(all.at(day), Some(&rate(text)), "{day}");
     }
+
     assert_eq!(
         by(date(2025, 12, 31)).at(NEW_YEAR),
         Some(&rate("3.6%")),
@@ -163,6 +168,7 @@ fn reamortizes_at_new_rate() {
             )
         };
         let old = terms(method, "6.66%", PeriodCount::WholeMonths, 360);
+
         // The rate falls so far that a month at the old one bears more than a whole new instalment.
         let new = reprice(&old, &rates("6.66%", "4.16%"), &at("6.66%"), NEW_YEAR).unwrap();
         let expected = at("4.16%");
@@ -171,6 +177,7 @@ fn reamortizes_at_new_rate() {
             new[0].principal_minor, expected[0].principal_minor,
             "{method:?}"
         );
+
         // 17 of thirty days at 6.66 %, 13 at 4.16 %.
         assert_eq!(new[0].interest_minor, 464_722, "{method:?}");
     }
@@ -192,6 +199,7 @@ fn repricing_allows_interest_above_instalment() {
         DRAWN,
         None,
     );
+
     assert!(
         matches!(
             rejected,
@@ -199,6 +207,7 @@ fn repricing_allows_interest_above_instalment() {
         ),
         "{rejected:?}"
     );
+
     // Rejected at origination, but reachable through repricing.
     let new = reprice(
         &at("3%"),
@@ -211,6 +220,7 @@ fn repricing_allows_interest_above_instalment() {
         new.iter().map(|row| row.principal_minor).sum::<i64>(),
         100_000_000
     );
+
     // Such a month pays its full interest and no principal, which shortens the loan.
     assert_eq!(new[0].principal_minor, 0);
     assert!(new.len() < 360 && new.iter().all(|row| row.principal_minor >= 0));
@@ -232,6 +242,7 @@ fn prepayment_keeps_repriced_instalment() {
         min_minor: 0,
         effect: PrepaymentEffect::ShorterTerm,
     };
+
     let result = early
         .repay(&terms, &rates, DRAWN, &new, date(2026, 1, 10), 5_000_000)
         .unwrap();

@@ -100,17 +100,20 @@ fn equal_instalments_match_published_tables() {
             principal,
         );
         assert_eq!(rows.len(), usize::from(months), "{principal} {yearly}");
+
         let (last, others) = rows.split_last().unwrap();
         assert!(
             others.iter().all(|row| row.amount_minor() == amount),
             "{principal} {yearly}: {:?}",
             others[0]
         );
+
         // Rounding every instalment by up to half a hundredth leaves at most that, compounded, to the last one.
         assert!(
             (last.amount_minor() - amount).abs() <= 2 * i64::from(months),
             "{last:?}"
         );
+
         let actual: Vec<_> = rows
             .iter()
             .map(|row| (row.interest_minor, row.principal_minor))
@@ -131,6 +134,7 @@ fn equal_principal_matches_a_published_table() {
         191_747, 190_913,
     ];
     let rows = rows(&monthly(Method::EqualPrincipal, "4.9%", 240), 49_000_000);
+
     for (row, interest) in rows.iter().zip(interest) {
         assert_eq!(
             (row.principal_minor, row.interest_minor),
@@ -138,6 +142,7 @@ fn equal_principal_matches_a_published_table() {
             "{row:?}"
         );
     }
+
     // 239 times 2041.67 leave 2040.87.
     assert_eq!(
         rows.last().unwrap().principal_minor,
@@ -158,6 +163,7 @@ fn bullet_repays_principal_at_maturity() {
             .map(|row| (row.due, row.interest_minor, row.principal_minor))
             .collect::<Vec<_>>()
     };
+
     // A leap year from 31 January: 90, 92, 92 and 92 days, a thousand fen each.
     let due = [
         date(2024, 4, 30),
@@ -170,10 +176,12 @@ fn bullet_repays_principal_at_maturity() {
         .zip(due)
         .map(|((interest, principal), due)| (due, interest, principal))
         .collect();
+
     assert_eq!(table(DayCount::Act365F), expected);
     // Months of thirty days: 31 January to 30 April is 90, to 31 July 90, to 31 October 90, to 31 January 90.
     let interest: Vec<_> = table(DayCount::Thirty360).iter().map(|row| row.1).collect();
     assert_eq!(interest, [91_250, 91_250, 91_250, 91_250]);
+
     let at_maturity = LoanTerms {
         every_months: 12,
         ..monthly(Method::Bullet, "3.65%", 1)
@@ -197,13 +205,16 @@ fn handles_month_ends_and_stub_period() {
         date(2024, 4, 30),
         date(2024, 5, 31),
     ];
+
     assert_eq!(due(None), ends.map(|day| (day, 30)));
     // To 20 March: one month to 29 February, and 20 days.
     let odd = due(Some(date(2024, 3, 20)));
     assert_eq!(odd[..2], [(date(2024, 3, 20), 50), (date(2024, 4, 20), 30)]);
+
     let backwards = schedule(&terms, Money::new(1, Currency::CNY), DRAWN, Some(DRAWN));
     assert!(matches!(backwards, Err(RuleError::InvalidDateRange { .. })));
     assert!(schedule(&terms, Money::new(0, Currency::CNY), DRAWN, None).is_err());
+
     let endless = LoanTerms {
         periods: 601,
         ..terms
@@ -228,6 +239,7 @@ fn revolving_credit_accrues_daily() {
         tax: None,
         overdraft: None,
     };
+
     let opening = Opening {
         on: date(2024, 3, 11),
         months: None,
@@ -241,12 +253,14 @@ fn revolving_credit_accrues_daily() {
             date(2024, 3, 21),
         )
         .unwrap();
+
     let mut accrual = Accrual::start(opening.on, Currency::CNY);
     for (to, drawn) in [(date(2024, 3, 14), 1_000_000), (date(2024, 3, 21), 400_000)] {
         accrual
             .advance(to, Money::new(drawn, Currency::CNY), &resolved)
             .unwrap();
     }
+
     assert_eq!(
         accrual
             .settle(date(2024, 3, 20), &resolved)
@@ -258,7 +272,8 @@ fn revolving_credit_accrues_daily() {
 }
 
 fn owed() -> Vec<AmountDue> {
-    let (old, new) = (date(2024, 3, 20), date(2024, 4, 20));
+    let old = date(2024, 3, 20);
+    let new = date(2024, 4, 20);
     [
         (new, DebtComponent::Principal, 800),
         (new, DebtComponent::Interest, 90),
@@ -284,6 +299,7 @@ fn allocates_in_product_order() {
             .collect::<Vec<_>>();
         (paid, allocation.unallocated_minor)
     };
+
     let by_kind = AllocationOrder {
         kinds: kinds.clone(),
         sequence: Sequence::KindFirst,
@@ -295,12 +311,14 @@ fn allocates_in_product_order() {
         (OverdueInterest, 100),
         (Interest, 90),
     ];
+
     let with = |more: &[(DebtComponent, i64)]| [&head[..], more].concat();
     assert_eq!(paid(&by_kind, 300), (with(&[(OverduePrincipal, 93)]), 0));
     assert_eq!(
         paid(&by_kind, 2000),
         (with(&[(OverduePrincipal, 700), (Principal, 800)]), 293)
     );
+
     let by_age = AllocationOrder {
         kinds,
         sequence: Sequence::OldestFirst,
@@ -311,6 +329,7 @@ fn allocates_in_product_order() {
         (OverduePrincipal, 189),
     ];
     assert_eq!(paid(&by_age, 300), (oldest, 0));
+
     let mut principal_first = AllocationOrder {
         kinds: DebtComponent::ALL.to_vec(),
         sequence: Sequence::KindFirst,
@@ -321,6 +340,7 @@ fn allocates_in_product_order() {
         (vec![(Principal, 800), (OverduePrincipal, 1)], 0)
     );
     assert!(principal_first.is_complete());
+
     principal_first.kinds[0] = Fee;
     assert!(!principal_first.is_complete());
     assert!(by_age.allocate(-1, &[]).is_err());
@@ -340,6 +360,7 @@ fn computes_penalty_and_compound_interest() {
         principal_minor: 10_000_000,
         interest_minor: 100_000,
     };
+
     // 4.8 % becomes 7.2 %: 2,000 fen a day on principal, 20 on interest; ten days over 29 February.
     let cost = terms
         .penalty(&arrears, rate("4.8%"), due, date(2024, 3, 1))
@@ -348,6 +369,7 @@ fn computes_penalty_and_compound_interest() {
         (cost.on_principal.rounded(), cost.on_interest.rounded()),
         (Ok(20_000), Ok(200))
     );
+
     let simple = PenaltyTerms {
         compounds: false,
         ..terms
@@ -392,6 +414,7 @@ fn classifies_and_provisions_by_days_overdue() {
         (361, RiskClass::Loss, 1_000_000),
         (u32::MAX, RiskClass::Loss, 1_000_000),
     ];
+
     for (days, class, provision) in cases {
         assert_eq!(tables.classes.class(days), class, "{days}");
         assert_eq!(
@@ -423,12 +446,14 @@ fn classifies_overdrafts() {
 fn rejects_unordered_risk_tables() {
     let tables = risk_tables();
     assert_eq!(tables.check(), Ok(()));
+
     let changes: [fn(&mut RiskTables); 4] = [
         |tables| tables.classes.loss_after = 270,
         |tables| tables.provisions.normal = rate("-1%"),
         |tables| tables.provisions.loss = rate("101%"),
         |tables| tables.provisions.doubtful = rate("20%"),
     ];
+
     for (index, change) in changes.iter().enumerate() {
         let mut wrong = tables;
         change(&mut wrong);
@@ -450,21 +475,27 @@ fn prepayment_reduces_term_or_instalment() {
     let terms = monthly(Method::EqualInstalments, "4.8%", 120);
     let all = rows(&terms, 10_000_000);
     let unpaid = &all[6..];
-    let (on, half, same) = (date(2024, 8, 10), 5_000_000, Timeline::always(terms.rate));
+    let on = date(2024, 8, 10);
+    let half = 5_000_000;
+    let same = Timeline::always(terms.rate);
     let amount = all[0].amount_minor();
     let shorter = early(PrepaymentEffect::ShorterTerm)
         .repay(&terms, &same, DRAWN, unpaid, on, half)
         .unwrap();
+
     // Ten days at 4.8 %, of 360: 5,000,000 · 0.048 · 10 / 360. The fee is one percent.
     assert_eq!((shorter.interest_minor, shorter.fee_minor), (6667, 50_000));
+
     let (last, others) = shorter.remaining.split_last().unwrap();
     assert!(others.iter().all(|row| row.amount_minor() == amount) && last.amount_minor() <= amount);
     assert!(shorter.remaining.len() < unpaid.len() / 2);
+
     let lighter = early(PrepaymentEffect::SmallerInstalments)
         .repay(&terms, &same, DRAWN, unpaid, on, half)
         .unwrap();
     assert_eq!(lighter.remaining.len(), unpaid.len());
     assert!(lighter.remaining[0].amount_minor() < amount / 2 + amount / 10);
+
     for remaining in [&shorter.remaining, &lighter.remaining] {
         let principal: i64 = remaining.iter().map(|row| row.principal_minor).sum();
         assert_eq!(principal, unpaid[0].opening_minor - half);
@@ -473,6 +504,7 @@ fn prepayment_reduces_term_or_instalment() {
             (7, date(2024, 8, 31))
         );
     }
+
     // After a year the fee is waived; full prepayment empties the schedule.
     let later = &all[12..];
     let left = later[0].opening_minor;
@@ -512,8 +544,10 @@ fn rejects_invalid_prepayment() {
         repay(date(2024, 2, 29), 1_000_000),
         Err(RuleError::InvalidDateRange { .. })
     ));
+
     // Either ten instalments instead of twelve, or twelve smaller ones.
     assert_eq!(repay(on, 2_000_000).unwrap().len(), 10);
+
     let same = early(PrepaymentEffect::SmallerInstalments)
         .repay(&terms, &rates, DRAWN, &all, on, 2_400_000)
         .unwrap();
@@ -538,6 +572,7 @@ fn final_balance(principal: i64, hundredths: i64, days: &[i32], doubled: i64) ->
         scale *= &one;
         balance = balance * &one + interest - BigInt::from(doubled) * &scale;
     }
+
     balance
 }
 

@@ -44,14 +44,17 @@ fn examples_validate_and_round_trip() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         let product = product(example(&name));
         assert_eq!(product.validate(), [], "{name}");
+
         let stored = serde_json::to_string(&product).unwrap();
         assert_eq!(
             serde_json::from_str::<Product>(&stored).unwrap(),
             product,
             "{name}"
         );
+
         kinds.push(std::mem::discriminant(&product.kind));
     }
+
     kinds.sort_unstable_by_key(|kind| format!("{kind:?}"));
     kinds.dedup();
     assert_eq!(kinds.len(), 5, "there is an example of each kind");
@@ -74,10 +77,12 @@ fn reports_all_validation_errors() {
     ] {
         *document.pointer_mut(pointer).unwrap() = value;
     }
+
     document["fees"] = json!([
         {"event": "month", "amount": {"share": {"rate": "101%", "min_minor": -1, "max_minor": -2}}},
         {"event": "month", "amount": {"flat": {"minor": 5}}}]);
     document["limits"] = json!({"balance_min_minor": 5, "balance_max_minor": 4, "transaction_max_minor": 9, "day_max_minor": 8});
+
     let errors = product(document).validate();
     let fields: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
     assert_eq!(
@@ -107,6 +112,7 @@ fn reports_all_validation_errors() {
             .iter()
             .all(|error| !error.message.is_empty() && !error.remedy.is_empty())
     );
+
     let current = with(
         "personal-current.json",
         &[
@@ -118,6 +124,7 @@ fn reports_all_validation_errors() {
             ("/kind/interest/tax", json!({"fixed": "120%"})),
         ],
     );
+
     let fields: Vec<String> = current
         .validate()
         .into_iter()
@@ -134,6 +141,7 @@ fn reports_all_validation_errors() {
             "kind.interest.tax".into(),
         ]
     );
+
     let fixed = with("fixed-term.json", &[("/kind/months", json!([1, 12, 601]))]);
     let fields: Vec<String> = fixed
         .validate()
@@ -174,6 +182,7 @@ fn applies_fee_bounds_and_free_allowance() {
         [200, 200, 2469, 5000]
     );
     assert_eq!(of(FeeAmount::Flat { minor: 500 }, i64::MAX), 500);
+
     let fee = Fee {
         event: FeeEvent::TransferOut,
         amount: share(200, None),
@@ -235,6 +244,7 @@ fn enforces_limits() {
         (i64::MAX, 1, 0, Err(Breach::OutOfRange)),
         (0, i64::MIN, 0, Err(Breach::OutOfRange)),
     ];
+
     for (balance, movement, day, expected) in cases {
         assert_eq!(
             limits.check(balance, movement, day),
@@ -242,6 +252,7 @@ fn enforces_limits() {
             "{balance} {movement} {day}"
         );
     }
+
     assert_eq!(Limits::default().check(0, -1_000_000, 0), Ok(()));
 }
 
@@ -281,6 +292,7 @@ fn settlements(line: &ProductLine, agreement: &Agreement, until: Date) -> Replay
         value_date: agreement.opened,
         minor: 100_000_000,
     }];
+
     replay(
         &movements,
         opening,
@@ -294,23 +306,30 @@ fn settlements(line: &ProductLine, agreement: &Agreement, until: Date) -> Replay
 
 #[test]
 fn new_version_is_not_retroactive() {
-    let (opened, change) = (date(2024, 3, 21), date(2024, 8, 1));
+    let opened = date(2024, 3, 21);
+    let change = date(2024, 8, 1);
     for holds in ["day", "opening"] {
         let mut line = ProductLine::new("corporate-current");
         line.add(at_rate("0.36%", holds)).unwrap();
         line.launch(launch_for_all(1, opened), opened).unwrap();
+
         let account = agreement(opened, 1);
-        let (before, at_change) = (date(2024, 6, 21), settlements(&line, &account, change));
+        let before = date(2024, 6, 21);
+        let at_change = settlements(&line, &account, change);
         let first = settlements(&line, &account, before);
+
         // 92 days at ten yuan a day for a million.
         assert_eq!(first.settled[0].interest.minor, 92_000);
+
         line.add(at_rate("3.6%", holds)).unwrap();
         line.launch(launch_for_all(2, change), date(2024, 7, 31))
             .unwrap();
         assert_eq!(settlements(&line, &account, before), first);
         assert_eq!(settlements(&line, &account, change), at_change);
+
         let after = settlements(&line, &account, date(2024, 9, 21));
         assert_eq!(after.settled[0], first.settled[0]);
+
         // 21 June to 31 July are 41 days, 1 August to 20 September 51, of 1,000,920 yuan.
         let expected = if holds == "day" {
             41 * 1001 + 51 * 10_009
@@ -322,9 +341,11 @@ fn new_version_is_not_retroactive() {
             (actual - expected).abs() < 60,
             "{holds}: {actual} {expected}"
         );
+
         // New accounts get the new version from their first day.
         let (number, _) = line.on_offer("cangshan", "general", change).unwrap();
         assert_eq!(number, 2);
+
         let new = settlements(&line, &agreement(change, 2), date(2024, 9, 21));
         assert_eq!(new.settled[0].interest.minor, 51 * 10_000);
     }
@@ -332,17 +353,21 @@ fn new_version_is_not_retroactive() {
 
 #[test]
 fn rejects_backdated_launch() {
-    let (today, tomorrow) = (date(2024, 8, 1), date(2024, 8, 2));
+    let today = date(2024, 8, 1);
+    let tomorrow = date(2024, 8, 2);
     let mut line = ProductLine::new("corporate-current");
     line.add(at_rate("0.36%", "day")).unwrap();
     assert_eq!(
         line.launch(launch_for_all(2, today), today),
         Err(LineError::NoVersion(2))
     );
+
     line.launch(launch_for_all(1, today), today).unwrap();
     line.add(at_rate("0.3%", "day")).unwrap();
+
     let past = LineError::Past { from: today, today };
     assert_eq!(line.launch(launch_for_all(2, today), today), Err(past));
+
     line.launch(launch_for_all(2, tomorrow), today).unwrap();
     let read: ProductLine = serde_json::from_value(serde_json::to_value(&line).unwrap()).unwrap();
     assert_eq!(read, line);
@@ -357,9 +382,11 @@ fn rejects_incompatible_or_invalid_version() {
         line.add(product(example("mortgage.json"))),
         Err(LineError::Incompatible)
     );
+
     let mut dollars = example("corporate-current-tiered.json");
     dollars["currency"] = json!("USD");
     assert_eq!(line.add(product(dollars)), Err(LineError::Incompatible));
+
     let nameless = with("corporate-current-tiered.json", &[("/name", json!(""))]);
     assert!(matches!(line.add(nameless), Err(LineError::Invalid(errors)) if errors.len() == 1));
 }
@@ -371,6 +398,7 @@ fn launches_rolls_back_and_withdraws() {
     for rate in ["0.36%", "0.3%"] {
         line.add(at_rate(rate, "day")).unwrap();
     }
+
     line.launch(launch_for_all(1, day(1)), day(1)).unwrap();
     let only = |names: [&str; 1]| Some(names.map(str::to_owned).into());
     let pilot = Audience {
@@ -386,6 +414,7 @@ fn launches_rolls_back_and_withdraws() {
         day(2),
     )
     .unwrap();
+
     let offered = |line: &ProductLine, member, cohort, number| {
         line.on_offer(member, cohort, day(number))
             .map(|(version, _)| version)
@@ -394,6 +423,7 @@ fn launches_rolls_back_and_withdraws() {
     assert_eq!(offered(&line, "cangshan", "pilot", 3), Ok(2));
     assert_eq!(offered(&line, "cangshan", "general", 3), Ok(1));
     assert_eq!(offered(&line, "erhai", "pilot", 3), Ok(1));
+
     // Roll back to version 1, then withdraw the product.
     line.launch(
         Launch {
@@ -405,6 +435,7 @@ fn launches_rolls_back_and_withdraws() {
     )
     .unwrap();
     assert_eq!(offered(&line, "cangshan", "pilot", 5), Ok(1));
+
     let end = Launch {
         version: None,
         from: day(7),
@@ -420,16 +451,15 @@ fn launches_rolls_back_and_withdraws() {
         line.on_offer("x", "y", date(2024, 7, 31)),
         Err(LineError::NotOnOffer(date(2024, 7, 31)))
     );
+
     // Existing accounts keep the last launched version.
     assert!(line.terms(&agreement(day(1), 1), day(9)).is_ok());
 }
 
 #[test]
 fn rejects_unsupported_fees() {
-    let (flat, share) = (
-        json!({"flat": {"minor": 5}}),
-        json!({"share": {"rate": "1%"}}),
-    );
+    let flat = json!({"flat": {"minor": 5}});
+    let share = json!({"share": {"rate": "1%"}});
     let cases = [
         ("personal-current.json", "opening", &flat, 0, None),
         ("personal-current.json", "month", &flat, 0, None),
@@ -462,9 +492,11 @@ fn rejects_unsupported_fees() {
         ("mortgage.json", "opening", &flat, 0, Some("fees[0].event")),
         ("fixed-term.json", "month", &flat, 0, Some("fees[0].event")),
     ];
+
     for (name, event, amount, free, wrong) in cases {
         let mut document = example(name);
         document["fees"] = json!([{"event": event, "amount": amount, "free_per_month": free}]);
+
         let errors = product(document).validate();
         let fields: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
         assert_eq!(
@@ -483,9 +515,11 @@ fn opening_version_sets_version_policy() {
         amount: FeeAmount::Flat { minor: 1000 },
         free_per_month: 0,
     }];
+
     let mut second = at_rate("0.3%", "day");
     second.fees = Vec::new();
     second.limits.balance_min_minor = Some(100);
+
     let mut line = ProductLine::new("corporate-current");
     line.add(first.clone()).unwrap();
     line.add(second.clone()).unwrap();
@@ -493,12 +527,14 @@ fn opening_version_sets_version_policy() {
         .unwrap();
     line.launch(launch_for_all(2, date(2024, 9, 1)), date(2024, 8, 1))
         .unwrap();
+
     let account = agreement(date(2024, 8, 1), 1);
     let august = line.terms(&account, date(2024, 8, 31)).unwrap();
     assert_eq!(
         (august.kind, august.fees, august.limits),
         (&first.kind, &first.fees[..], &first.limits)
     );
+
     // Version 1 grandfathers its interest terms, regardless of version 2's policy.
     let september = line.terms(&account, date(2024, 9, 1)).unwrap();
     assert_eq!(
@@ -519,6 +555,7 @@ fn tier_change_requires_period_boundary() {
             )],
         )
     };
+
     let mut line = ProductLine::new("personal-current");
     let opened = date(2024, 3, 21);
     let first = tiers(5_000_000);
@@ -533,20 +570,24 @@ fn tier_change_requires_period_boundary() {
     for version in [first, tiers(6_000_000), same_tiers] {
         line.add(version).unwrap();
     }
+
     line.launch(launch_for_all(1, opened), opened).unwrap();
     let within = date(2024, 5, 1);
     assert_eq!(
         line.launch(launch_for_all(2, within), opened),
         Err(LineError::WithinPeriod(within))
     );
+
     line.launch(launch_for_all(3, within), opened).unwrap();
     line.launch(launch_for_all(2, date(2024, 6, 21)), opened)
         .unwrap();
+
     // The quarter settles at the rates of version 3, launched mid-period.
     let mut posted = PostedRates::default();
     posted
         .publish("tax_on_savings", opened, "0%".parse().unwrap())
         .unwrap();
+
     let account = agreement(opened, 1);
     let terms = line.interest(&account, date(2024, 9, 21)).unwrap().unwrap();
     let opening = Opening {
@@ -558,6 +599,7 @@ fn tier_change_requires_period_boundary() {
         value_date: opened,
         minor: 36_000_000,
     }];
+
     let replayed = replay(
         &movements,
         opening,
@@ -567,10 +609,13 @@ fn tier_change_requires_period_boundary() {
         &posted,
     )
     .unwrap();
+
     // 92 days of 50,000 yuan at 0.05 % and 310,000 at 0.15 %: (2500 + 46,500) · 92 / 360.
     assert_eq!(replayed.settled[0].interest.minor, 12_522);
+
     // 60,000 at 0.1 % and 300,125 whole yuan at 0.2 %: (6000 + 60,025) · 92 / 360.
     assert_eq!(replayed.settled[1].interest.minor, 16_873);
+
     let loan = product(example("mortgage.json"));
     assert!(matches!(loan.kind, ProductKind::TermLoan(_)));
 }

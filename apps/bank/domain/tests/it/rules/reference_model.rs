@@ -57,6 +57,7 @@ fn cases() -> impl Strategy<Value = Case> {
                 rates.push((0, first));
                 rates.sort_unstable();
                 rates.dedup_by_key(|(day, _)| *day);
+
                 let year = if long { 365 } else { 360 };
                 Case {
                     movements,
@@ -123,6 +124,7 @@ impl ReferenceModel<'_> {
         let mut settled: Vec<i64> = Vec::new();
         let mut balance = 0;
         let mut joins = 0;
+
         // Balances of the period's days, and the remainder of the last one.
         let mut period: Vec<(i64, i64)> = Vec::new();
         let mut carried = BigInt::from(0);
@@ -144,6 +146,7 @@ impl ReferenceModel<'_> {
                 period.clear();
             }
         }
+
         let last = self.case.days - 1;
         (settled, carried + self.period(&period, last))
     }
@@ -180,6 +183,7 @@ fn terms(case: &Case) -> (InterestTerms, PostedRates) {
                 .unwrap();
         }
     }
+
     let source = |name: &str| RateSource::Posted {
         name: name.into(),
         spread: "0%".parse().unwrap(),
@@ -194,6 +198,7 @@ fn terms(case: &Case) -> (InterestTerms, PostedRates) {
             rate: source("high"),
         },
     ];
+
     let terms = InterestTerms {
         rate: if case.marginal {
             RateRule::Marginal(tiers)
@@ -221,6 +226,7 @@ fn terms(case: &Case) -> (InterestTerms, PostedRates) {
         tax: None,
         overdraft: None,
     };
+
     (terms, posted)
 }
 

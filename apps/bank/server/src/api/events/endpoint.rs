@@ -60,10 +60,8 @@ pub(crate) async fn list_events(
     Path(account): Path<String>,
     Parameters(query): Parameters<EventsQuery>,
 ) -> Result<Response, Rejection> {
-    let (limit, wait_ms) = (
-        query.limit.unwrap_or(PAGE_DEFAULT),
-        query.wait_ms.unwrap_or_default(),
-    );
+    let limit = query.limit.unwrap_or(PAGE_DEFAULT);
+    let wait_ms = query.wait_ms.unwrap_or_default();
     if !(1..=PAGE_MAX).contains(&limit)
         || wait_ms > WAIT_MS_MAX
         || query.after.is_some_and(|after| after < 0)
@@ -73,6 +71,7 @@ pub(crate) async fn list_events(
         );
         return Err(Rejection::new(Code::RequestInvalid, detail));
     }
+
     input::routed_account(&access, &account)?;
     let Ok(_permit) = state.event_readers.try_acquire() else {
         return Err(Failure::not_executed(
@@ -81,6 +80,7 @@ pub(crate) async fn list_events(
         )
         .into());
     };
+
     let wait = Duration::from_millis(wait_ms.into());
     let events = read(
         access.whole_unit()?,
@@ -91,6 +91,7 @@ pub(crate) async fn list_events(
         },
     )
     .await?;
+
     let mut response = Json(events).into_response();
     response
         .headers_mut()

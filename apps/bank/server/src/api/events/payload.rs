@@ -192,6 +192,7 @@ impl Event {
                     .map(|minor| Money::new(minor, currency)),
             })
         };
+
         let posted = Posted {
             posting: row.try_get("posting")?,
             kind,
@@ -206,6 +207,7 @@ impl Event {
             reverses: row.try_get("reverses")?,
             entries: entries.iter().map(entry).collect::<Result<_, Failure>>()?,
         };
+
         let kind = match kind {
             PostingKind::LoanDrawn => "loan-paid-out",
             // Version 8 IDs come from end-of-day processing; others are withdrawals.
@@ -214,6 +216,7 @@ impl Event {
             }
             _ => "posting",
         };
+
         Self::new(
             unit,
             row,
@@ -272,6 +275,7 @@ impl Event {
         } else {
             "hold-ended"
         };
+
         Self::new(
             unit,
             row,

@@ -97,6 +97,7 @@ pub(super) async fn read(unit: &UnitContext, query: EventQuery) -> Result<Vec<Ev
                 to: last,
                 limit: query.limit,
             };
+
             // A long end-of-day slice can delay the barrier.
             match after_barrier(unit, &work).await? {
                 Some(events) if !events.is_empty() => return Ok(events),
@@ -105,9 +106,11 @@ pub(super) async fn read(unit: &UnitContext, query: EventQuery) -> Result<Vec<Ev
                 None => {}
             }
         }
+
         if Instant::now() >= deadline {
             return Ok(Vec::new());
         }
+
         tokio::time::sleep(POLL).await;
     }
 }
@@ -139,23 +142,28 @@ impl TransactionBody for ReadPage<'_> {
                 format!("events up to {expired} have expired; resume with after={expired}");
             return Err(Failure::rejected(Code::Compacted, detail));
         }
-        let (to, limit) = (self.to, self.limit);
+
+        let to = self.to;
+        let limit = self.limit;
         let postings = tx.query(POSTINGS, &[&after, &to, &limit]).await?;
         let mut events = self.postings(tx, &postings).await?;
         let page: [&(dyn ToSql + Sync); 3] = [&after, &to, &limit];
         let others = tx
             .batch(&SOURCES.map(|(sql, _)| BoundStatement::new(sql, &page)))
             .await?;
+
         for (rows, (_, event)) in others.iter().zip(SOURCES) {
             for row in rows {
                 events.push(event(self.unit, row)?);
             }
         }
+
         events.sort_unstable_by_key(|event| event.number);
         events.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
         if !events.is_empty() {
             tx.query(AWAIT_REPLICATION, &[]).await?;
         }
+
         Ok(events)
     }
 }
@@ -171,6 +179,7 @@ impl ReadPage<'_> {
             .iter()
             .map(|row| row.try_get("posting"))
             .collect::<Result<Vec<Uuid>, _>>()?;
+
         let entries = tx
             .query(ENTRIES, &[&ids, &column("number")?, &column("last_entry")?])
             .await?;
@@ -178,6 +187,7 @@ impl ReadPage<'_> {
         for row in &entries {
             of.entry(row.try_get("posting")?).or_default().push(row);
         }
+
         let none = Vec::new();
         let postings = rows.iter().zip(&ids);
         postings

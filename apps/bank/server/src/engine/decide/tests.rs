@@ -70,7 +70,7 @@ fn codes(decisions: &Decisions) -> Vec<Result<u16, &str>> {
         Ok(response) => response
             .outcome
             .as_ref()
-            .map(|r| r.status().as_u16())
+            .map(|response| response.status().as_u16())
             .map_err(|problem| problem.code.as_str()),
         Err(Failure::Rejected(problem) | Failure::NotExecuted { problem, .. }) => {
             Err(problem.code.as_str())
@@ -99,10 +99,11 @@ fn later_instructions_see_earlier_credits() {
             Ok(201)
         ]
     );
+
     let after: Vec<_> = decisions
         .postings
         .iter()
-        .flat_map(|d| d.legs.iter().map(|leg| leg.balance_after))
+        .flat_map(|posting| posting.legs.iter().map(|leg| leg.balance_after))
         .collect();
     assert_eq!(after, [0, 10, 0, 10, 6, 4].map(Some));
     assert_eq!(
@@ -129,6 +130,7 @@ fn rejections_are_isolated() {
             ..account(4, 0, 0)
         },
     ];
+
     let instructions = [
         transfer("limit", 1, 3, 1),
         transfer("overflow", 1, 2, 1),
@@ -138,6 +140,7 @@ fn rejections_are_isolated() {
         deposit("well", 1, 5),
         transfer("too much", 1, 2, 21),
     ];
+
     let decisions = run(accounts, &HashMap::new(), &instructions);
     assert_eq!(
         codes(&decisions),
@@ -169,6 +172,7 @@ fn deduplicates_keys_within_batch() {
         &HashMap::new(),
         &instructions,
     );
+
     let rejected = Err(BankCode::InsufficientFunds.as_str());
     assert_eq!(
         codes(&decisions),
@@ -180,6 +184,7 @@ fn deduplicates_keys_within_batch() {
             rejected
         ]
     );
+
     let replayed = |at: usize| decisions.responses[at].as_ref().unwrap().replayed;
     assert_eq!([0, 1, 3, 4].map(replayed), [false, true, false, true]);
     assert_eq!(
@@ -206,11 +211,13 @@ fn replays_used_keys() {
             &Problem::new(BankCode::InsufficientFunds, "then"),
         )
         .unwrap();
+
     let mut known: HashMap<&str, KeyUse<'_>> = rejections
         .iter()
         .map(|recorded| (recorded.key, KeyUse::Recorded(recorded)))
         .collect();
     known.insert("posted", KeyUse::Posted(past));
+
     let instructions = [
         transfer("posted", 1, 2, 6),
         transfer("posted", 1, 2, 7),
@@ -223,6 +230,7 @@ fn replays_used_keys() {
         &known,
         &instructions,
     );
+
     let other = Err(Code::IdempotencyKeyReused.as_str());
     assert_eq!(
         codes(&decisions),
@@ -234,6 +242,7 @@ fn replays_used_keys() {
             other
         ]
     );
+
     let first = decisions.responses[0].as_ref().unwrap();
     assert!(first.replayed && first.outcome.as_ref().unwrap().posting == Uuid::from_u128(7));
     assert!(decisions.postings.is_empty() && decisions.records.iter().count() == 0);
@@ -258,6 +267,7 @@ fn busy_account_leaves_key_unused() {
         || Uuid::from_u128(1),
     )
     .unwrap();
+
     assert_eq!(
         codes(&decisions),
         [Err(Code::Overloaded.as_str()), Ok(201), Ok(201)]
@@ -274,6 +284,7 @@ fn cross_unit_transfer_is_in_transit() {
     let instructions = [PostingInstruction::new("k", kind, cny(4), "rent")];
     let decisions = run(vec![account(1, 10, 0)], &HashMap::new(), &instructions);
     assert_eq!(codes(&decisions), [Ok(202)]);
+
     let legs: Vec<_> = decisions.postings[0]
         .legs
         .iter()
@@ -300,6 +311,7 @@ fn interbank_payment_goes_to_clearing() {
             "rent",
         )
     };
+
     let decisions = run(
         vec![account(1, 10, 0)],
         &HashMap::new(),
@@ -309,6 +321,7 @@ fn interbank_payment_goes_to_clearing() {
         codes(&decisions),
         [Ok(202), Ok(202), Err(Code::IdempotencyKeyReused.as_str())]
     );
+
     let legs: Vec<_> = decisions.postings[0]
         .legs
         .iter()
@@ -452,6 +465,7 @@ fn with_conditions(serial: u64, balance_minor: i64) -> LockedAccount {
         },
         free_per_month: 1,
     };
+
     let limits = Limits {
         balance_min_minor: Some(5),
         balance_max_minor: Some(500),
@@ -463,6 +477,7 @@ fn with_conditions(serial: u64, balance_minor: i64) -> LockedAccount {
         fees: vec![fee],
         ..Conditions::default()
     };
+
     LockedAccount {
         conditions: Some(Box::new(conditions)),
         ..account(serial, balance_minor, 0)
@@ -482,12 +497,15 @@ fn applies_limits_and_fees_per_instruction() {
         deposit("in", 1, 1),
         transfer("too much there", 2, 1, 490),
     ];
+
     let decisions = run(accounts, &HashMap::new(), &instructions);
-    let (limit, created) = (Err(BankCode::LimitExceeded.as_str()), Ok(201));
+    let limit = Err(BankCode::LimitExceeded.as_str());
+    let created = Ok(201);
     assert_eq!(
         codes(&decisions),
         [created, limit, created, limit, created, created, limit]
     );
+
     let posted: Vec<_> = decisions
         .postings
         .iter()
@@ -532,6 +550,7 @@ fn counts_interbank_payment_fees_separately() {
         amount: FeeAmount::Flat { minor: 3 },
         free_per_month: 1,
     });
+
     let to = Payee::new("102651000015", "6222", "Er Lang", None).unwrap();
     let pay = |key| {
         PostingInstruction::new(
@@ -544,6 +563,7 @@ fn counts_interbank_payment_fees_separately() {
             "",
         )
     };
+
     let same_unit = |key| transfer(key, 1, 2, 10);
     let instructions = [
         pay("free"),
@@ -556,17 +576,20 @@ fn counts_interbank_payment_fees_separately() {
         &HashMap::new(),
         &instructions,
     );
+
     assert_eq!(codes(&decisions), [Ok(202), Ok(202), Ok(201), Ok(201)]);
     let posted: Vec<_> = decisions
         .postings
         .iter()
         .map(|draft| (draft.kind, draft.amount.minor))
         .collect();
-    let (left, moved) = ((PaymentOut, 10), (Transfer, 10));
+    let left = (PaymentOut, 10);
+    let moved = (Transfer, 10);
     assert_eq!(
         posted,
         [left, left, (FeeTaken, 3), moved, moved, (FeeTaken, 2)]
     );
+
     // A return finds the fee by this ID.
     assert_eq!(
         decisions.postings[2].posting,
@@ -623,6 +646,7 @@ fn holds_count_against_limits() {
         [Ok(201), Err(BankCode::LimitExceeded.as_str())],
         "100 a day"
     );
+
     let smallest = run(
         vec![holding(60), account(2, 0, 0)],
         &HashMap::new(),
@@ -646,6 +670,7 @@ fn denial_leaves_key_unused() {
             "",
         )
     };
+
     let instructions = [
         deposit("in", 1, 5),
         withdrawal("out"),
@@ -663,6 +688,7 @@ fn denial_leaves_key_unused() {
         Uuid::now_v7,
     )
     .unwrap();
+
     let forbidden = Err(Code::Forbidden.as_str());
     assert_eq!(
         codes(&decisions),
@@ -674,6 +700,7 @@ fn denial_leaves_key_unused() {
             Err(BankCode::InsufficientFunds.as_str())
         ]
     );
+
     let legs: Vec<_> = decisions.postings[1]
         .legs
         .iter()

@@ -39,10 +39,12 @@ pub(crate) async fn close(unit: &UnitContext, day: &UnitDay) -> Result<Date, Fai
         .closing()
         .ok_or_else(|| Failure::internal("no day is being closed"))?;
     let (mut trial, remaining) = unit.read(&ReadAggregates(closing)).await?;
+
     // The day is immutable now, so the chunks need no common snapshot.
     for part in chunks(remaining) {
         trial.merge(&unit.read(&SumChunk { day: closing, part }).await?);
     }
+
     trial.clear(accounting_rules()?.chart, centre()?);
     let year = if is_year_end(closing) {
         Some(unit.read(&TurnoverBefore(closing)).await?)
@@ -55,6 +57,7 @@ pub(crate) async fn close(unit: &UnitContext, day: &UnitDay) -> Result<Date, Fai
         year: year.as_ref(),
     })
     .await?;
+
     Ok(closing)
 }
 
@@ -95,6 +98,7 @@ impl TransactionBody for Close<'_> {
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
         let mut trial = self.trial.clone();
         member_settlement::settle(tx, self.day, &mut trial).await?;
+
         let mut record = business_day::lock(tx).await?;
         match record.close(&trial) {
             Ok(day) if day == self.day => {}
@@ -102,6 +106,7 @@ impl TransactionBody for Close<'_> {
             Ok(_) | Err(DayError::WrongPhase(_)) => return Err(concurrent_update()),
             Err(error) => return Err(internal_error(&error)),
         }
+
         tx.query(CLOSE, &[&self.day]).await?;
         write_turnovers(tx, INSERT_TURNOVERS, self.day, &trial).await?;
         tx.query(DELETE_AGGREGATES, &[&self.day]).await?;
@@ -109,6 +114,7 @@ impl TransactionBody for Close<'_> {
             trial.merge(before);
             year_end::close(tx, self.day, &trial).await?;
         }
+
         business_day::write(tx, &record).await
     }
 }

@@ -54,7 +54,10 @@ pub(crate) async fn process_slice(
             ],
         )
         .await?;
-    let (mut accounts, mut idle, mut customers) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut accounts = Vec::new();
+    let mut idle = Vec::new();
+    let mut customers = Vec::new();
     for row in &found {
         let account = parse_account_number(row.try_get("account")?)?;
         accounts.push(account);
@@ -63,6 +66,7 @@ pub(crate) async fn process_slice(
             None => idle.push(account),
         }
     }
+
     // Lock order: customers, accounts, journal.
     let (customers, their_accounts) = kyc_expiry::lock(tx, slice.day, &customers).await?;
     if !idle.is_empty() || !their_accounts.is_empty() {
@@ -74,6 +78,7 @@ pub(crate) async fn process_slice(
     for account in &idle {
         mark_dormant(tx, *account).await?;
     }
+
     Ok(SliceProgress::of(&accounts, max_rows, |account| *account))
 }
 
@@ -85,6 +90,7 @@ async fn mark_dormant(tx: &Transaction, account: AccountNumber) -> Result<(), Fa
         to: None,
         text: String::new(),
     };
+
     match journaling::journaled(
         tx,
         &task,

@@ -41,19 +41,23 @@ pub(crate) async fn lock(
     day: Date,
     customers: &[String],
 ) -> Result<(BTreeSet<String>, Vec<AccountNumber>), Failure> {
-    let (mut due, mut accounts) = (BTreeSet::new(), Vec::new());
+    let mut due = BTreeSet::new();
+    let mut accounts = Vec::new();
     if customers.is_empty() {
         return Ok((due, accounts));
     }
+
     let mut active = Vec::new();
     for row in tx.query(LOCK, &[&customers]).await? {
         active.push(row.try_get::<_, String>("customer")?);
     }
+
     tx.query(DELETE_RENEWED, &[&active, &day]).await?;
     for row in tx.query(ACCOUNTS, &[&active]).await? {
         due.insert(row.try_get("customer")?);
         accounts.push(parse_account_number(row.try_get("account")?)?);
     }
+
     Ok((due, accounts))
 }
 
@@ -71,5 +75,6 @@ pub(crate) async fn suspend(tx: &Transaction, customer: &str) -> Result<(), Fail
         ChangeCustomerState { customer, step }.run(tx),
     )
     .await?;
+
     tx.query(SUSPENDED, &[&customer]).await.map(drop)
 }

@@ -26,14 +26,17 @@ pub(crate) async fn settle(
         let minor = i64::try_from(minor)
             .map_err(|_| Failure::internal("a member's position is out of range"))?;
         let amount = Money::new(minor.saturating_abs(), currency);
+
         // The centre credits a net creditor's settlement account.
         let sides = if minor > 0 {
             [Side::Credit, Side::Debit]
         } else {
             [Side::Debit, Side::Credit]
         };
-        let (own, all) = (centre()?.desk(&member), centre()?.entity());
+        let own = centre()?.desk(&member);
+        let all = centre()?.entity();
         let chart = accounting_rules()?.chart;
+
         let line = |place: &_, purpose, side| {
             let code = chart.for_purpose(purpose);
             Entry {
@@ -43,6 +46,7 @@ pub(crate) async fn settle(
                 amount,
             }
         };
+
         let entries = [
             line(&own, Purpose::Intermember, sides[0]),
             line(&own, Purpose::WithCentre, sides[1]),
@@ -57,6 +61,7 @@ pub(crate) async fn settle(
             amount,
             &text,
         );
+
         postings.push(NewPosting {
             booking_day: Some(day),
             legs: entries.iter().map(gl_leg).collect(),
@@ -64,9 +69,11 @@ pub(crate) async fn settle(
         });
         booked.extend(entries);
     }
+
     if postings.is_empty() {
         return Ok(());
     }
+
     let (_, mut writer) = LockedAccounts::lock(tx, &[], booked.len()).await?;
     writer.post(tx, postings).await?;
     trial.merge(

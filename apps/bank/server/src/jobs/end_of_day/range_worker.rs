@@ -65,6 +65,7 @@ impl TransactionBody for Slice<'_> {
         let Some(slice) = business_day::read(tx).await?.next_slice(self.range) else {
             return Ok(None);
         };
+
         let done = self.run_step(tx, slice).await?;
         // Lock the day last, because all range workers contend for it.
         let mut day = business_day::lock(tx).await?;
@@ -74,6 +75,7 @@ impl TransactionBody for Slice<'_> {
                 error => internal_error(&error),
             })?;
         business_day::write(tx, &day).await?;
+
         Ok(Some((slice.step, done.accounts)))
     }
 }

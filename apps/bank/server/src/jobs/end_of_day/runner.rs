@@ -59,6 +59,7 @@ pub(crate) async fn run(unit: UnitContext, cut_off: Option<Time>, metrics: &Metr
                         tracing::debug!(unit = %unit.unit().name(), error, "end-of-day processing will retry");
                     }
                 }
+
                 // A failure that needs an operator carries its own retry delay.
                 match failure {
                     Failure::Rejected(Problem {
@@ -107,6 +108,7 @@ async fn step(
             tracing::info!(unit = %unit.unit().name(), day = %closed, "business day closed");
         }
     }
+
     Ok(true)
 }
 
@@ -135,6 +137,7 @@ impl TransactionBody for Start {
                     .ok(),
             );
         }
+
         let mut day = business_day::lock(tx).await?;
         match day.start(self.step, &split_points(&bounds, RANGES)) {
             Ok(()) => business_day::write(tx, &day).await,
@@ -149,11 +152,12 @@ impl TransactionBody for Start {
 fn split_points(bounds: &[AccountNumber], ranges: usize) -> Vec<AccountNumber> {
     let ranges = ranges.min(RANGES_MAX);
     let mut cuts: Vec<_> = (1..ranges)
-        .filter_map(|n| bounds.get(bounds.len() * n / ranges))
+        .filter_map(|index| bounds.get(bounds.len() * index / ranges))
         .copied()
         .collect();
     cuts.sort_unstable();
     cuts.dedup();
+
     cuts
 }
 
@@ -166,7 +170,7 @@ mod tests {
     #[test]
     fn splits_ranges_evenly() {
         let number = |serial| AccountNumber::new(Slot::new(1).unwrap(), serial).unwrap();
-        let bounds: Vec<_> = (0..=100).map(|n| number(n * 10)).collect();
+        let bounds: Vec<_> = (0..=100).map(|index| number(index * 10)).collect();
         assert_eq!(
             split_points(&bounds, 4),
             [number(250), number(500), number(750)]

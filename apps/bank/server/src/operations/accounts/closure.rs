@@ -108,12 +108,15 @@ impl CloseAccount<'_> {
         let Some(to) = self.to.filter(|_| balance.minor > 0) else {
             return Ok((balance, None));
         };
+
         let out = account.close_out().map_err(Failure::Rejected)?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
+
         let receiver = accounts.get(to).map_err(Failure::Rejected)?;
         receiver
             .require_currency(balance.currency)
             .map_err(Failure::Rejected)?;
+
         let into = receiver.credit(balance.minor).map_err(Failure::Rejected)?;
         let own = self.account.to_string();
         let text = if self.text.is_empty() {
@@ -123,7 +126,8 @@ impl CloseAccount<'_> {
         };
         let posting = Uuid::now_v7();
         let draft = NewPosting::new(posting, PostingKind::Transfer, &own, balance, &text);
-        let (key, to_account) = (Some(self.key.to_owned()), Some(to.to_string()));
+        let key = Some(self.key.to_owned());
+        let to_account = Some(to.to_string());
         writer
             .post(
                 tx,
@@ -135,6 +139,7 @@ impl CloseAccount<'_> {
                 }],
             )
             .await?;
+
         Ok((balance, Some(posting)))
     }
 }

@@ -41,8 +41,10 @@ impl ParentAccount {
             .query_opt(READ, &[&account.to_string()])
             .await?
             .ok_or_else(|| account_not_found(account))?;
+
         // KYC was checked at opening, but the customer's state may have changed.
         require_eligible(row.try_get("state")?, false)?;
+
         let origin = Self {
             account,
             customer: row.try_get("customer")?,
@@ -55,6 +57,7 @@ impl ParentAccount {
         if origin.currency == currency {
             return Ok(origin);
         }
+
         let detail = format!(
             "{account} is denominated in {}, but the amount is in {currency}",
             origin.currency
@@ -107,6 +110,7 @@ impl ParentAccount {
             ],
         )
         .await?;
+
         Ok(number)
     }
 }

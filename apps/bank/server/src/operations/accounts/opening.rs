@@ -106,10 +106,12 @@ impl OpenAccount {
             cohort,
             interest_to,
         } = request;
+
         let currency = input::currency(&currency)?;
         let product = product.unwrap_or_else(|| default_product(DEFAULT_PRODUCT_CLASS, currency));
         input::product(&product)?;
         input::cohort(&cohort)?;
+
         let named = MemberId::new(&*member).is_ok() && BranchId::new(&*branch).is_ok();
         if !named || member == CENTRE || branch == CENTRE {
             let detail = format!(
@@ -117,6 +119,7 @@ impl OpenAccount {
             );
             return Err(Problem::new(Code::RequestInvalid, detail));
         }
+
         let limit_minor = input::limit(limit_minor)?;
         let interest_to = resolver
             .resolve_optional(interest_to.as_deref())
@@ -167,11 +170,13 @@ impl TransactionBody for OpenAccount {
         let customer = customer.ok_or_else(|| customer_not_found(&self.customer))?;
         require_eligible(customer.try_get("state")?, self.require_kyc)?;
         members::require(tx, &self.member).await?;
+
         let count: i64 = scalar(tx.query_opt(COUNT, &[&self.customer]).await?)?;
         if count >= ACCOUNTS_MAX {
             let detail = format!("a customer has at most {ACCOUNTS_MAX} accounts");
             return Err(Failure::rejected(Code::Rejected, detail));
         }
+
         let serial: i64 = scalar(tx.query_opt(SERIAL, &[]).await?)?;
         let slot = slot_of(self.customer.as_bytes());
         let number = u64::try_from(serial)
@@ -182,6 +187,7 @@ impl TransactionBody for OpenAccount {
             .to_string();
         let offer =
             products::offer(tx, &self.product, &self.member, &self.cohort, self.currency).await?;
+
         let Self {
             customer,
             member,
@@ -191,6 +197,7 @@ impl TransactionBody for OpenAccount {
             cohort,
             ..
         } = self;
+
         let code = self.currency.code();
         tx.query(
             OPEN,
@@ -208,6 +215,7 @@ impl TransactionBody for OpenAccount {
         )
         .await?;
         set_interest_payee(tx, &number, &offer, self.interest_to).await?;
+
         if offer.fee_minor != 0 {
             charge_opening(
                 tx,
@@ -217,6 +225,7 @@ impl TransactionBody for OpenAccount {
             )
             .await?;
         }
+
         let account = Account {
             account: number,
             legacy_number: None,
@@ -230,6 +239,7 @@ impl TransactionBody for OpenAccount {
             limit: Money::new(self.limit_minor, self.currency),
             balance: Money::zero(self.currency),
         };
+
         StoredResponse::json(StatusCode::CREATED, &account)
     }
 }

@@ -96,6 +96,7 @@ impl TransactionBody for PlaceBlock<'_> {
         self.amount
             .map_or(Ok(()), |amount| account.require_currency(amount.currency))
             .map_err(Failure::Rejected)?;
+
         let name = self.account.to_string();
         let number: i32 = tx.query_one(NEXT, &[&name]).await?.try_get("block")?;
         let block = Block {
@@ -109,13 +110,17 @@ impl TransactionBody for PlaceBlock<'_> {
             from: writer.day(),
             until: self.until,
         };
+
         account
             .state()
             .block(block)
             .map_err(|error| state_rejection(&error))?;
-        let (scope, reason) = (enum_to_text(&self.scope)?, enum_to_text(&self.reason)?);
+
+        let scope = enum_to_text(&self.scope)?;
+        let reason = enum_to_text(&self.reason)?;
         let minor = self.amount.map(|amount| amount.minor);
-        let (from, until) = (writer.day(), self.until);
+        let from = writer.day();
+        let until = self.until;
         tx.query(
             INSERT_BLOCK,
             &[
@@ -131,6 +136,7 @@ impl TransactionBody for PlaceBlock<'_> {
             ],
         )
         .await?;
+
         StoredResponse::json(
             StatusCode::CREATED,
             &BlockView::read(tx, self.account, number).await?,
@@ -161,6 +167,7 @@ impl TransactionBody for LiftBlock<'_> {
             &[&self.account.to_string(), &self.block, &self.officer],
         )
         .await?;
+
         StoredResponse::json(
             StatusCode::CREATED,
             &BlockView::read(tx, self.account, self.block).await?,
@@ -187,6 +194,7 @@ impl TransactionBody for ChangeAccountState {
                 "the account had activity within the last year",
             ));
         }
+
         let rest = AccountPosition {
             balance: Money::new(account.balance_minor, account.currency),
             has_pending_items: true,
@@ -195,6 +203,7 @@ impl TransactionBody for ChangeAccountState {
             .transition(self.step, rest, writer.day())
             .map_err(|error| state_rejection(&error))?;
         save_state(tx, self.account, &state, writer.day()).await?;
+
         StoredResponse::json(
             StatusCode::CREATED,
             &AccountStateView::read(tx, self.account).await?,
@@ -217,7 +226,8 @@ pub(super) async fn save_state(
     state: &AccountState,
     day: Date,
 ) -> Result<(), Failure> {
-    let (name, active) = (account.to_string(), state.lifecycle() == Lifecycle::Active);
+    let name = account.to_string();
+    let active = state.lifecycle() == Lifecycle::Active;
     tx.query(SET, &[&name, &state.lifecycle().name()]).await?;
     tx.query(RESET_ACTIVITY, &[&name, &active.then_some(day)])
         .await

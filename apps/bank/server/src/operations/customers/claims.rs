@@ -57,6 +57,7 @@ impl IdentityClaim {
         if context.unit().owns(self.slot()) {
             return self.store(tx).await;
         }
+
         let to = AccountNumber::new(self.slot(), 0)
             .ok_or_else(|| Failure::internal("a slot has no account number"))?;
         let payload = serde_json::to_value(self).map_err(|error| internal_error(&error))?;
@@ -66,6 +67,7 @@ impl IdentityClaim {
             kind: CLAIM_MESSAGE.to_owned(),
             payload,
         };
+
         match context.call(&message).await? {
             MessageOutcome::Applied => Ok(()),
             _ => Err(taken()),

@@ -133,6 +133,7 @@ impl PersonBody {
         [self.birth_date, self.valid_from]
             .into_iter()
             .try_for_each(|day| plausible_date(day).map(drop))?;
+
         let document = self.document.check(today)?;
         let identity = identity_key(&document);
         let held = KycDocument {
@@ -143,6 +144,7 @@ impl PersonBody {
         if !held.is_valid_on(today) {
             return Err(invalid("the document is not valid today"));
         }
+
         let name = Name::new(self.name.as_str()).map_err(invalid)?;
         let kind = PartyKind::Person {
             born: self.birth_date,
@@ -182,6 +184,7 @@ mod tests {
             of("110105194912310021"),
             Err(Code::RequestInvalid.to_string())
         );
+
         let passport = |country: &str| DocumentBody::Passport {
             number: "E12345678".into(),
             country: country.into(),

@@ -65,6 +65,7 @@ impl TransactionBody for AddIdentityDocument<'_> {
             valid_until,
         } = self.request;
         plausible_date(*valid_from).map_err(Failure::Rejected)?;
+
         let document = document.check(today).map_err(Failure::Rejected)?;
         let identity = identity_key(&document);
         let held = KycDocument {
@@ -82,6 +83,7 @@ impl TransactionBody for AddIdentityDocument<'_> {
             },
             KindBody::Company {} => PartyKind::Company,
         };
+
         let rejected = |error| Failure::Rejected(invalid(error));
         let name = name.as_deref().unwrap_or(&record.name);
         let checked = Name::new(name).map_err(rejected)?;
@@ -96,18 +98,22 @@ impl TransactionBody for AddIdentityDocument<'_> {
                 ) => before == birth_date,
                 _ => false,
             };
+
             if !same {
                 return Err(kyc_rejection(
                     "the party type and date of birth cannot change",
                 ));
             }
+
             before
                 .clone()
                 .add_document(held.clone())
                 .map_err(rejected)?;
         }
+
         let id = PartyId::new(self.customer).map_err(rejected)?;
         Party::new(id, checked, kind.clone(), held).map_err(rejected)?;
+
         let (birth_date, incapable) = match kind {
             PartyKind::Person {
                 born: birth_date,
@@ -120,14 +126,17 @@ impl TransactionBody for AddIdentityDocument<'_> {
         } else {
             "company"
         };
+
         if record.party.is_none() {
             tx.query(LOCK_ACCOUNTS, &[&self.customer]).await?;
         }
+
         tx.query(
             UPDATE_PARTY,
             &[&self.customer, &name, &word, &birth_date, &incapable],
         )
         .await?;
+
         let details = serde_json::to_value(&self.request.document).map_err(malformed)?;
         tx.query(
             INSERT_DOCUMENT,
@@ -137,6 +146,7 @@ impl TransactionBody for AddIdentityDocument<'_> {
         if valid_until.is_none_or(|until| until >= today) {
             clear_expiry(tx, self.customer).await?;
         }
+
         IdentityClaim::new(&identity, self.customer)
             .make(tx, self.context)
             .await?;
@@ -179,6 +189,7 @@ impl TransactionBody for AddRelation<'_> {
             until,
         } = self.request;
         plausible_date(*from).map_err(Failure::Rejected)?;
+
         let (mut person, identity) = holder.check(today).map_err(Failure::Rejected)?;
         let local = tx.query_opt(OWNER, &[&identity]).await?;
         let local: Option<String> = local.map(|row| row.try_get("customer")).transpose()?;
@@ -188,11 +199,13 @@ impl TransactionBody for AddRelation<'_> {
                     "the holder's document belongs to another customer than holder_customer",
                 ));
             }
+
             let id = PartyId::new(number).map_err(|error| Failure::Rejected(invalid(error)))?;
             let document = person.documents()[0].clone();
             person = Party::new(id, person.name().clone(), person.kind().clone(), document)
                 .map_err(malformed)?;
         }
+
         let unknown = || Failure::Rejected(invalid("unknown relation kind"));
         let relation = Relation {
             kind: parse_relation_kind(kind, *share_bp).ok_or_else(unknown)?,
@@ -202,16 +215,15 @@ impl TransactionBody for AddRelation<'_> {
             until: *until,
         };
         validate_relation(&relation, &person, party, &record.relations()).map_err(kyc_rejection)?;
+
         let share = match relation.kind {
             RelationKind::BeneficialOwner { share_bp } => {
                 i16::try_from(share_bp).map_err(malformed)?
             }
             _ => 0,
         };
-        let (name, details) = (
-            relation_kind_name(relation.kind),
-            serde_json::to_value(holder).map_err(malformed)?,
-        );
+        let name = relation_kind_name(relation.kind);
+        let details = serde_json::to_value(holder).map_err(malformed)?;
         let holder = relation.holder.as_str();
         tx.query(
             INSERT_RELATION,
@@ -227,6 +239,7 @@ impl TransactionBody for AddRelation<'_> {
             ],
         )
         .await?;
+
         party_response(tx, self.customer, today).await
     }
 }
@@ -252,6 +265,7 @@ impl TransactionBody for EndRelation<'_> {
                 "the relation does not exist or cannot end on that day",
             ));
         }
+
         party_response(tx, self.customer, today).await
     }
 }
@@ -275,11 +289,13 @@ impl TransactionBody for ChangeCustomerState<'_> {
                 state.name()
             ))
         })?;
+
         if next == PartyState::Active
             && let Some(missing) = record.missing_requirements(today).first()
         {
             return Err(kyc_rejection(missing));
         }
+
         let is_open = |row: &Row| Ok::<_, Failure>(row.try_get::<_, &str>("state")? != "closed");
         for account in &accounts {
             if next == PartyState::Closed && is_open(account)? {
@@ -288,6 +304,7 @@ impl TransactionBody for ChangeCustomerState<'_> {
                 ));
             }
         }
+
         tx.query(SET, &[&self.customer, &enum_to_text(&next)?])
             .await?;
         tx.query(CLEAR_AUTO_SUSPENSION, &[&self.customer]).await?;
@@ -379,6 +396,7 @@ pub(crate) async fn clear_expiry(tx: &Transaction, customer: &str) -> Result<(),
     {
         return Ok(());
     }
+
     match (ChangeCustomerState {
         customer,
         step: PartyTransition::Resume,

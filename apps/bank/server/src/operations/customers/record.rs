@@ -55,6 +55,7 @@ impl KycRecord {
             .await?;
         let row = rows.first().ok_or_else(|| customer_not_found(customer))?;
         let name: String = row.try_get("name")?;
+
         let party = match row.try_get::<_, Option<&str>>("state")? {
             Some(state) => Some((
                 party(customer, &name, row, &documents, today)?,
@@ -66,6 +67,7 @@ impl KycRecord {
             .iter()
             .map(|row| relation(customer, row))
             .collect::<Result<_, _>>()?;
+
         Ok(Self {
             name,
             party,
@@ -129,24 +131,25 @@ fn party(
         let body: DocumentBody =
             serde_json::from_value(row.try_get("details")?).map_err(malformed)?;
         let document = body.check(today).map_err(malformed)?;
-        let (valid_from, valid_until) = (row.try_get("valid_from")?, row.try_get("valid_until")?);
+        let valid_from = row.try_get("valid_from")?;
+        let valid_until = row.try_get("valid_until")?;
         Ok::<_, Failure>(KycDocument {
             document,
             valid_from,
             valid_until,
         })
     });
+
     let first = details
         .next()
         .ok_or_else(|| malformed("it has no document"))??;
-    let (id, name) = (
-        PartyId::new(customer).map_err(malformed)?,
-        Name::new(name).map_err(malformed)?,
-    );
+    let id = PartyId::new(customer).map_err(malformed)?;
+    let name = Name::new(name).map_err(malformed)?;
     let mut party = Party::new(id, name, kind, first).map_err(malformed)?;
     for document in details {
         party.add_document(document?).map_err(malformed)?;
     }
+
     Ok(party)
 }
 
@@ -163,6 +166,7 @@ fn relation(customer: &str, row: &Row) -> Result<StoredRelation, Failure> {
         from: row.try_get("from_day")?,
         until: row.try_get("until_day")?,
     };
+
     let person = serde_json::from_value(row.try_get("person")?).map_err(malformed)?;
     Ok(StoredRelation {
         number: row.try_get("relation")?,
@@ -298,6 +302,7 @@ impl RelationView {
             }
             _ => None,
         };
+
         Self {
             relation: stored.number,
             kind: relation_kind_name(relation.kind).into(),

@@ -34,6 +34,7 @@ impl TransactionBody for PutCustomer<'_> {
         if let Some(member) = self.member {
             members::require(tx, member).await?;
         }
+
         let rows = tx
             .query(PUT, &[&self.customer, &self.name, &self.member])
             .await?;
@@ -41,6 +42,7 @@ impl TransactionBody for PutCustomer<'_> {
             let detail = "renaming a customer with a KYC record requires an identity document with the new name";
             return Err(Failure::rejected(Code::Rejected, detail));
         };
+
         let created: bool = row.try_get(0)?;
         let status = if created {
             StatusCode::CREATED

@@ -89,7 +89,8 @@ impl TransactionBody for ExchangeCurrency<'_> {
             .require_currency(self.amount.currency)
             .map_err(Failure::Rejected)?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
-        let (from, to) = (self.from.to_string(), self.to.to_string());
+        let from = self.from.to_string();
+        let to = self.to.to_string();
         let different_holders = || {
             Failure::rejected(
                 Code::Rejected,
@@ -120,10 +121,8 @@ impl TransactionBody for ExchangeCurrency<'_> {
                 amount,
             })
         };
-        let (bought, sold) = (
-            position(Side::Credit, self.amount),
-            position(Side::Debit, received),
-        );
+        let bought = position(Side::Credit, self.amount);
+        let sold = position(Side::Debit, received);
 
         let draft = NewPosting::new(
             Uuid::now_v7(),
@@ -133,7 +132,8 @@ impl TransactionBody for ExchangeCurrency<'_> {
             self.text,
         );
         let receipt = Receipt::of(&draft);
-        let (key, to_account) = (Some(self.key.to_owned()), Some(to));
+        let key = Some(self.key.to_owned());
+        let to_account = Some(to);
         writer
             .post(
                 tx,
@@ -182,10 +182,9 @@ impl ExchangeCurrency<'_> {
             let detail = format!("both accounts are in {to}; use a transfer");
             return Err(Failure::rejected(Code::Rejected, detail));
         }
-        let (bought_at, sold_at) = (
-            rates::current(tx, from).await?,
-            rates::current(tx, to).await?,
-        );
+
+        let bought_at = rates::current(tx, from).await?;
+        let sold_at = rates::current(tx, to).await?;
         let rates = AppliedRates {
             bought_at: bought_at.map(|rate| rate.buying),
             sold_at: sold_at.map(|rate| rate.selling),
@@ -196,6 +195,7 @@ impl ExchangeCurrency<'_> {
             "{} converts to zero or exceeds the maximum in {to}",
             self.amount
         );
+
         let received =
             received.ok_or_else(|| Failure::rejected(BankCode::AmountInvalid, detail))?;
         Ok((rates, received))

@@ -37,6 +37,7 @@ impl FromStr for Price {
         if !digits(whole) || !digits(decimals) || whole.len() > 6 || decimals.len() > DECIMALS {
             return Err(PriceError);
         }
+
         let parts = format!("{whole}{decimals:0<DECIMALS$}")
             .parse()
             .map_err(|_| PriceError)?;
@@ -80,14 +81,13 @@ pub(crate) fn convert(
     sold_at: Option<Price>,
 ) -> Option<Money> {
     let units = |currency: Currency| 10_u128.pow(currency.decimals().into());
-    let (Price(bought), Price(sold)) = (
-        bought_at.unwrap_or(Price::YUAN),
-        sold_at.unwrap_or(Price::YUAN),
-    );
+    let Price(bought) = bought_at.unwrap_or(Price::YUAN);
+    let Price(sold) = sold_at.unwrap_or(Price::YUAN);
     let worth = u128::try_from(given.minor)
         .ok()?
         .checked_mul(u128::from(bought) * units(to))?;
     let minor = worth / (u128::from(sold) * units(given.currency));
+
     Some(Money::new(i64::try_from(minor).ok()?, to))
 }
 
@@ -109,6 +109,7 @@ mod tests {
         ] {
             assert_eq!(price(text).unwrap().to_string(), expected);
         }
+
         for bad in [
             "",
             "0",
@@ -125,6 +126,7 @@ mod tests {
         ] {
             assert_eq!(price(bad), None, "{bad}");
         }
+
         assert!(price("7.1") < price("7.12"));
     }
 
@@ -157,9 +159,11 @@ mod tests {
             ),
             (-1, "USD", Some("7.1"), "CNY", None, None),
         ];
+
         for (minor, from, bought, to, sold, received) in cases {
             let given = Money::new(minor, from.parse().unwrap());
-            let (bought, sold) = (bought.and_then(price), sold.and_then(price));
+            let bought = bought.and_then(price);
+            let sold = sold.and_then(price);
             let got = convert(given, bought, to.parse().unwrap(), sold);
             assert_eq!(got.map(|got| got.minor), received, "{given} to {to}");
         }
@@ -167,7 +171,9 @@ mod tests {
 
     #[test]
     fn round_trip_never_gains() {
-        let (usd, buying, selling) = ("USD".parse().unwrap(), price("7.1"), price("7.1"));
+        let usd = "USD".parse().unwrap();
+        let buying = price("7.1");
+        let selling = price("7.1");
         for minor in 1..5_000 {
             let there = convert(Money::new(minor, Currency::CNY), None, usd, selling).unwrap();
             let back = convert(there, buying, Currency::CNY, None).unwrap();

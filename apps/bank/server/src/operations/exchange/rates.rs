@@ -99,6 +99,7 @@ pub(crate) async fn current(
     if currency == Currency::CNY {
         return Ok(None);
     }
+
     let row = tx.query_opt(NOW, &[&currency.code()]).await?;
     let missing = || {
         Failure::rejected(
@@ -106,6 +107,7 @@ pub(crate) async fn current(
             format!("no rate of {currency} is in force"),
         )
     };
+
     ExchangeRate::from_row(&row.ok_or_else(missing)?).map(Some)
 }
 
@@ -130,6 +132,7 @@ pub(crate) fn currency(name: &str) -> Result<Currency, Failure> {
         .filter(|currency| *currency != Currency::CNY);
     let named = known.filter(|_| name.bytes().all(|byte| byte.is_ascii_lowercase()));
     let detail = "the name must be a lowercase currency code other than cny, such as usd";
+
     named.ok_or_else(|| Failure::rejected(BankCode::CurrencyUnknown, detail))
 }
 
@@ -143,21 +146,21 @@ pub(crate) struct AnnounceExchangeRate<'a> {
 impl TransactionBody for AnnounceExchangeRate<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let (
-            currency,
-            ExchangeRateRequest {
-                from,
-                buying,
-                selling,
-            },
-        ) = (currency(self.name)?, self.request);
+        let currency = currency(self.name)?;
+        let ExchangeRateRequest {
+            from,
+            buying,
+            selling,
+        } = self.request;
         if buying > selling {
             let detail = "the selling rate must not be below the buying rate";
             return Err(Failure::rejected(BankCode::AmountInvalid, detail));
         }
+
         // Clamp to the range that PostgreSQL can represent.
         let from = from.map(|from| from.max(Timestamp::UNIX_EPOCH));
         tx.query(LOCK, &[]).await?;
+
         let row = tx.query_opt(BEGINS, &[&from, &currency.code()]).await?;
         let detail =
             "from must not be in the past or equal to the time of another rate of the currency";
@@ -171,12 +174,14 @@ impl TransactionBody for AnnounceExchangeRate<'_> {
         self.peers
             .broadcast(tx, EXCHANGE_RATE_MESSAGE, &RateMessage { currency, rate })
             .await?;
+
         StoredResponse::json(StatusCode::CREATED, &rate)
     }
 }
 
 async fn add(tx: &Transaction, currency: Currency, rate: ExchangeRate) -> Result<(), Failure> {
-    let (buying, selling) = (rate.buying.to_string(), rate.selling.to_string());
+    let buying = rate.buying.to_string();
+    let selling = rate.selling.to_string();
     tx.query(ADD, &[&currency.code(), &rate.from, &buying, &selling])
         .await
         .map(drop)

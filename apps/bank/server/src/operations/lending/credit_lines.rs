@@ -60,22 +60,26 @@ impl TransactionBody for OpenCreditLine {
                 self.product
             )));
         };
+
         if product.currency != origin.currency || self.limit.minor > *credit_max_minor {
             return Err(not_offered(format!(
                 "the limit must be in the product's currency and at most {credit_max_minor} minor units"
             )));
         }
+
         // Penalty interest derives from the day's rate, so there must be exactly one.
         let RateRule::Single(source) = &interest.rate else {
             return Err(not_offered(
                 "tiered rates are not supported for credit lines",
             ));
         };
+
         if interest.fixing != Fixing::EachDay || interest.settlement == Settlement::AtEnd {
             return Err(not_offered(
                 "a credit line requires daily rate fixing and periodic billing",
             ));
         }
+
         let rate = source
             .on(day, &catalog.rates)
             .map_err(|error| not_offered(error.to_string()))?;
@@ -96,6 +100,7 @@ impl TransactionBody for OpenCreditLine {
                 minimum_payment: *minimum_payment,
             }),
         };
+
         let account = origin
             .open(tx, &self.product, version, -self.limit.minor)
             .await?;
@@ -109,6 +114,7 @@ impl TransactionBody for OpenCreditLine {
             &state,
         )
         .await?;
+
         let opened = CreditOpened {
             account: account.to_string(),
             limit: self.limit,
@@ -141,6 +147,7 @@ impl TransactionBody for DrawCredit {
         state
             .draw(credit.day, self.amount.minor)
             .map_err(|why| Failure::rejected(Code::Rejected, why.to_string()))?;
+
         let drawn = state
             .outstanding_minor()
             .map_err(|error| internal_error(&error))?;
@@ -150,8 +157,10 @@ impl TransactionBody for DrawCredit {
             into,
             amount: self.amount,
         };
+
         let posting = out.post(tx, &origin).await?;
         credit.save(tx, state).await?;
+
         let drawn = Money::new(drawn, self.amount.currency);
         StoredResponse::json(StatusCode::CREATED, &Drawdown { posting, drawn })
     }

@@ -71,6 +71,7 @@ impl TransactionBody for DisburseLoan {
                 )));
             }
         };
+
         let agreement = self.agreement(terms, &catalog, day)?;
         let rows = schedule(&agreement.terms, self.amount, day, None)
             .map_err(|error| not_offered(error.to_string()))?;
@@ -83,6 +84,7 @@ impl TransactionBody for DisburseLoan {
             into: self.deposit,
             amount: self.amount,
         };
+
         let posting = out.post(tx, &deposit).await?;
         let mut state = LoanState::term_loan(day, &rows);
         state
@@ -97,6 +99,7 @@ impl TransactionBody for DisburseLoan {
             &state,
         )
         .await?;
+
         let drawn = LoanDisbursed {
             account: loan.to_string(),
             posting,
@@ -128,10 +131,12 @@ impl DisburseLoan {
                 "the method, term or amount is outside the product's terms",
             ));
         }
+
         let rate = terms
             .rate
             .on(day, &catalog.rates)
             .map_err(|error| not_offered(error.to_string()))?;
+
         // Lending rates are floored at zero.
         let rate = rate.max(Rate::ZERO);
         let floating = |repricing| FloatingRate {
@@ -146,6 +151,7 @@ impl DisburseLoan {
             every_months: terms.every_months,
             periods,
         };
+
         Ok(LoanAgreement {
             terms: terms_of_loan,
             floating: terms.repricing.map(floating),
@@ -173,7 +179,8 @@ impl Disbursement<'_> {
         origin: &ParentAccount,
     ) -> Result<Uuid, Failure> {
         let at = booking_entity(&origin.member, &origin.branch)?;
-        let (own, other) = (product_class(self.product), product_class(&origin.product));
+        let own = product_class(self.product);
+        let other = product_class(&origin.product);
         let sides = accounting_rules()?.mapping.entries(
             Event::LoanDisbursed,
             &at,
@@ -181,10 +188,12 @@ impl Disbursement<'_> {
             Some(&other),
             self.amount,
         );
+
         let [debit, credit] = sides.map_err(|error| internal_error(&error))?;
         let (mut accounts, mut writer) =
             LockedAccounts::lock(tx, &[self.loan, self.into], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
+
         let minor = self.amount.minor;
         let owed = accounts
             .get(self.loan)
@@ -194,6 +203,7 @@ impl Disbursement<'_> {
             .get(self.into)
             .and_then(|into| into.credit(minor))
             .map_err(Failure::Rejected)?;
+
         let legs = vec![
             Leg {
                 gl: Some(entry_gl_key(&debit)),
@@ -204,6 +214,7 @@ impl Disbursement<'_> {
                 ..into
             },
         ];
+
         let (loan, text) = (self.loan.to_string(), format!("loan {}", self.loan));
         let posting = Uuid::now_v7();
         let head = NewPosting::new(posting, PostingKind::LoanDrawn, &loan, self.amount, &text);
@@ -218,6 +229,7 @@ impl Disbursement<'_> {
                 }],
             )
             .await?;
+
         Ok(posting)
     }
 }
@@ -231,7 +243,8 @@ pub(crate) async fn insert_loan(
     agreement: &LoanAgreement,
     state: &LoanState,
 ) -> Result<(), Failure> {
-    let (name, day) = (loan.to_string(), state.until);
+    let name = loan.to_string();
+    let day = state.until;
     let document = serde_json::to_value(agreement).map_err(|error| internal_error(&error))?;
     tx.query(
         INSERT_AGREEMENT,
@@ -247,6 +260,7 @@ pub(crate) async fn insert_loan(
     tx.query(INSERT_STATE, &[&name, &day, &enum_to_text(&state.class)?])
         .await?;
     write_credit(tx, &[(loan, state.clone())]).await?;
+
     insert_instalments(
         tx,
         &state.dues.iter().map(|due| (loan, due)).collect::<Vec<_>>(),

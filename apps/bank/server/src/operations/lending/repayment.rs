@@ -71,19 +71,23 @@ impl TransactionBody for RepayLoan {
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let loan = LockedLoan::lock(tx, self.loan).await?;
         check_currency(&loan, self.amount)?;
+
         let mut state = loan.row.state.clone();
-        let (agreement, minor) = (&loan.row.agreement, self.amount.minor);
+        let agreement = &loan.row.agreement;
+        let minor = self.amount.minor;
         let allocation = match state.credit {
             Some(_) => state.repay(agreement, loan.day, minor),
             None => state.pay(agreement, loan.day, minor),
         };
         let allocation = allocation.map_err(|why| rule_failure(&why))?;
+
         if allocation.unallocated_minor > 0 {
             let due = self.amount.minor - allocation.unallocated_minor;
             return reject(format!(
                 "only {due} minor units are due; use an early repayment for more"
             ));
         }
+
         let remaining = state
             .amounts_due(loan.day)
             .map_err(|error| rule_failure(&error.into()))?;
@@ -92,6 +96,7 @@ impl TransactionBody for RepayLoan {
             .map(|owed| owed.minor)
             .fold(0, i64::saturating_add);
         loan.post_repayment(tx, state, &allocation.paid, 0).await?;
+
         let part = |owed: &AmountDue| RepaymentAllocation {
             kind: owed.kind,
             due: owed.due,
@@ -133,9 +138,11 @@ impl TransactionBody for PrepayLoan {
         let loan = LockedLoan::lock(tx, self.loan).await?;
         self.principal
             .map_or(Ok(()), |amount| check_currency(&loan, amount))?;
+
         let Some((terms, drawn)) = loan.prepayment_terms(&catalog)? else {
             return reject("the product does not allow early repayment");
         };
+
         let mut state = loan.row.state.clone();
         let minor = self.principal.map(|amount| amount.minor);
         let repaid = state
@@ -147,10 +154,12 @@ impl TransactionBody for PrepayLoan {
                 &catalog.rates,
             )
             .map_err(|why| rule_failure(&why))?;
+
         let holidays = catalog.tables.holidays(loan.day)?;
         state
             .adjust_due_dates(&loan.row.agreement, holidays)
             .map_err(|error| rule_failure(&error.into()))?;
+
         let instalments = state
             .dues
             .iter()
@@ -161,12 +170,14 @@ impl TransactionBody for PrepayLoan {
             kind,
             minor,
         };
+
         let paid = [
             paid(DebtComponent::Interest, repaid.interest_minor),
             paid(DebtComponent::Principal, repaid.principal_minor),
         ];
         loan.post_repayment(tx, state, &paid, repaid.fee_minor)
             .await?;
+
         let money = |minor| Money::new(minor, loan.row.currency);
         let response = PrepaymentReceipt {
             principal: money(repaid.principal_minor),
@@ -174,6 +185,7 @@ impl TransactionBody for PrepayLoan {
             fee: money(repaid.fee_minor),
             instalments,
         };
+
         StoredResponse::json(StatusCode::CREATED, &response)
     }
 }
@@ -194,6 +206,7 @@ impl TransactionBody for WriteOffLoan {
         if loan.row.state.class != RiskClass::Loss {
             return reject("only a loan classified as loss can be written off");
         }
+
         StoredResponse::json(
             StatusCode::CREATED,
             &WrittenOff {

@@ -35,11 +35,13 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
             format!("unknown kind {:?}", message.kind),
         ));
     }
+
     let credit: CreditMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
     let number = input::resolved_account(&message.to).map_err(Failure::Rejected)?;
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[number], 2).await?;
     read_conditions(tx, &mut accounts, &mut writer, 0).await?;
+
     let posting = arrival(&mut accounts, message.id, number, &credit).map_err(Failure::Rejected)?;
     writer.post(tx, vec![posting]).await
 }
@@ -50,9 +52,11 @@ fn arrival(
     to: AccountNumber,
     credit: &CreditMessage,
 ) -> Result<NewPosting, Problem> {
-    let (account, amount) = (accounts.get(to)?, credit.amount);
+    let account = accounts.get(to)?;
+    let amount = credit.amount;
     account.require_holder(credit.details.creditor.as_deref())?;
     account.require_currency(amount.currency)?;
+
     let legs = vec![
         Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)),
         account.credit(amount.minor)?,
@@ -64,6 +68,7 @@ fn arrival(
         amount,
         &credit.text,
     );
+
     let details = PaymentDetails {
         debtor_account: Some(credit.from.clone()),
         creditor: None,
@@ -104,11 +109,10 @@ pub(crate) async fn receive_batch(
     let numbers: Vec<AccountNumber> = credits.iter().flatten().map(|(_, to, _)| *to).collect();
     let (mut accounts, mut writer) =
         LockedAccounts::lock_any(tx, &numbers, 2 * numbers.len()).await?;
+
     read_conditions(tx, &mut accounts, &mut writer, 0).await?;
-    let (fenced, mut postings) = (
-        accounts.fenced().collect::<HashSet<_>>(),
-        Vec::with_capacity(numbers.len()),
-    );
+    let fenced = accounts.fenced().collect::<HashSet<_>>();
+    let mut postings = Vec::with_capacity(numbers.len());
     let decide = |credit: Option<_>| {
         let (id, to, credit) = credit.filter(|(_, to, _)| !fenced.contains(to))?;
         Some(match arrival(&mut accounts, id, to, &credit) {
@@ -122,10 +126,12 @@ pub(crate) async fn receive_batch(
             },
         })
     };
+
     let outcomes = credits.into_iter().map(decide).collect();
     if !postings.is_empty() {
         writer.post(tx, postings).await?;
     }
+
     Ok(outcomes)
 }
 
@@ -149,6 +155,7 @@ pub(crate) async fn settle(
     if PostingState::parse(row.try_get("state")?)? != PostingState::InTransit {
         return Err(Failure::internal("a message is settled twice"));
     }
+
     match outcome {
         MessageOutcome::Applied => tx.query(COMPLETE, &[&message.id]).await.map(drop),
         MessageOutcome::External => {
@@ -174,6 +181,7 @@ async fn post_legacy_arrival(tx: &Transaction, message: &Message) -> Result<(), 
         Leg::general(LEGACY_SETTLEMENT.to_owned(), amount),
     ];
     let (_, mut writer) = LockedAccounts::lock(tx, &[], 2).await?;
+
     writer
         .post(
             tx,

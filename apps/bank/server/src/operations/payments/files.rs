@@ -49,7 +49,8 @@ pub(crate) struct FileDates {
 impl FileDates {
     /// Decodes the columns `first_day`, `last_day` and `due_through`.
     pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {
-        let (first, last): (Date, Date) = (row.try_get("first_day")?, row.try_get("last_day")?);
+        let first: Date = row.try_get("first_day")?;
+        let last: Date = row.try_get("last_day")?;
         let window = DateWindow {
             business_day: first,
             days_ahead_max: (last - first).get_days() + DateWindow::DAYS_AHEAD,
@@ -86,6 +87,7 @@ impl TransactionBody for ScheduleFile<'_> {
             ],
         )
         .await?;
+
         if tx
             .query_one(SCHEDULED, &[&account])
             .await?
@@ -97,6 +99,7 @@ impl TransactionBody for ScheduleFile<'_> {
             );
             return Err(Failure::rejected(Code::Rejected, detail));
         }
+
         Ok(())
     }
 }
@@ -129,16 +132,19 @@ impl TransactionBody for RegisterFile<'_> {
         let row = found
             .first()
             .ok_or_else(|| Failure::internal("the registered payment file is missing"))?;
+
         if row.try_get::<_, &[u8]>("digest")? != self.digest {
             return Ok(Err(duplicate(
                 "another file was already processed under this MsgId, and resending it unchanged returns its outcomes",
             )));
         }
+
         if row.try_get::<_, Option<bool>>("expired")?.unwrap_or(false) {
             return Ok(Err(duplicate(
                 "the file was executed about 30 days ago or earlier, and its results have expired",
             )));
         }
+
         FileDates::from_row(row).map(Ok)
     }
 }
@@ -159,6 +165,7 @@ impl TransactionBody for EndedPostings<'_> {
                 .map(|code| if is_interbank { code } else { reason(code) });
             ended.insert(row.try_get("posting")?, code.map(str::to_owned));
         }
+
         Ok(ended)
     }
 }

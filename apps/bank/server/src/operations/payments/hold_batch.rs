@@ -130,19 +130,19 @@ impl Batch for HoldEngine {
         connection: FencedConnection<'_>,
         requests: &[&Self::Request],
     ) -> Result<BatchPlan<Self>, Failure> {
-        let (unit, commands) = (connection.unit(), || {
-            requests.iter().map(|(_, command)| command)
-        });
+        let unit = connection.unit();
+        let commands = || requests.iter().map(|(_, command)| command);
         let holds: Vec<Uuid> = commands().filter_map(HoldCommand::hold).collect();
         let numbers: Vec<String> = commands()
-            .flat_map(|it| it.accounts(unit))
+            .flat_map(|command| command.accounts(unit))
             .map(|number| number.to_string())
             .collect();
-        let keys: Vec<&str> = commands().map(|it| it.key.as_str()).collect();
+        let keys: Vec<&str> = commands().map(|command| command.key.as_str()).collect();
         let placing: Vec<String> = commands()
-            .filter(|it| it.hold().is_none())
-            .map(|it| it.account.to_string())
+            .filter(|command| command.hold().is_none())
+            .map(|command| command.account.to_string())
             .collect();
+
         let entries = i64::try_from(2 * holds.len()).unwrap_or(i64::MAX);
         let (lock_holds, lock_accounts) = if connection.wait_for_locks {
             (LOCK_HOLDS, LOCK_ACCOUNTS)
@@ -156,17 +156,18 @@ impl Batch for HoldEngine {
             BoundStatement::new(CONTEXT, &[&keys, &placing]),
             IdempotencyRecords::find(&keys),
         ];
+
         let (tx, rows) = connection.begin(&calls).await?;
         let no_result = || Failure::internal("a statement returned no result");
         let [holds, accounts, writer, context, recorded] = rows.as_slice() else {
             return Err(no_result());
         };
-        let (mut accounts, mut writer) = (
-            LockedAccounts::from_rows(accounts)?,
-            PostingWriter::from_rows(writer)?,
-        );
+
+        let mut accounts = LockedAccounts::from_rows(accounts)?;
+        let mut writer = PostingWriter::from_rows(writer)?;
         accounts.read_restrictions(&tx, writer.day()).await?;
         read_conditions(&tx, &mut accounts, &mut writer, holds.len()).await?;
+
         let mut uses = Vec::with_capacity(requests.len());
         for (principal, HoldCommand { account, .. }) in requests {
             uses.push(AccountUse {
@@ -175,13 +176,12 @@ impl Batch for HoldEngine {
                 owner: accounts.owner(*account),
             });
         }
+
         let mut denied = denials(&tx, Mode::Write, &uses).await?;
-        let (context, recorded) = (
-            context.first().ok_or_else(no_result)?,
-            IdempotencyRecords::from_rows(recorded)?,
-        );
-        let (used_keys, fenced): (Vec<&str>, HashSet<_>) =
-            (context.try_get(1)?, accounts.fenced().collect());
+        let context = context.first().ok_or_else(no_result)?;
+        let recorded = IdempotencyRecords::from_rows(recorded)?;
+        let used_keys: Vec<&str> = context.try_get(1)?;
+        let fenced: HashSet<_> = accounts.fenced().collect();
         let mut state = BatchState {
             unit,
             now: context.try_get(0)?,
@@ -200,6 +200,7 @@ impl Batch for HoldEngine {
             placed: PlacedRows::default(),
             ended: EndedRows::default(),
         };
+
         let mut responses = Vec::with_capacity(requests.len());
         for (index, command) in commands().enumerate() {
             let key = command.key.as_str();
@@ -208,6 +209,7 @@ impl Batch for HoldEngine {
                 .chain(state.decisions.records.iter())
                 .find(|record| record.key == key);
             let replay = earlier.map(|record| record.replay(&command.key));
+
             // Without waiting, a row that is locked cannot be told from one that does not exist.
             let is_busy = !connection.wait_for_locks && !state.has_rows_of(command);
             responses.push(
@@ -228,6 +230,7 @@ impl Batch for HoldEngine {
                 },
             );
         }
+
         let BatchState {
             accounts,
             decisions,
@@ -236,6 +239,7 @@ impl Batch for HoldEngine {
             ..
         } = state;
         let ledger = Writes::new(&tx, decisions, &accounts, &mut writer)?;
+
         Ok(BatchPlan {
             tx,
             responses,
@@ -261,6 +265,7 @@ impl Batch for HoldEngine {
                 &[&ended.holds, &ended.states, &ended.captures],
             ));
         }
+
         let PlacedRows {
             holds,
             accounts,
@@ -270,12 +275,14 @@ impl Batch for HoldEngine {
             keys,
             expiries,
         } = placed;
+
         if !holds.is_empty() {
             statements.push(BoundStatement::new(
                 PLACE,
                 &[holds, accounts, amounts, currencies, texts, keys, expiries],
             ));
         }
+
         statements
     }
 }
@@ -331,6 +338,7 @@ impl BatchState<'_> {
                 .open_hold(*account, *hold)
                 .and_then(|hold| self.release(*account, hold)),
         };
+
         let outcome = match result {
             Ok(response) => self.decisions.records.add(key, response),
             Err(Failure::Rejected(problem)) => self.decisions.records.reject(key, &problem)?,
@@ -354,11 +362,13 @@ impl BatchState<'_> {
         account
             .require_currency(amount.currency)
             .map_err(Failure::Rejected)?;
+
         // The holder authorizes the payment now, so debit limits apply now.
         account
             .clone()
             .debit(amount.minor)
             .map_err(Failure::Rejected)?;
+
         let open = self.open.entry(number.to_string()).or_default();
         if *open >= OPEN_MAX {
             return Err(Failure::rejected(
@@ -366,8 +376,10 @@ impl BatchState<'_> {
                 format!("an account has at most {OPEN_MAX} open holds"),
             ));
         }
+
         *open += 1;
         self.change_held(number, amount.minor)?;
+
         let hold = Hold {
             hold: Uuid::now_v7(),
             account: number.to_string(),
@@ -381,10 +393,9 @@ impl BatchState<'_> {
                 .map_err(|error| internal_error(&error))?,
             created_at: self.now,
         };
-        let (response, rows) = (
-            StoredResponse::json(StatusCode::CREATED, &hold),
-            &mut self.placed,
-        );
+
+        let response = StoredResponse::json(StatusCode::CREATED, &hold);
+        let rows = &mut self.placed;
         rows.holds.push(hold.hold);
         rows.accounts.push(hold.account);
         rows.amounts.push(amount.minor);
@@ -392,6 +403,7 @@ impl BatchState<'_> {
         rows.texts.push(hold.text);
         rows.keys.push(key.as_str().to_owned());
         rows.expiries.push(hold.expires_at);
+
         response
     }
 
@@ -404,15 +416,15 @@ impl BatchState<'_> {
         amount: Option<Money>,
         text: &str,
     ) -> Result<StoredResponse, Failure> {
-        let (held, amount) = (hold.amount, amount.unwrap_or(hold.amount));
+        let held = hold.amount;
+        let amount = amount.unwrap_or(hold.amount);
         if amount.currency == held.currency && amount.minor > held.minor {
             let detail = format!("{} minor units are held, not {}", held.minor, amount.minor);
             return Err(Failure::rejected(BankCode::AmountInvalid, detail));
         }
-        let (kind, text) = (
-            InstructionKind::transfer(self.unit, from, to),
-            if text.is_empty() { &hold.text } else { text },
-        );
+
+        let kind = InstructionKind::transfer(self.unit, from, to);
+        let text = if text.is_empty() { &hold.text } else { text };
         let instruction = PostingInstruction::new(key.as_str(), kind, amount, text);
         self.change_held(from, -held.minor)?;
         match self.decisions.execute(
@@ -465,6 +477,7 @@ impl BatchState<'_> {
             .filter(|held| *held >= 0);
         account.held_minor =
             held.ok_or_else(|| Failure::internal("an account's held total is out of range"))?;
+
         Ok(())
     }
 

@@ -75,6 +75,7 @@ impl TransactionBody for Claim<'_> {
                 &[&i64::try_from(MESSAGE_PAYMENTS_MAX).unwrap_or(i64::MAX)],
             )
             .await?;
+
         rows.iter()
             .map(|row| transfer(row, self.code, day))
             .collect()
@@ -90,6 +91,7 @@ pub(crate) async fn claim(
     if !unit.read(&Due).await? {
         return Ok((0, Vec::new()));
     }
+
     let transfers = unit.write(&Claim { code }).await?;
     Ok((
         transfers.len(),
@@ -108,6 +110,7 @@ fn encode(transfers: Vec<Transfer>, code: &str) -> Vec<Vec<u8>> {
     if let Ok(written) = pacs008::write(&all) {
         return vec![written];
     }
+
     let encode_one = |transfer: Transfer| {
         let payment = transfer.transaction_id.clone();
         let written = pacs008::write(&message(vec![transfer], code));
@@ -115,6 +118,7 @@ fn encode(transfers: Vec<Transfer>, code: &str) -> Vec<Vec<u8>> {
             .inspect_err(|faults| tracing::error!(?payment, %faults, "a payment cannot be written"))
             .ok()
     };
+
     all.transfers.into_iter().filter_map(encode_one).collect()
 }
 
@@ -185,6 +189,7 @@ pub(crate) async fn settle_all(unit: &UnitContext, report: &Report) -> Result<()
         // An earlier delivery may have executed some of the payments, so only per-payment statuses count.
         tracing::error!(status = ?report.status, reasons = ?report.reasons, "a whole payment message was rejected");
     }
+
     let mut settled = Vec::new();
     for transfer in &report.transfers {
         let payment = transfer
@@ -195,6 +200,7 @@ pub(crate) async fn settle_all(unit: &UnitContext, report: &Report) -> Result<()
             tracing::error!(id = ?transfer.transaction_id, "status report for an unknown payment");
             continue;
         };
+
         match transfer.outcome.status {
             Status::Settled => settled.push(payment),
             Status::Rejected => {
@@ -208,6 +214,7 @@ pub(crate) async fn settle_all(unit: &UnitContext, report: &Report) -> Result<()
             _ => {}
         }
     }
+
     if settled.is_empty() {
         Ok(())
     } else {
@@ -243,6 +250,7 @@ async fn end(
             tracing::error!(%payment, %state, "the payment is unknown, or already has another final status");
         }
     }
+
     Ok(ended)
 }
 
@@ -255,7 +263,8 @@ impl TransactionBody for Settle {
         let mut postings = Vec::with_capacity(self.0.len());
         for row in end(tx, &self.0, PostingState::Completed, None).await? {
             let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
-            let (account, text) = (row.try_get("account")?, row.try_get("text")?);
+            let account = row.try_get("account")?;
+            let text = row.try_get("text")?;
             let draft = NewPosting::new(
                 Uuid::now_v7(),
                 PostingKind::PaymentSettled,
@@ -263,6 +272,7 @@ impl TransactionBody for Settle {
                 amount,
                 text,
             );
+
             let cleared = Leg::internal(CLEARING, Money::new(-amount.minor, amount.currency));
             let legs = vec![cleared, Leg::internal(NOSTRO, amount)];
             postings.push(NewPosting {
@@ -271,9 +281,11 @@ impl TransactionBody for Settle {
                 ..draft
             });
         }
+
         if postings.is_empty() {
             return Ok(());
         }
+
         let (_, mut writer) = LockedAccounts::lock(tx, &[], 2 * postings.len()).await?;
         writer.post(tx, postings).await
     }

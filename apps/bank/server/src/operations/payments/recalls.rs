@@ -86,8 +86,10 @@ pub(crate) async fn request_recall(
             "a recall of this transfer is already pending",
         ));
     }
+
     let recall = Uuid::now_v7();
     tx.query(INSERT, &[&recall, &transfer, &key]).await?;
+
     let request = serde_json::to_value(RecallMessage {
         transfer,
         text: text.to_owned(),
@@ -96,6 +98,7 @@ pub(crate) async fn request_recall(
     .map_err(|error| internal_error(&error))?;
     tx.send(recall, &to.to_string(), RECALL_MESSAGE, &request)
         .await?;
+
     Ok(Receipt {
         posting: recall,
         kind: PostingKind::Reversal,
@@ -108,6 +111,7 @@ pub(crate) async fn latest(tx: &Transaction, transfer: Uuid) -> Result<Option<Re
     let Some(row) = tx.query_opt(LATEST, &[&transfer]).await? else {
         return Ok(None);
     };
+
     let state = RecallState::parse(row.try_get("state")?)?;
     Ok(Some(Recall {
         posting: row.try_get("recall")?,
@@ -127,12 +131,14 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
             "the transfer has not arrived here",
         )
     })?;
+
     if PostingState::parse(row.try_get("state")?)? == PostingState::Reversed {
         return Err(Failure::rejected(
             BankCode::NotReversible,
             "the transfer is already reversed",
         ));
     }
+
     let arrived: Uuid = row.try_get("posting")?;
     let account = parse_account_number(row.try_get("account")?)?;
     if !request.requester.reaches(tx, account).await? {
@@ -140,6 +146,7 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
             "the payee belongs to another member; a channel of the centre can recall the transfer";
         return Err(Failure::rejected(BankCode::NotReversible, detail));
     }
+
     let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[account], 2).await?;
     let debit = accounts
@@ -149,6 +156,7 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
         debit.map_err(Failure::Rejected)?,
         Leg::internal(IN_TRANSIT, amount),
     ];
+
     let own = account.to_string();
     let draft = NewPosting::new(
         Uuid::now_v7(),
@@ -157,7 +165,8 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
         amount,
         &request.text,
     );
-    let (reverses, value_day) = (Some(arrived), Some(row.try_get("value_day")?));
+    let reverses = Some(arrived);
+    let value_day = Some(row.try_get("value_day")?);
     writer
         .post(
             tx,
@@ -169,6 +178,7 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
             }],
         )
         .await?;
+
     tx.query(REVERSED, &[&arrived]).await.map(drop)
 }
 
@@ -181,12 +191,14 @@ pub(crate) async fn settle(
     let pending = tx.query_opt(PENDING, &[&message.id]).await?;
     let pending = pending.ok_or_else(|| Failure::internal("a recall is settled twice"))?;
     if let MessageOutcome::Rejected { code, .. } = outcome {
-        let (state, reason) = (RecallState::Rejected.as_str(), code.as_str());
+        let state = RecallState::Rejected.as_str();
+        let reason = code.as_str();
         return tx
             .query(END, &[&message.id, &state, &Some(reason)])
             .await
             .map(drop);
     }
+
     let transfer: Uuid = pending.try_get("posting")?;
     let row = tx.query_one(SENT, &[&transfer]).await?;
     let account = parse_account_number(row.try_get("account")?)?;
@@ -198,6 +210,7 @@ pub(crate) async fn settle(
         Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)),
         credit,
     ];
+
     let request: RecallMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::internal(format!("malformed recall message: {error}")))?;
     let own = account.to_string();
@@ -208,7 +221,9 @@ pub(crate) async fn settle(
         amount,
         &request.text,
     );
-    let (key, reverses) = (Some(pending.try_get("idempotency_key")?), Some(transfer));
+
+    let key = Some(pending.try_get("idempotency_key")?);
+    let reverses = Some(transfer);
     let value_day = Some(row.try_get("value_day")?);
     writer
         .post(
@@ -223,6 +238,7 @@ pub(crate) async fn settle(
         )
         .await?;
     tx.query(REVERSED, &[&transfer]).await?;
+
     tx.query(
         END,
         &[&message.id, &RecallState::Done.as_str(), &None::<&str>],

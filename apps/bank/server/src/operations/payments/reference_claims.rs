@@ -51,6 +51,7 @@ pub(super) async fn claim(
         .make(unit)
         .await?;
     }
+
     if let Some(reference) = identity.uetr.clone() {
         ReferenceClaim {
             reference,
@@ -60,6 +61,7 @@ pub(super) async fn claim(
         .make(unit)
         .await?;
     }
+
     Ok(())
 }
 
@@ -111,6 +113,7 @@ impl TransactionBody for ReferenceClaim {
                 return Err(Failure::Rejected(RequestKey::reused()));
             }
         }
+
         Ok(())
     }
 }

@@ -37,6 +37,7 @@ pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), 
         PostingKind::PaymentOut => (PostingKind::PaymentReturn, CLEARING, FeeEvent::TransferOut),
         _ => (PostingKind::TransitReturn, IN_TRANSIT, FeeEvent::Transfer),
     };
+
     let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
     let draft = NewPosting::new(Uuid::now_v7(), kind, account, amount, row.try_get("text")?);
     let legs = vec![Leg::internal(
@@ -48,8 +49,10 @@ pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), 
         legs,
         ..draft
     }];
+
     // Lock order: postings before accounts.
     postings.extend(fee_refund(tx, original, account).await?);
+
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[payer], 2 * postings.len()).await?;
     for draft in &mut postings {
         let credit =
@@ -57,10 +60,12 @@ pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), 
                 .await?;
         draft.legs.push(credit);
     }
+
     writer.post(tx, postings).await?;
     if !accounts.have_conditions() {
         return Ok(());
     }
+
     let day: Date = row.try_get("booking_day")?;
     read_conditions_on(tx, &mut accounts, day, writer.day()).await?;
     accounts
@@ -70,6 +75,7 @@ pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), 
     if let Some(usage) = UsageRows::of(&accounts).upsert() {
         tx.write_all(&[usage]).await?;
     }
+
     Ok(())
 }
 
@@ -83,6 +89,7 @@ async fn fee_refund(
     let Some(row) = tx.query_opt(REVERSE_FEE, &[&fee, &BANK]).await? else {
         return Ok(None);
     };
+
     let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
     let text = format!("fee refund: {original} was rejected");
     let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Fee, account, amount, &text);
@@ -91,6 +98,7 @@ async fn fee_refund(
         gl: row.try_get("gl")?,
         ..earned
     }];
+
     Ok(Some(NewPosting {
         reverses: Some(fee),
         legs,

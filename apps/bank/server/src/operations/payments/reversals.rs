@@ -57,6 +57,7 @@ impl TransactionBody for ReversePosting<'_> {
                 ));
             }
         }
+
         let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
         let payer = parse_account_number(row.try_get("account")?)?;
         if matches!(kind, PostingKind::Repayment | PostingKind::LoanDrawn) {
@@ -66,6 +67,7 @@ impl TransactionBody for ReversePosting<'_> {
                     "reversing a loan's posting needs an officer's order and its approval",
                 ));
             }
+
             let posting =
                 loan_corrections::reverse(tx, payer, (self.posting, kind), (self.text, self.key))
                     .await?;
@@ -76,6 +78,7 @@ impl TransactionBody for ReversePosting<'_> {
             };
             return StoredResponse::json(receipt.status(), &receipt);
         }
+
         let payee: Option<&str> = row.try_get("to_account")?;
         if payee.is_some_and(|payee| crate::common::input::legacy_number(payee).is_ok()) {
             return Err(Failure::rejected(
@@ -83,14 +86,17 @@ impl TransactionBody for ReversePosting<'_> {
                 "a transfer to a legacy number cannot be recalled",
             ));
         }
+
         let payee = payee.map(parse_account_number).transpose()?;
         let numbers: Vec<AccountNumber> = std::iter::once(payer).chain(payee).collect();
+
         // A split may have separated the parties of a local transfer. It is then recalled like one between units.
         if !self.unit.owns(payer.slot()) {
             let detail =
                 "the payer is now in another unit; reverse the transfer at the payer's account";
             return Err(Failure::rejected(BankCode::NotReversible, detail));
         }
+
         let is_local = payee.is_none_or(|payee| self.unit.owns(payee.slot()));
         let (mut accounts, mut writer) = match (kind, payee) {
             (PostingKind::Deposit | PostingKind::Withdrawal | PostingKind::Transfer, _)
@@ -105,6 +111,7 @@ impl TransactionBody for ReversePosting<'_> {
                     .get(payer)
                     .and_then(|account| account.blocked_minor(AccountAction::ReversalIn));
                 back.map_err(Failure::Rejected)?;
+
                 let asked = recalls::request_recall(
                     tx,
                     self.principal,
@@ -123,6 +130,7 @@ impl TransactionBody for ReversePosting<'_> {
                 return Err(Failure::rejected(BankCode::NotReversible, detail));
             }
         };
+
         let debit = if kind == PostingKind::Withdrawal {
             Leg::internal(CASH, Money::new(-amount.minor, amount.currency))
         } else {
@@ -139,6 +147,7 @@ impl TransactionBody for ReversePosting<'_> {
                 .map_err(Failure::Rejected)?
                 .reverse_in(amount.minor)?
         };
+
         let legs = vec![debit, credit];
         let own = self.account.to_string();
         let draft = NewPosting::new(
@@ -148,7 +157,10 @@ impl TransactionBody for ReversePosting<'_> {
             amount,
             self.text,
         );
-        let (key, reverses) = (Some(self.key.to_owned()), Some(self.posting));
+
+        let key = Some(self.key.to_owned());
+        let reverses = Some(self.posting);
+
         // The original value date also undoes the effect on interest.
         let value_day = Some(row.try_get("value_day")?);
         let receipt = Receipt::of(&draft);
@@ -165,10 +177,12 @@ impl TransactionBody for ReversePosting<'_> {
             )
             .await?;
         tx.query(MARK_REVERSED, &[&self.posting]).await?;
+
         let original_day = row.try_get("value_day")?;
         if kind != PostingKind::Deposit && original_day < writer.day() {
             loan_corrections::recollect(tx, payer, original_day).await?;
         }
+
         StoredResponse::json(receipt.status(), &receipt)
     }
 }

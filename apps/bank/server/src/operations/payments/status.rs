@@ -20,6 +20,7 @@ pub(crate) fn payment_status(response: Result<InstructionResult, Problem>) -> Ou
             } else {
                 Status::InProcess
             };
+
             // Without hyphens, to fit ISO 20022's 35 characters.
             let reference = Some(receipt.posting.simple().to_string());
             Outcome {
@@ -54,6 +55,7 @@ pub(crate) fn ended(posting: uuid::Uuid, return_reason: Option<&str>) -> Outcome
     };
     let reasons =
         return_reason.map(|code| Reason::new(code, "the payment was returned and refunded"));
+
     Outcome {
         reference: Some(posting.simple().to_string()),
         reasons: reasons.into_iter().collect(),
@@ -153,11 +155,13 @@ mod tests {
         };
         assert_eq!(posted(PostingState::Completed).status, Status::Settled);
         assert_eq!(posted(PostingState::InTransit).status, Status::InProcess);
+
         let recorded = InstructionResult {
             outcome: Err(Problem::new(BankCode::InsufficientFunds, "x")),
             replayed: true,
         };
         assert_eq!(payment_status(Ok(recorded)).status, Status::Rejected);
+
         let cases = [
             (Problem::new(Code::UnitMoved, ""), Status::Pending),
             (Problem::new(Code::Overloaded, ""), Status::Pending),
@@ -172,6 +176,7 @@ mod tests {
                 Status::Rejected,
             ),
         ];
+
         for (problem, status) in cases {
             assert_eq!(
                 payment_status(Err(problem.clone())).status,

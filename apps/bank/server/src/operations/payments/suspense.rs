@@ -33,7 +33,9 @@ impl TransactionBody for PlaceInSuspense<'_> {
         // The account may be blocked, closed or in another currency, but must exist: its branch holds the
         // cash.
         accounts.get(self.account).map_err(Failure::Rejected)?;
-        let (account, currency) = (self.account.to_string(), self.amount.currency);
+
+        let account = self.account.to_string();
+        let currency = self.amount.currency;
         let draft = NewPosting::new(
             Uuid::now_v7(),
             PostingKind::Suspended,
@@ -41,6 +43,7 @@ impl TransactionBody for PlaceInSuspense<'_> {
             self.amount,
             self.text,
         );
+
         let receipt = Receipt::of(&draft);
         let debit = Money::new(-self.amount.minor, currency);
         let legs = vec![
@@ -67,6 +70,7 @@ impl TransactionBody for PlaceInSuspense<'_> {
             ],
         )
         .await?;
+
         StoredResponse::json(receipt.status(), &receipt)
     }
 }
@@ -92,6 +96,7 @@ impl TransactionBody for ReleaseSuspense<'_> {
                 "the account has no suspense item with this ID",
             )
         };
+
         let row = row.ok_or_else(missing)?;
         if row.try_get::<_, Option<Uuid>>("ended_by")?.is_some() {
             return Err(Failure::rejected(
@@ -99,10 +104,12 @@ impl TransactionBody for ReleaseSuspense<'_> {
                 "the suspense item was already released",
             ));
         }
+
         let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
         let receiver = self.to.unwrap_or(self.account);
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[receiver], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
+
         let credit = match self.to {
             None => Ok(Leg::internal(CASH, amount)),
             Some(to) => accounts.get(to).and_then(|account| {
@@ -115,6 +122,7 @@ impl TransactionBody for ReleaseSuspense<'_> {
             Leg::internal(SUSPENSE, debit),
             credit.map_err(Failure::Rejected)?,
         ];
+
         let own = receiver.to_string();
         let draft = NewPosting::new(
             Uuid::now_v7(),
@@ -135,6 +143,7 @@ impl TransactionBody for ReleaseSuspense<'_> {
             )
             .await?;
         tx.query(END, &[&self.item, &receipt.posting]).await?;
+
         StoredResponse::json(receipt.status(), &receipt)
     }
 }
@@ -151,6 +160,7 @@ pub(crate) async fn credit_or_suspend(
     if account.blocked_minor(AccountAction::ReversalIn).is_ok() {
         return account.force_credit(amount.minor);
     }
+
     tx.query(
         INSERT,
         &[
@@ -161,5 +171,6 @@ pub(crate) async fn credit_or_suspend(
         ],
     )
     .await?;
+
     Ok(Leg::internal(SUSPENSE, amount))
 }

@@ -32,12 +32,11 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let world = World::with_clearing().await;
-        let (account, other) = (
-            world.account(0, 500_000, 0).await,
-            world.account(0, 0, 0).await,
-        );
+        let account = world.account(0, 500_000, 0).await;
+        let other = world.account(0, 0, 0).await;
         staff(&world).await;
         staff_second_member(&world).await;
+
         let today = open_day(&world).await;
         let rate = json!({"fixed": "1%"});
         let term = json!({"type": "fixed_term", "months": [3], "rates": [{"from_months": 1, "rate": rate}],
@@ -48,7 +47,9 @@ impl Fixture {
         launch_product(&world, "notice.test", today, notice).await;
         launch_product(&world, "personal-loan.test", today, term_loan_product()).await;
         launch_product(&world, "personal-loan.revolving", today, revolving()).await;
-        let (path, large) = (format!("/v1/accounts/{account}"), amount(100_000));
+
+        let path = format!("/v1/accounts/{account}");
+        let large = amount(100_000);
         let pending = post(
             &world,
             "li",
@@ -56,6 +57,7 @@ impl Fixture {
             json!({"amount": large}),
         )
         .await;
+
         let mut values = BTreeMap::from([
             ("account", account.clone()),
             ("other", other.clone()),
@@ -78,6 +80,7 @@ impl Fixture {
             ("block", "1".into()),
             ("relation", "1".into()),
         ]);
+
         let loan = json!({"product": "personal-loan.test", "amount": large, "method": "bullet", "months": 1});
         for (name, action, field, body) in [
             (
@@ -115,6 +118,7 @@ impl Fixture {
                     .text(field),
             );
         }
+
         let xml = file(
             "$KEY",
             vec![instruction(
@@ -124,6 +128,7 @@ impl Fixture {
                 vec![transfer(0, &other, 1)],
             )],
         );
+
         let lines = include_str!("endpoints.txt")
             .lines()
             .filter(|line| !line.starts_with('#'));
@@ -149,6 +154,7 @@ impl Fixture {
                     "" => json!({}),
                     text => serde_json::from_str(text).unwrap(),
                 };
+
                 Endpoint {
                     allowed: words[0],
                     method: words[1],
@@ -158,6 +164,7 @@ impl Fixture {
                 }
             })
             .collect();
+
         Self {
             document: world.get("/openapi.json").await.body,
             world,
@@ -189,7 +196,9 @@ impl Fixture {
         let path = self.values.iter().fold(path, |path, (name, value)| {
             path.replace(&format!("{{{name}}}"), value)
         });
-        let (caller, key) = (self.world.gateway.with_token(token), fresh_key());
+        let caller = self.world.gateway.with_token(token);
+        let key = fresh_key();
+
         wait_for("the unit serves", || async {
             let request = if endpoint.method == "GET" {
                 let mut url = reqwest::Url::parse("http://bank").unwrap();
@@ -200,12 +209,14 @@ impl Fixture {
                         .iter()
                         .map(|(name, value)| (name, plain(value))),
                 );
+
                 caller.request("GET", &format!("{path}?{}", url.query().unwrap()))
             } else {
                 caller
                     .request(endpoint.method, &path)
                     .body(plain(input).replace("$KEY", &key[..30]))
             };
+
             let response = request
                 .header("idempotency-key", &key)
                 .send()
@@ -216,6 +227,7 @@ impl Fixture {
                 status == 401,
                 response.headers().contains_key("www-authenticate")
             );
+
             let text = response.text().await.unwrap();
             let body: Value = serde_json::from_str(&text).unwrap_or_default();
             let status = body["outcomes"][0]["status"]
@@ -288,6 +300,7 @@ async fn enforces_authorization_matrix() {
             .iter()
             .map(|token| ('-', token.clone(), &[401][..]))
             .collect();
+
         for (letter, kind, member, subject) in principals {
             let token = tokens::token(kind, member, subject);
             if endpoint.allowed.contains(letter) {
@@ -302,6 +315,7 @@ async fn enforces_authorization_matrix() {
                 cases.push((letter, token, &[403]));
             }
         }
+
         for (letter, token, statuses) in cases {
             let (status, body) = fixture
                 .call(&token, endpoint, endpoint.route, &endpoint.input)
@@ -330,6 +344,7 @@ fn hostile(valid: &Value) -> Vec<Value> {
         -1,
         0
     ]);
+
     let texts = json!([
         "a\0",
         "",
@@ -340,6 +355,7 @@ fn hostile(valid: &Value) -> Vec<Value> {
         "99999999999999999%",
         "-1"
     ]);
+
     let dates = json!([
         "-009999-01-01",
         "0000-01-01",
@@ -354,6 +370,7 @@ fn hostile(valid: &Value) -> Vec<Value> {
         Value::Null => vec![numbers, texts, dates],
         _ => vec![json!([null, [], {"\0": "\0"}])],
     };
+
     sets.iter()
         .flat_map(|set| set.as_array().unwrap().clone())
         .collect()
@@ -367,6 +384,7 @@ fn mutations(valid: &Value, replacements: fn(&Value) -> Vec<Value>) -> Vec<Value
         _ => Vec::new(),
     };
     let mut all = Vec::new();
+
     for pointer in pointers {
         let field = valid.pointer(&pointer).unwrap();
         for replacement in replacements(field)
@@ -378,6 +396,7 @@ fn mutations(valid: &Value, replacements: fn(&Value) -> Vec<Value>) -> Vec<Value
             all.push(copy);
         }
     }
+
     all
 }
 
@@ -397,6 +416,7 @@ fn xml_mutations(xml: &str) -> Vec<Value> {
         "9999-12-31",
         "9999-12-31T23:59:59-14:00",
     ];
+
     leaves
         .flat_map(|(start, end)| {
             texts.map(|text| json!([&xml[..start], text, &xml[end..]].concat()))
@@ -406,7 +426,8 @@ fn xml_mutations(xml: &str) -> Vec<Value> {
 
 /// Routes and inputs with one hostile path parameter, query parameter or body field each.
 fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Value)> {
-    let (operation, route) = (fixture.operation(endpoint), endpoint.route);
+    let operation = fixture.operation(endpoint);
+    let route = endpoint.route;
     if let Some(schema) =
         operation["requestBody"]["content"]["application/json"]["schema"]["$ref"].as_str()
     {
@@ -418,6 +439,7 @@ fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Valu
             );
         }
     }
+
     let inputs = endpoint
         .input
         .as_str()
@@ -426,6 +448,7 @@ fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Valu
         .into_iter()
         .map(|input| (route.to_owned(), input))
         .collect();
+
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
         let name = parameter["name"].as_str().unwrap();
         if parameter["in"] == "path" {
@@ -443,6 +466,7 @@ fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Valu
             );
         }
     }
+
     requests
 }
 
@@ -451,6 +475,7 @@ fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Valu
 async fn hostile_input_never_causes_5xx() {
     let fixture = Fixture::new().await;
     let mut failures = Vec::new();
+
     // Reads come last, so that they also meet the hostile values that were stored.
     let (reads, writes): (Vec<_>, Vec<_>) = fixture
         .endpoints
@@ -459,12 +484,14 @@ async fn hostile_input_never_causes_5xx() {
     for endpoint in writes.into_iter().chain(reads) {
         let mut requests = hostile_requests(&fixture, endpoint);
         requests.push((endpoint.route.to_owned(), endpoint.input.clone()));
+
         // An officer's order takes another path than a channel's: it is checked against limits and stored.
         let officer = token_of(if endpoint.allowed.contains('o') {
             "sun"
         } else {
             "gu"
         });
+
         for (route, input) in requests {
             for token in [&officer, &*tokens::DEFAULT] {
                 let (status, _) = fixture.call(token, endpoint, &route, &input).await;
@@ -478,6 +505,7 @@ async fn hostile_input_never_causes_5xx() {
             }
         }
     }
+
     // A payment file reports a failed transfer inside a 200 response; only the log shows the defect.
     let log = fixture.world.units[0].bank.log();
     failures.extend(
@@ -498,6 +526,7 @@ fn mistyped_inputs(input: &Value) -> Vec<Value> {
             Vec::from_iter((field.is_string() || field.is_null()).then(|| json!(MISTYPED)))
         });
     };
+
     let ids = xml
         .match_indices("</Id>")
         .map(|(end, _)| (xml[..end].rfind('>').unwrap() + 1, end));

@@ -57,6 +57,7 @@ async fn pain(
             vec![transfer(0, to, minor)],
         )],
     );
+
     let (_, report) = world
         .gateway
         .with_token(token)
@@ -64,6 +65,7 @@ async fn pain(
         .await;
     let report = status::read_pain002(&report).unwrap();
     let (status, reason) = status_codes(&report.instructions[0].transfers)[0];
+
     (status, reason.to_owned())
 }
 
@@ -140,12 +142,11 @@ async fn denies_by_default_and_reloads_issuer_keys() {
 #[tokio::test]
 async fn teller_limit_applies_on_every_endpoint() {
     let world = World::with_clearing().await;
-    let (a, b) = (
-        world.account(0, 1_000_000, 0).await,
-        world.account(0, 0, 0).await,
-    );
+    let a = world.account(0, 1_000_000, 0).await;
+    let b = world.account(0, 0, 0).await;
     staff(&world).await;
-    let (li, large) = (token_of("li"), amount(100_000));
+    let li = token_of("li");
+    let large = amount(100_000);
     let pending = bulk(&world, &li, "k", [&a, &a, &b], 100_000).await;
     assert_eq!(
         (&pending["status"], &pending["order"]["state"]),
@@ -243,7 +244,8 @@ async fn teller_limit_applies_on_every_endpoint() {
     }
     assert_eq!(world.balance(&b).await, 130_000);
 
-    let (limits, record) = ("/v1/members/0001/limits", "/v1/members/0001/officers/li");
+    let limits = "/v1/members/0001/limits";
+    let record = "/v1/members/0001/officers/li";
     let put = async |by, path, body| send(&world, "PUT", by, &fresh_key(), path, body).await;
     assert_eq!(
         put("li", limits, json!({"rules": []})).await.brief(),
@@ -277,14 +279,13 @@ async fn teller_limit_applies_on_every_endpoint() {
 #[tokio::test]
 async fn third_party_access_requires_mandate() {
     let world = World::new(1).await;
-    let (own, other) = (
-        world.account(0, 0, 0).await,
-        world.account(0, 1_000, 0).await,
-    );
+    let own = world.account(0, 0, 0).await;
+    let other = world.account(0, 1_000, 0).await;
     let elsewhere =
         open_sibling(&world, &other, json!({"currency": "CNY", "member": "0002"})).await;
     staff(&world).await;
-    let (token, holder) = (world.owner(&own).await, customer_of(&world, &own).await);
+    let token = world.owner(&own).await;
+    let holder = customer_of(&world, &own).await;
     let route = [own.as_str(), &other, &own];
     let attempt = async || {
         let paid = bulk(&world, &token, &fresh_key(), route, 1).await["status"]
@@ -477,6 +478,7 @@ async fn isolates_members() {
         .status,
         201
     );
+
     let expired = "INSERT INTO kyc_expirations (customer, since) VALUES ('theirs', current_date)";
     world.units[0]
         .postgres
@@ -485,6 +487,7 @@ async fn isolates_members() {
         .batch_execute(expired)
         .await
         .unwrap();
+
     let order = post(
         &world,
         "lu",
@@ -494,15 +497,18 @@ async fn isolates_members() {
     .await;
     let customer = format!("/v1/customers/{}", customer_of(&world, &first).await);
     let any = world.gateway.missing_account_of("unit-1");
+
     for token in [token_of("li"), tokens::token("channel", "0001", "atm")] {
         let get = async |path: &str| world.get_as(&token, path).await;
         assert_eq!(get(&at(&second, "/trial-balance")).await.brief(), DENIED);
         assert_eq!(get(&order.text("location")).await.brief(), DENIED);
+
         let reversal = at(&first, &format!("/postings/{paid}/reversal"));
         assert_eq!(
             world.post_as(&token, &reversal, json!({})).await.brief(),
             DENIED
         );
+
         for (path, field) in [
             (at(&any, "/trial-balance"), "ledgers"),
             (customer.clone(), "accounts"),
@@ -513,6 +519,7 @@ async fn isolates_members() {
                 "{listed:?}"
             );
         }
+
         for path in [at(&any, "/orders"), at(&any, "/kyc-expired-customers")] {
             assert_eq!(get(&path).await.body, json!([]));
             assert_eq!(
@@ -526,6 +533,7 @@ async fn isolates_members() {
                 1
             );
         }
+
         for (action, body) in [
             ("state", json!({"step": "suspend"})),
             ("accounts", json!({"currency": "CNY"})),
@@ -538,6 +546,7 @@ async fn isolates_members() {
                 DENIED
             );
         }
+
         assert_eq!(
             bulk(&world, &token, "k", [&first, &second, &first], 1).await["status"],
             403
@@ -547,6 +556,7 @@ async fn isolates_members() {
             (Status::Rejected, "AG01".into())
         );
     }
+
     assert_eq!(
         pain(&world, &token_of("lu"), [&second, &second, &first], 1)
             .await
@@ -558,11 +568,10 @@ async fn isolates_members() {
 #[tokio::test]
 async fn idempotency_keys_are_scoped_to_the_caller() {
     let world = World::new(1).await;
-    let (a, b) = (
-        world.account(0, 100, 0).await,
-        world.account(0, 100, 0).await,
-    );
-    let (first, second) = (customer_of(&world, &a).await, customer_of(&world, &b).await);
+    let a = world.account(0, 100, 0).await;
+    let b = world.account(0, 100, 0).await;
+    let first = customer_of(&world, &a).await;
+    let second = customer_of(&world, &b).await;
     for replayed in [false, true] {
         for (kind, member, subject, from, to) in [
             (
@@ -590,19 +599,22 @@ async fn idempotency_keys_are_scoped_to_the_caller() {
                 let sent = world.send(&token, "POST", &path, key, body).await;
                 assert_eq!((sent.status, sent.replayed), (201, replayed), "{sent:?}");
             }
+
             assert_eq!(
                 bulk(&world, &token, "3", [from, from, to], 10).await["replayed"],
                 replayed
             );
         }
     }
+
     assert_eq!(world.balance(&b).await, 122);
 }
 
 #[tokio::test]
 async fn cross_unit_recall_respects_isolation() {
     let world = World::new(2).await;
-    let (payer, own) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    let payer = world.account(0, 100, 0).await;
+    let own = world.account(1, 0, 0).await;
     let foreign = open_sibling(&world, &own, json!({"currency": "CNY", "member": "0002"})).await;
     let token = tokens::token("channel", "0001", "branch");
     for (payee, outcome, balance) in [(&foreign, "rejected", 30), (&own, "done", 0)] {
@@ -611,6 +623,7 @@ async fn cross_unit_recall_respects_isolation() {
             .await
             .text("posting");
         world.await_state(&payer, &posting, "completed").await;
+
         let path = at(&payer, &format!("/postings/{posting}"));
         assert_eq!(
             world
@@ -619,6 +632,7 @@ async fn cross_unit_recall_respects_isolation() {
                 .status,
             202
         );
+
         wait_for(outcome, || async {
             (world.get(&path).await.body["recall"]["state"] == outcome).then_some(())
         })

@@ -22,6 +22,7 @@ async fn read(admin: &Client) -> AuditInput {
     for (rows, sql) in snapshot.iter_mut().zip(AUDIT_SNAPSHOT_QUERIES) {
         *rows = admin.query(sql, &[]).await.unwrap();
     }
+
     let mut audited = AuditExtract::from_snapshot(&snapshot).unwrap();
     let through = audited.input.closed_through;
     let closed = admin
@@ -29,6 +30,7 @@ async fn read(admin: &Client) -> AuditInput {
         .await
         .unwrap();
     audited.add(&closed).unwrap();
+
     audited.input
 }
 
@@ -36,6 +38,7 @@ async fn read(admin: &Client) -> AuditInput {
 pub(super) async fn assert_terms_match(admin: &Client, expected: &AuditInput) {
     let actual = read(admin).await.accounts;
     assert_eq!(actual.len(), expected.accounts.len());
+
     for expected in &expected.accounts {
         let actual = actual
             .iter()
@@ -55,6 +58,7 @@ pub(crate) async fn load(admin: &Client) -> AuditInput {
         .batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         .await
         .unwrap();
+
     let mut input = read(admin).await;
     let contracts = contract_terms(admin).await;
     for account in &mut input.accounts {
@@ -66,10 +70,13 @@ pub(crate) async fn load(admin: &Client) -> AuditInput {
                 account.account
             );
         }
+
         account.product = own.clone();
     }
+
     // Each test supplies its own conditions.
     input.conditions.clear();
+
     let restricted = "
         SELECT account FROM accounts WHERE held_minor > 0 OR blocks > 0 OR state = 'dormant'
         UNION SELECT account FROM account_blocks UNION SELECT account FROM holds";
@@ -80,6 +87,7 @@ pub(crate) async fn load(admin: &Client) -> AuditInput {
         .iter()
         .map(|row| row.get(0))
         .collect();
+
     let dormant = input.receivables.take().unwrap().dormant;
     input.receivables = Some(Receivables {
         code: "122102".into(),
@@ -87,6 +95,7 @@ pub(crate) async fn load(admin: &Client) -> AuditInput {
         dormant,
         income_complete: true,
     });
+
     let records = clearing_records(admin, &contracts.keys().map(String::as_str).collect()).await;
     input.interbank = Some(Interbank {
         in_transit: "300104".into(),
@@ -94,6 +103,7 @@ pub(crate) async fn load(admin: &Client) -> AuditInput {
         records,
     });
     admin.batch_execute("COMMIT").await.unwrap();
+
     input
 }
 
@@ -105,7 +115,8 @@ async fn contract_terms(admin: &Client) -> BTreeMap<String, Product> {
         FROM accounts LEFT JOIN loan_agreements USING (account)";
     let mut contracts = BTreeMap::new();
     for row in admin.query(sql, &[]).await.unwrap() {
-        let (lent, held): (Option<i64>, Option<Value>) = (row.get(2), row.get(3));
+        let lent: Option<i64> = row.get(2);
+        let held: Option<Value> = row.get(3);
         let product = match (lent, held) {
             (Some(principal_minor), _) => Product::Loan(loan(principal_minor)),
             (None, Some(held)) => Product::Time(time_deposit(&held)),
@@ -116,8 +127,10 @@ async fn contract_terms(admin: &Client) -> BTreeMap<String, Product> {
                 terms: terms(row.get(1)),
             }),
         };
+
         contracts.insert(row.get(0), product);
     }
+
     contracts
 }
 
@@ -127,7 +140,9 @@ async fn clearing_records(admin: &Client, ours: &BTreeSet<&str>) -> Vec<Clearing
         "SELECT posting::text, to_account, amount_minor FROM postings WHERE kind = 'payment_out'";
     let mut records = Vec::new();
     for row in admin.query(sql, &[]).await.unwrap() {
-        let (payment, payee, minor): (String, String, i64) = (row.get(0), row.get(1), row.get(2));
+        let payment: String = row.get(0);
+        let payee: String = row.get(1);
+        let minor: i64 = row.get(2);
         let account = payee.split_once('/').unwrap().1;
         let back = account.strip_prefix("back-");
         let end = match account.as_bytes().last() {
@@ -135,6 +150,7 @@ async fn clearing_records(admin: &Client, ours: &BTreeSet<&str>) -> Vec<Clearing
             Some(b'5') if back.is_none() => ClearingOutcome::Rejected,
             _ => ClearingOutcome::Settled,
         };
+
         if let Some(to) = back {
             let end = if ours.contains(to) {
                 ClearingOutcome::Settled
@@ -149,6 +165,7 @@ async fn clearing_records(admin: &Client, ours: &BTreeSet<&str>) -> Vec<Clearing
                 outcome: end,
             });
         }
+
         records.push(ClearingRecord {
             payment,
             direction: PaymentDirection::Out,
@@ -156,6 +173,7 @@ async fn clearing_records(admin: &Client, ours: &BTreeSet<&str>) -> Vec<Clearing
             outcome: end,
         });
     }
+
     records
 }
 
@@ -218,6 +236,7 @@ fn terms(product: &str) -> DepositTerms {
             DayCount::ThirtyE360,
         ),
     };
+
     DepositTerms {
         tiers: vec![Tier {
             from_minor: 0,
@@ -267,6 +286,7 @@ async fn audit_command_detects_tampering() {
                 .status,
             201
         );
+
         let other = world.account(1, 0, 0).await;
         let sent = world
             .transfer(&fresh_key(), &accounts[1], &other, 300)
@@ -314,7 +334,8 @@ async fn audit_command_recomputes_loans_and_time_deposits() {
     let first = date(2026, 1, 10);
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(4).await;
-    let (good, late) = (accounts[0].as_str(), accounts[3].as_str());
+    let good = accounts[0].as_str();
+    let late = accounts[3].as_str();
     teller.pay(&[(good, 50_000_000, 0)]).await;
     launch_product(
         &world,
@@ -333,6 +354,7 @@ async fn audit_command_recomputes_loans_and_time_deposits() {
             )
             .await;
         assert_eq!(result.status, 201, "{action}: {result:?}");
+
         result
     };
     let lend = async |into: &str| {
@@ -341,7 +363,8 @@ async fn audit_command_recomputes_loans_and_time_deposits() {
         post(into, "loans", body).await.text("account")
     };
     lend(good).await;
-    let (early, lost) = (lend(good).await, lend(late).await);
+    let early = lend(good).await;
+    let lost = lend(late).await;
     teller.pay(&[(late, -1_200_000, 0)]).await;
     let term = json!({"product": "personal-term.test", "amount": amount(10_000_000), "months": 3});
     let term = post(good, "time-deposits", term).await.text("account");

@@ -35,25 +35,26 @@ impl Load {
     /// Starts the clients. `pause` is the interval between each client's transfers.
     fn begin(caller: &Caller, accounts: &[String], pause: Option<Duration>) -> Self {
         let done = Arc::new(AtomicU64::new(0));
-        let client = |n: usize| {
-            let (caller, done) = (caller.clone(), Arc::clone(&done));
+        let client = |index: usize| {
+            let caller = caller.clone();
+            let done = Arc::clone(&done);
             let accounts: Vec<String> = accounts
                 .iter()
-                .skip(n)
+                .skip(index)
                 .step_by(CLIENTS)
                 .take(500)
                 .cloned()
                 .collect();
+
             tokio::spawn(async move {
                 let mut ticks = pause.map(tokio::time::interval);
                 for at in 0_usize.. {
                     if let Some(ticks) = &mut ticks {
                         ticks.tick().await;
                     }
-                    let (from, to) = (
-                        &accounts[at % accounts.len()],
-                        &accounts[(at * 7 + 1) % accounts.len()],
-                    );
+
+                    let from = &accounts[at % accounts.len()];
+                    let to = &accounts[(at * 7 + 1) % accounts.len()];
                     let body = json!({"to": to, "amount": amount(1)}).to_string();
                     let path = format!("/v1/accounts/{from}/transfers");
                     let response = caller
@@ -63,6 +64,7 @@ impl Load {
                 }
             })
         };
+
         Self {
             tasks: (0..CLIENTS).map(client).collect(),
             done,
@@ -130,6 +132,7 @@ async fn million_accounts() {
 async fn closed_after(world: &World, day: jiff::civil::Date) -> f64 {
     let since = Instant::now();
     cut_off(world, day).await;
+
     let path = format!(
         "/v1/accounts/{}/business-day",
         super::routing_account(world)
@@ -137,5 +140,6 @@ async fn closed_after(world: &World, day: jiff::civil::Date) -> f64 {
     while world.get(&path).await.body["closed"] != json!(day) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     since.elapsed().as_secs_f64()
 }

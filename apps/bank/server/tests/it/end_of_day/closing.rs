@@ -59,6 +59,7 @@ async fn closure_settles_interest_during_end_of_day() {
             )
             .await;
         assert_eq!(closed.status, 201, "{closed:?}");
+
         closed.body["settled"]["interest"]["minor"]
             .as_i64()
             .unwrap()

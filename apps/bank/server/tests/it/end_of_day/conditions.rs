@@ -60,7 +60,8 @@ async fn limits_and_fees_follow_effective_version() {
     let admin = world.units[0].postgres.admin().await;
     let teller = Teller::new(&admin, date(2026, 3, 30)).await;
     let accounts = teller.open_accounts(6).await;
-    let (payer, other) = (&accounts[2], &accounts[3]);
+    let payer = &accounts[2];
+    let other = &accounts[3];
     let deposit = async |account: &str, minor: i64| {
         let path = format!("/v1/accounts/{account}/deposits");
         world
@@ -226,6 +227,7 @@ async fn limits_and_fees_follow_effective_version() {
             UPDATE product_versions SET product = jsonb_set(product, '{{{action}}}', '{minor}') WHERE code = '{CODE}' AND version = 2"
         );
         admin.batch_execute(&sql).await.unwrap();
+
         let (code, output) = world.units[0].bank.audit().await;
         assert!(
             code == Some(1) && output["unit-1"]["counts"][rule].is_u64(),
@@ -244,7 +246,8 @@ async fn returned_payments_refund_fees() {
     let admin = world.units[0].postgres.admin().await;
     let teller = Teller::new(&admin, date(2026, 3, 30)).await;
     let accounts = teller.open_accounts(4).await;
-    let (payer, other) = (&accounts[2], &accounts[3]);
+    let payer = &accounts[2];
+    let other = &accounts[3];
     teller.pay(&[(payer.as_str(), 100_000, 0)]).await;
     insert_next_version(&admin).await;
     cut_off(&world, date(2026, 3, 30)).await;
@@ -386,8 +389,10 @@ async fn insert_next_version(admin: &Client) {
     product["fees"] = json!([
         {"event": "transfer", "amount": {"flat": {"minor": 100}}, "free_per_month": 1},
         {"event": "transfer_out", "amount": {"flat": {"minor": 200}}, "free_per_month": 1}]);
+
     let version = "INSERT INTO product_versions (code, version, product) VALUES ($1, 2, $2)";
     admin.execute(version, &[&CODE, &product]).await.unwrap();
+
     let launch = "
         INSERT INTO product_launches (code, launch, version, first_day, audience) VALUES ($1, 2, 2, '2026-03-31', '{}')";
     admin.execute(launch, &[&CODE]).await.unwrap();

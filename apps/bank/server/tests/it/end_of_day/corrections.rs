@@ -16,6 +16,7 @@ async fn pay_in(world: &World, account: &str, yuan: i64, value_day: Option<&str>
     if let Some(day) = value_day {
         body["value_day"] = json!(day);
     }
+
     let response = world
         .post(
             &format!("/v1/accounts/{account}/deposits"),
@@ -23,6 +24,7 @@ async fn pay_in(world: &World, account: &str, yuan: i64, value_day: Option<&str>
             body,
         )
         .await;
+
     (response.status, response.code().to_owned())
 }
 
@@ -41,12 +43,12 @@ async fn balance(world: &World, account: &str, when: &str) -> i64 {
 async fn backdated_deposit_earns_from_value_date() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
-    let (first, second, third) = (date(2026, 3, 18), date(2026, 3, 19), date(2026, 3, 20));
+    let first = date(2026, 3, 18);
+    let second = date(2026, 3, 19);
+    let third = date(2026, 3, 20);
     Teller::new(&admin, first).await;
-    let (late, plain) = (
-        world.account(0, 240_000 * YUAN, 0).await,
-        world.account(0, 240_000 * YUAN, 0).await,
-    );
+    let late = world.account(0, 240_000 * YUAN, 0).await;
+    let plain = world.account(0, 240_000 * YUAN, 0).await;
     for day in [first, second] {
         cut_off(&world, day).await;
         await_closed(&world, day).await;
@@ -116,6 +118,7 @@ async fn backdated_deposit_earns_from_value_date() {
             (&entry["kind"], &entry["value_day"]),
             (&json!("interest"), &json!("2026-03-21"))
         );
+
         entry["amount"]["minor"].as_i64().unwrap()
     };
     assert_eq!(
@@ -125,12 +128,14 @@ async fn backdated_deposit_earns_from_value_date() {
     );
 
     // Each statement page balances and opens with the previous page's closing balance.
-    let (mut query, mut closing, mut view) =
-        ("from=2026-03-01".to_owned(), json!(amount(0)), Vec::new());
+    let mut query = "from=2026-03-01".to_owned();
+    let mut closing = json!(amount(0));
+    let mut view = Vec::new();
     loop {
         let path = format!("/v1/accounts/{late}/statement?{query}&to=2026-03-31&limit=2");
         let page = world.get(&path).await.body;
         assert_eq!(page["opening"], closing, "{page}");
+
         let entries = page["entries"].as_array().unwrap().clone();
         let minor = |value: &Value| value["minor"].as_i64().unwrap();
         let sum: i64 = entries.iter().map(|entry| minor(&entry["amount"])).sum();
@@ -143,11 +148,14 @@ async fn backdated_deposit_earns_from_value_date() {
             entries.last().map(|entry| &entry["balance"]),
             Some(&page["closing"])
         );
+
         closing = page["closing"].clone();
         view.extend(entries);
+
         let Some(next) = page["next"].as_object() else {
             break;
         };
+
         query = format!(
             "from={}&after={}",
             next["from"].as_str().unwrap(),
@@ -191,10 +199,8 @@ async fn unfunded_clawback_becomes_receivable() {
     let first = date(2026, 3, 18);
     Teller::new(&admin, first).await;
     let receiver = world.account(0, 0, 0).await;
-    let (empty, nearly) = (
-        world.account(0, 240_000 * YUAN, 0).await,
-        world.account(0, 240_000 * YUAN, 0).await,
-    );
+    let empty = world.account(0, 240_000 * YUAN, 0).await;
+    let nearly = world.account(0, 240_000 * YUAN, 0).await;
     for day in [first, date(2026, 3, 19), date(2026, 3, 20)] {
         cut_off(&world, day).await;
         await_closed(&world, day).await;
@@ -307,6 +313,7 @@ async fn unfunded_clawback_becomes_receivable() {
             .iter()
             .find(|entry| entry.code == code && entry.kind != Kind::Accrual);
         let posting = entry.unwrap().posting.clone();
+
         for entry in input
             .entries
             .iter_mut()
@@ -314,6 +321,7 @@ async fn unfunded_clawback_becomes_receivable() {
         {
             entry.credit_minor += entry.credit_minor.signum();
         }
+
         assert!(audit(&input).counts.contains_key(rule), "{rule}");
     }
 }
@@ -323,11 +331,15 @@ async fn unfunded_clawback_becomes_receivable() {
 async fn reversed_postings_earn_no_interest() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
-    let (first, second, third) = (date(2026, 3, 18), date(2026, 3, 19), date(2026, 3, 20));
+    let first = date(2026, 3, 18);
+    let second = date(2026, 3, 19);
+    let third = date(2026, 3, 20);
     Teller::new(&admin, first).await;
+
     let account = world.account(0, 240_000 * YUAN, 0).await;
     cut_off(&world, first).await;
     await_closed(&world, first).await;
+
     let deposit = async |value_day: &str| {
         let body = json!({"amount": amount(960_000 * YUAN), "value_day": value_day});
         let paid = world
@@ -338,20 +350,25 @@ async fn reversed_postings_earn_no_interest() {
             )
             .await;
         assert_eq!(paid.status, 201, "{paid:?}");
+
         paid.text("posting")
     };
+
     let of_yesterday = deposit("2026-03-19").await;
     cut_off(&world, second).await;
     await_closed(&world, second).await;
+
     let dated_back = deposit("2026-03-18").await;
     assert_eq!(
         balance(&world, &account, "value_day=2026-03-19").await,
         2_160_000
     );
+
     for posting in [of_yesterday, dated_back] {
         let path = format!("/v1/accounts/{account}/postings/{posting}/reversal");
         assert_eq!(world.post(&path, &fresh_key(), json!({})).await.status, 201);
     }
+
     for day in ["2026-03-18", "2026-03-19", "2026-03-20"] {
         assert_eq!(
             balance(&world, &account, &format!("value_day={day}")).await,
@@ -359,6 +376,7 @@ async fn reversed_postings_earn_no_interest() {
             "{day}"
         );
     }
+
     cut_off(&world, third).await;
     await_closed(&world, third).await;
     assert_eq!(
@@ -366,6 +384,7 @@ async fn reversed_postings_earn_no_interest() {
         240_001 * YUAN,
         "three days of what was there"
     );
+
     let report = audit(&audit_input::load(&admin).await);
     assert!(report.is_clean(), "{:#?}", report.findings);
 }
@@ -382,23 +401,28 @@ async fn recall_uses_each_units_value_date() {
     for (admin, day) in admins.iter().zip(days) {
         Teller::new(admin, day).await;
     }
-    let (from, to) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+
+    let from = world.account(0, 100, 0).await;
+    let to = world.account(1, 0, 0).await;
     let posting = world
         .transfer(&fresh_key(), &from, &to, 30)
         .await
         .text("posting");
     world.await_state(&from, &posting, "completed").await;
+
     for admin in &admins {
         admin
             .execute("UPDATE business_day SET day = day + 1", &[])
             .await
             .unwrap();
     }
+
     let path = format!("/v1/accounts/{from}/postings/{posting}");
     let requested = world
         .post(&format!("{path}/reversal"), &fresh_key(), json!({}))
         .await;
     assert_eq!(requested.status, 202, "{requested:?}");
+
     wait_for("the money is back", || async {
         (world.get(&path).await.body["recall"]["state"] == "done").then_some(())
     })

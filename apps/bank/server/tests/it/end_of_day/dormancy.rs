@@ -18,6 +18,7 @@ async fn states<const N: usize>(world: &World, accounts: [&String; N]) -> Vec<St
                 .text("state"),
         );
     }
+
     states
 }
 
@@ -28,7 +29,7 @@ async fn dormancy_and_reactivation() {
     let first = date(2025, 3, 21);
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(3).await;
-    let [idle, moved, empty] = [0, 1, 2].map(|n| &accounts[n]);
+    let [idle, moved, empty] = [0, 1, 2].map(|index| &accounts[index]);
     teller
         .pay(&[(idle.as_str(), 100_000, 0), (moved.as_str(), 100_000, 0)])
         .await;
@@ -58,6 +59,7 @@ async fn dormancy_and_reactivation() {
             expected,
             "{day}"
         );
+
         day = day.tomorrow().unwrap();
     }
     let sql = "SELECT actor, action, before, after FROM journal WHERE object = $1";

@@ -56,6 +56,7 @@ async fn collects_from_kyc_suspended_customer() {
             json!({"amount": amount(100_000)}),
         )
         .await;
+
         let loan = json!({"product": "personal-loan.test", "amount": amount(1_200_000), "method": "bullet", "months": 1});
         let loan = post_ok(&format!("{path}/loans"), loan)
             .await

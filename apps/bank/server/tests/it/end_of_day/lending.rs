@@ -53,6 +53,7 @@ fn loan_terms<'b>(input: &'b mut AuditInput, account: &str) -> &'b mut Loan {
     let Product::Loan(loan) = &mut account.product else {
         panic!("it is no loan")
     };
+
     loan
 }
 
@@ -78,11 +79,9 @@ async fn repays_prepays_and_draws() {
         assert_eq!(drawn.status, 201, "{drawn:?}");
         drawn.text("account")
     };
-    let (equal, bullet, early) = (
-        lend("equal_principal", 12).await,
-        lend("bullet", 1).await,
-        lend("equal_instalments", 12).await,
-    );
+    let equal = lend("equal_principal", 12).await;
+    let bullet = lend("bullet", 1).await;
+    let early = lend("equal_instalments", 12).await;
     let limit = |minor| json!({"product": "personal-loan.revolving", "limit": amount(minor)});
     assert_eq!(
         post(&current, "credit-lines", &fresh_key(), limit(1_000_001))
@@ -111,7 +110,8 @@ async fn repays_prepays_and_draws() {
 
     // 15 days' interest on 5,000 yuan plus the fee, charged once despite the retry.
     until_open(&world, &admin, date(2026, 1, 25)).await;
-    let (before, key) = (world.balance(&current).await, fresh_key());
+    let before = world.balance(&current).await;
+    let key = fresh_key();
     for replayed in [false, true] {
         let body = json!({"principal": amount(500_000)});
         let repaid = post(&early, "early-repayments", &key, body).await;
@@ -214,8 +214,10 @@ async fn repays_prepays_and_draws() {
     ];
     let of_credit = loan_terms(&mut input, &credit);
     // Revolving credit ignores the schedule fields.
-    (of_credit.method, of_credit.periods) = (Method::Bullet, 1);
-    (of_credit.rate, of_credit.days) = ("6%".into(), DayCount::Act360);
+    of_credit.method = Method::Bullet;
+    of_credit.periods = 1;
+    of_credit.rate = "6%".into();
+    of_credit.days = DayCount::Act360;
     of_credit.revolving = Some(revolving_terms());
     let report = audit(&input);
     assert!(
@@ -259,7 +261,8 @@ async fn floating_loan_reprices_at_new_year() {
             .await
             .text("account")
     };
-    let (loan, early) = (lend().await, lend().await);
+    let loan = lend().await;
+    let early = lend().await;
     let view = async |loan: &str| world.get(&format!("/v1/accounts/{loan}/loan")).await.body;
     let sum = |schedule: &Value| -> i64 {
         schedule
@@ -370,6 +373,7 @@ async fn applies_effective_holiday_and_risk_tables() {
             )
             .await;
         assert_eq!(opened.status, 201, "{opened:?}");
+
         opened.text("account")
     };
     let body = json!({"product": "personal-loan.working", "amount": amount(1_200_000), "method": "bullet", "months": 1});
@@ -419,8 +423,10 @@ async fn applies_effective_holiday_and_risk_tables() {
     let input = async || {
         let mut input = audit_input::load(&admin).await;
         let lent = loan_terms(&mut input, &loan);
-        (lent.method, lent.periods, lent.convention) =
-            (Method::Bullet, 1, Some(RollConvention::Following));
+        lent.method = Method::Bullet;
+        lent.periods = 1;
+        lent.convention = Some(RollConvention::Following);
+
         let saved = input
             .accounts
             .iter_mut()
@@ -432,6 +438,7 @@ async fn applies_effective_holiday_and_risk_tables() {
         else {
             panic!("it has no term")
         };
+
         term.convention = Some(RollConvention::Preceding);
         input
     };
@@ -480,7 +487,8 @@ async fn unpaid_credit_interest_blocks_closure() {
     let first = date(2026, 1, 10);
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(4).await;
-    let (beneficiary, current) = (&accounts[2], &accounts[3]);
+    let beneficiary = &accounts[2];
+    let current = &accounts[3];
     teller.pay(&[(current.as_str(), 10_000, 0)]).await;
     launch_product(&world, "personal-loan.revolving", first, revolving()).await;
     let post = async |account: &str, action: &str, body: Value| -> ApiResponse {
@@ -539,6 +547,7 @@ async fn writes_off_loss_loan() {
     let teller = Teller::new(&admin, first).await;
     let current = teller.open_accounts(4).await.swap_remove(3);
     launch_product(&world, "personal-loan.test", first, term_loan_product()).await;
+
     let body = json!({"product": "personal-loan.test", "amount": amount(1_200_000), "method": "bullet", "months": 1});
     let loan = world
         .post(&format!("/v1/accounts/{current}/loans"), &fresh_key(), body)
@@ -546,16 +555,19 @@ async fn writes_off_loss_loan() {
         .text("account");
     teller.pay(&[(current.as_str(), -1_200_000, 0)]).await;
     until_open(&world, &admin, date(2026, 1, 12)).await;
+
     let path = format!("/v1/accounts/{loan}/write-off");
     assert_eq!(
         world.post(&path, &fresh_key(), json!({})).await.brief(),
         (409, "operation.rejected")
     );
+
     // Skip the year of delinquency.
     admin
         .batch_execute("UPDATE loan_state SET class = 'loss'")
         .await
         .unwrap();
+
     let lost = world.post(&path, &fresh_key(), json!({})).await;
     assert_eq!(
         (lost.status, &lost.body["principal"]["minor"]),
@@ -563,14 +575,17 @@ async fn writes_off_loss_loan() {
         "{lost:?}"
     );
     assert_eq!(world.balance(&loan).await, 0);
+
     until_open(&world, &admin, date(2026, 1, 14)).await;
     let mut input = audit_input::load(&admin).await;
     let of_loan = loan_terms(&mut input, &loan);
-    (of_loan.method, of_loan.periods) = (Method::Bullet, 1);
+    of_loan.method = Method::Bullet;
+    of_loan.periods = 1;
     assert!(
         !audit(&input).is_clean(),
         "the audit needs the write-off date"
     );
+
     loan_terms(&mut input, &loan).written_off = Some(date(2026, 1, 12));
     let report = audit(&input);
     assert!(
@@ -578,5 +593,6 @@ async fn writes_off_loss_loan() {
         "{:#?}",
         &report.findings[..report.findings.len().min(20)]
     );
+
     audit_input::assert_terms_match(&admin, &input).await;
 }

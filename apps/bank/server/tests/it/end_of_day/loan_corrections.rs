@@ -48,6 +48,7 @@ async fn start() -> (World, Client) {
         term_loan_product(),
     )
     .await;
+
     (world, admin)
 }
 
@@ -60,7 +61,8 @@ async fn assert_clean_audit(world: &World) {
 #[ignore = "full: closes months of business days"]
 async fn back_valued_credit_cancels_penalty() {
     let (world, admin) = start().await;
-    let (unpaid, paid_late) = (lend(&world).await.0, lend(&world).await.0);
+    let unpaid = lend(&world).await.0;
+    let paid_late = lend(&world).await.0;
     for account in [&unpaid, &paid_late] {
         cash(
             &world,
@@ -135,17 +137,17 @@ async fn reverses_repayment_and_disbursement_with_approval() {
             row.get::<_, Uuid>(0)
         )
     };
-    let (repayment, disbursement) = (path("repayment").await, path("loan_drawn").await);
+    let repayment = path("repayment").await;
+    let disbursement = path("loan_drawn").await;
     let reverse = async |path: &str| -> ApiResponse {
-        let (before, order) = (
-            world.balance(&account).await,
-            post(&world, "wang", path, json!({})).await,
-        );
+        let before = world.balance(&account).await;
+        let order = post(&world, "wang", path, json!({})).await;
         assert_eq!(
             (order.status, world.balance(&account).await),
             (202, before),
             "{order:?}"
         );
+
         approve(&world, "sun", &order).await
     };
     assert_eq!(

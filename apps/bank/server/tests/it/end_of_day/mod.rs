@@ -84,6 +84,7 @@ pub(crate) async fn launch_product(world: &World, code: &str, from: Date, kind: 
         .post(&format!("{path}/versions"), &fresh_key(), product)
         .await;
     assert_eq!(added.status, 201, "{added:?}");
+
     let launch = json!({"version": 1, "from": from});
     let launched = world
         .post(&format!("{path}/launches"), &fresh_key(), launch)
@@ -102,6 +103,7 @@ async fn until_open(world: &World, admin: &Client, expected: Date) {
         if open == expected {
             return;
         }
+
         cut_off(world, open).await;
         await_closed(world, open).await;
     }
@@ -115,7 +117,8 @@ async fn recovers_from_crashes_and_passes_audit() {
     let first = date(2026, 3, 18);
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(ACCOUNTS).await;
-    let (early, late) = (accounts[3].clone(), accounts[ACCOUNTS - 5].clone());
+    let early = accounts[3].clone();
+    let late = accounts[ACCOUNTS - 5].clone();
     let cash: Vec<_> = (0_i64..)
         .zip(&accounts)
         .map(|(n, account)| (account.as_str(), 100_000 + n * 7_919, 0))
@@ -274,18 +277,21 @@ async fn collects_loans_and_charges_penalty() {
     let first = date(2026, 1, 10);
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(4).await;
-    let (good, late) = (accounts[0].clone(), accounts[3].clone());
+    let good = accounts[0].clone();
+    let late = accounts[3].clone();
     let product = json!({"name": "Loan", "currency": "CNY", "kind": {"type": "term_loan",
         "methods": ["equal_instalments"], "rate": {"fixed": "4.35%"}, "count": "whole_months", "every_months": 1,
         "months_min": 12, "months_max": 12, "principal_min_minor": 100_000, "principal_max_minor": 10_000_000,
         "penalty": {"factor": "1.5", "compounds": true, "day_count": "ACT/360", "grace_days": 3},
         "order": {"kinds": ["fee", "penalty", "overdue_interest", "interest", "overdue_principal", "principal"],
             "sequence": "oldest_first"}}});
+
     let path = "/v1/products/personal-loan.test";
     let added = world
         .post(&format!("{path}/versions"), &fresh_key(), product)
         .await;
     assert_eq!(added.status, 201, "{added:?}");
+
     let launched = world
         .post(
             &format!("{path}/launches"),
@@ -294,6 +300,7 @@ async fn collects_loans_and_charges_penalty() {
         )
         .await;
     assert_eq!(launched.status, 201, "{launched:?}");
+
     let lend = async |into: &str, months: u16| {
         let body = json!({"product": "personal-loan.test", "amount": amount(1_200_000),
             "method": "equal_instalments", "months": months});
@@ -302,6 +309,7 @@ async fn collects_loans_and_charges_penalty() {
             .await
     };
     assert_eq!(lend(&good, 24).await.brief(), (422, "product.not_offered"));
+
     let mut loans = Vec::new();
     for into in [&good, &late] {
         let drawn = lend(into, 12).await;
@@ -311,14 +319,17 @@ async fn collects_loans_and_charges_penalty() {
             "{drawn:?}"
         );
         assert_eq!(world.balance(into).await, 1_200_000);
+
         loans.push(drawn.text("account"));
     }
+
     let taken = world.transfer(&fresh_key(), &loans[0], &good, 1).await;
     assert_eq!(
         taken.brief(),
         (409, "account.blocked"),
         "loan accounts cannot be debited"
     );
+
     teller.pay(&[(late.as_str(), -1_200_000, 0)]).await;
     let mut day = first;
     while day <= date(2026, 2, 17) {
@@ -337,14 +348,17 @@ async fn collects_loans_and_charges_penalty() {
             (2, 16) => teller.pay(&[(late.as_str(), 500_000, 0)]).await,
             _ => {}
         }
+
         cut_off(&world, day).await;
         if day == date(2026, 2, 16) {
             world.units[0].bank.kill();
             world.units[0].bank.start().await;
         }
+
         await_closed(&world, day).await;
         day = day.tomorrow().unwrap();
     }
+
     for loan in &loans {
         let loan = world.get(&format!("/v1/accounts/{loan}/loan")).await;
         let first = &loan.body["schedule"][0];
@@ -357,6 +371,7 @@ async fn collects_loans_and_charges_penalty() {
             (&json!("normal"), &json!("2026-02-18"))
         );
     }
+
     let input = audit_input::load(&admin).await;
     let report = audit(&input);
     assert!(
@@ -365,6 +380,7 @@ async fn collects_loans_and_charges_penalty() {
         &report.findings[..report.findings.len().min(20)]
     );
     assert_eq!(report.coverage.loans, 2);
+
     audit_input::assert_terms_match(&admin, &input).await;
     assert!(
         count(
@@ -397,6 +413,7 @@ async fn one_year_matches_published_example() {
     world.units[0].bank.stop().await;
     world.units[0].bank.cut_off = Some("00:00");
     world.units[0].bank.start().await;
+
     let last = date(2025, 12, 20);
     wait_for("a year is closed", || async {
         let row = admin
@@ -407,6 +424,7 @@ async fn one_year_matches_published_example() {
     })
     .await;
     world.units[0].bank.kill();
+
     let sql = "
         SELECT sum(entries.amount_minor)::bigint FROM entries JOIN postings USING (posting)
         WHERE entries.account = $1 AND kind IN ('interest', 'interest_tax') AND entries.booking_day <= $2
@@ -420,6 +438,7 @@ async fn one_year_matches_published_example() {
         (paid.as_slice(), paid.iter().sum::<i64>()),
         (&[1_440, 1_442, 1_444, 1_446][..], 5_772)
     );
+
     let closed = count(
         &admin,
         "SELECT count(*) FROM closed_days WHERE day < '2025-12-21'",

@@ -26,6 +26,7 @@ async fn set_conditions(admin: &Client, first: Date, limits: Value, fees: Value)
         .execute(version, &[&code, &limits, &fees])
         .await
         .unwrap();
+
     let launch = "
         INSERT INTO product_launches (code, launch, version, first_day, audience) VALUES ($1, 2, 2, $2, '{}')";
     admin.execute(launch, &[&code, &first]).await.unwrap();
@@ -70,6 +71,7 @@ impl Payer<'_> {
         let path = format!("/v1/accounts/{}/camt.053/{day}", self.account);
         let (status, response) = self.world.gateway.document(&path, None).await;
         assert_eq!(status, 200, "{}", String::from_utf8_lossy(&response));
+
         let entries = camt053::read(&response)
             .unwrap()
             .statements
@@ -77,6 +79,7 @@ impl Payer<'_> {
             .entries;
         let code =
             |code: camt053::TransactionCode| [code.domain, code.family, code.subfamily].join(" ");
+
         entries
             .into_iter()
             .map(|entry| (entry.amount.minor, code(entry.code)))
@@ -95,13 +98,11 @@ async fn limits_and_fees_apply_to_all_debits() {
     let first = date(2026, 3, 31);
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(4).await;
-    let (payer, other) = (
-        Payer {
-            world: &world,
-            account: accounts[2].clone(),
-        },
-        &accounts[3],
-    );
+    let payer = Payer {
+        world: &world,
+        account: accounts[2].clone(),
+    };
+    let other = &accounts[3];
     let limits = json!({"balance_min_minor": 100_000, "transaction_max_minor": 300_000, "day_max_minor": 500_000});
     let fees = json!([{"event": "transfer", "amount": {"flat": {"minor": 100}}},
         {"event": "withdrawal", "amount": {"flat": {"minor": 50}}, "free_per_month": 1}]);
@@ -237,13 +238,11 @@ async fn maximum_balance_applies_to_all_credits() {
     let first = date(2026, 3, 31);
     let teller = Teller::new(&admin, first).await;
     let accounts = teller.open_accounts(4).await;
-    let (full, other) = (
-        Payer {
-            world: &world,
-            account: accounts[2].clone(),
-        },
-        &accounts[3],
-    );
+    let full = Payer {
+        world: &world,
+        account: accounts[2].clone(),
+    };
+    let other = &accounts[3];
     set_conditions(
         &admin,
         first,

@@ -15,10 +15,8 @@ async fn charges_overdraft_interest() {
     let admin = world.units[0].postgres.admin().await;
     Teller::new(&admin, date(2026, 3, 18)).await;
     let receiver = world.account(0, 0, 0).await;
-    let (roomy, full) = (
-        world.account(0, 0, -2_000_000).await,
-        world.account(0, 0, -1_000_000).await,
-    );
+    let roomy = world.account(0, 0, -2_000_000).await;
+    let full = world.account(0, 0, -1_000_000).await;
     for account in [&roomy, &full] {
         assert_eq!(
             world
@@ -73,10 +71,8 @@ async fn provisions_overdraft_until_repaid() {
     let admin = world.units[0].postgres.admin().await;
     Teller::new(&admin, date(2026, 4, 1)).await;
     let receiver = world.account(0, 0, 0).await;
-    let (long, short) = (
-        world.account(0, 0, -2_000_000).await,
-        world.account(0, 0, -2_000_000).await,
-    );
+    let long = world.account(0, 0, -2_000_000).await;
+    let short = world.account(0, 0, -2_000_000).await;
     assert_eq!(
         world
             .transfer(&fresh_key(), &long, &receiver, 1_000_000)
@@ -132,6 +128,7 @@ async fn settles_overdraft_and_deposit_interest_separately() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
     Teller::new(&admin, date(2026, 3, 18)).await;
+
     let account = world.account(0, 0, -2_000_000).await;
     for (action, minor, next) in [
         ("cash-withdrawals", 1_000_000, 19),
@@ -145,8 +142,10 @@ async fn settles_overdraft_and_deposit_interest_separately() {
             )
             .await;
         assert_eq!(posted.status, 201, "{posted:?}");
+
         until_open(&world, &admin, date(2026, 3, next)).await;
     }
+
     let settled = "
         SELECT entries.amount_minor FROM entries JOIN postings USING (posting)
         WHERE entries.account = $1 AND kind = 'interest' ORDER BY 1";
@@ -158,11 +157,13 @@ async fn settles_overdraft_and_deposit_interest_separately() {
         .map(|row| row.get(0))
         .collect();
     assert_eq!(settled, [-500, 200]);
+
     let income = "SELECT sum(amount_minor)::bigint FROM entries WHERE gl LIKE '%/601103'";
     assert_eq!(
         admin.query_one(income, &[]).await.unwrap().get::<_, i64>(0),
         500
     );
+
     until_open(&world, &admin, date(2026, 3, 22)).await;
     let report = audit(&audit_input::load(&admin).await);
     assert!(report.is_clean(), "{:#?}", report.findings);
@@ -173,8 +174,11 @@ async fn back_valued_debit_needs_funds_on_every_day_since() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
     Teller::new(&admin, date(2026, 3, 10)).await;
-    let (account, payee) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+
+    let account = world.account(0, 100, 0).await;
+    let payee = world.account(0, 0, 0).await;
     until_open(&world, &admin, date(2026, 3, 12)).await;
+
     let post = async |action: &str, body| {
         world
             .post(
@@ -190,12 +194,14 @@ async fn back_valued_debit_needs_funds_on_every_day_since() {
             .status,
         201
     );
+
     let debit = |minor| json!({"amount": amount(minor), "value_day": "2026-03-10"});
     assert_eq!(
         post("cash-withdrawals", debit(101)).await.brief(),
         (422, "account.insufficient_funds")
     );
     assert_eq!(post("cash-withdrawals", debit(100)).await.status, 201);
+
     let transfer = json!({"to": payee, "amount": amount(1), "value_day": "2026-03-11"});
     assert_eq!(
         post("transfers", transfer).await.brief(),

@@ -27,6 +27,7 @@ pub(super) async fn launch_fee_product(world: &World, from: Date) {
         .post(&format!("{path}/versions"), &fresh_key(), fee_product())
         .await;
     assert_eq!(added.status, 201, "{added:?}");
+
     let launched = world
         .post(
             &format!("{path}/launches"),
@@ -43,15 +44,18 @@ async fn open(world: &World, minor: i64) -> String {
     world
         .put(&customer, &fresh_key(), json!({"name": "Li Bing"}))
         .await;
+
     let body = json!({"currency": "CNY", "product": PRODUCTS[4].0, "limit_minor": -100});
     let opened = world
         .post(&format!("{customer}/accounts"), &fresh_key(), body)
         .await;
     assert_eq!(opened.status, 201, "{opened:?}");
+
     let account = opened.text("account");
     if minor > 0 {
         pay_in(world, &account, minor).await;
     }
+
     account
 }
 
@@ -82,6 +86,7 @@ async fn owed(world: &World, account: &str) -> Vec<(String, i64)> {
             one["open"]["minor"].as_i64().unwrap(),
         )
     };
+
     listed.as_array().unwrap().iter().map(each).collect()
 }
 
@@ -115,6 +120,7 @@ async fn load_input(
             transaction_max_minor: None,
             day_max_minor: None,
         }));
+
     for (account, on) in closed {
         input
             .accounts
@@ -123,6 +129,7 @@ async fn load_input(
             .unwrap()
             .closed = Some(*on);
     }
+
     input
 }
 
@@ -131,12 +138,16 @@ async fn charges_and_collects_scheduled_fees() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
     let other = world.units[0].postgres.admin().await;
-    let (first, last, next) = (date(2026, 3, 30), date(2026, 3, 31), date(2026, 4, 1));
+    let first = date(2026, 3, 30);
+    let last = date(2026, 3, 31);
+    let next = date(2026, 4, 1);
     Teller::new(&admin, first).await;
     launch_fee_product(&world, first).await;
     let free = world.account(0, 1_000, 0).await;
-    let (rich, poor) = (open(&world, 10_000).await, open(&world, 100).await);
-    let (early, late) = (open(&world, 1_000).await, open(&world, 1_000).await);
+    let rich = open(&world, 10_000).await;
+    let poor = open(&world, 100).await;
+    let early = open(&world, 1_000).await;
+    let late = open(&world, 1_000).await;
     assert_eq!(
         (owed(&world, &rich).await, owed(&world, &free).await),
         (vec![due("opening", 300)], vec![])
@@ -260,7 +271,8 @@ async fn charges_and_collects_scheduled_fees() {
 async fn audit_command_detects_wrong_or_missing_fees() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
-    let (first, last) = (date(2026, 3, 30), date(2026, 3, 31));
+    let first = date(2026, 3, 30);
+    let last = date(2026, 3, 31);
     Teller::new(&admin, first).await;
     launch_fee_product(&world, first).await;
     let mut dearer = fee_product();
@@ -275,11 +287,9 @@ async fn audit_command_detects_wrong_or_missing_fees() {
             .await;
         assert_eq!(result.status, 201, "{result:?}");
     }
-    let (rich, poor, dormant) = (
-        open(&world, 10_000).await,
-        open(&world, 0).await,
-        open(&world, 1_000).await,
-    );
+    let rich = open(&world, 10_000).await;
+    let poor = open(&world, 0).await;
+    let dormant = open(&world, 1_000).await;
     admin
         .execute(
             "UPDATE accounts SET state = 'dormant' WHERE account = $1",
@@ -344,10 +354,8 @@ async fn audit_command_detects_wrong_or_missing_fees() {
             )
         })
         .collect();
-    let (rich, poor) = (
-        format!("{rich} on 2026-03-31"),
-        format!("{poor} on 2026-03-31"),
-    );
+    let rich = format!("{rich} on 2026-03-31");
+    let poor = format!("{poor} on 2026-03-31");
     let expected = [
         (rich.as_str(), "found 701, expected 700"),
         (poor.as_str(), "found 0, expected 700"),

@@ -36,12 +36,14 @@ impl<'a> Teller<'a> {
             .execute("UPDATE business_day SET day = $1", &[&first])
             .await
             .unwrap();
+
         let product = |compounds: bool, remainder: &str| {
             json!({"name": "Known", "currency": "CNY", "kind": {"type": "current", "interest": {
                 "rate": {"single": {"fixed": "0.72%"}}, "fixing": "each_day", "day_count": "30E/360",
                 "settlement": {"quarterly": {"day": 20}}, "compounds": compounds, "balance_basis": "major_units",
                 "remainder": remainder, "tax": {"fixed": "20%"}}}})
         };
+
         for (code, document) in [
             (PRODUCTS[2].0, product(true, "dropped")),
             (PRODUCTS[3].0, product(false, "carried")),
@@ -52,26 +54,28 @@ impl<'a> Teller<'a> {
             let launch = "INSERT INTO product_launches (code, launch, version, first_day, audience) VALUES ($1, 1, 1, $2, '{}')";
             admin.execute(launch, &[&code, &first]).await.unwrap();
         }
+
         Self { admin }
     }
 
     /// Opens accounts in ascending order across three products, two branches and two members.
     pub(super) async fn open_accounts(&self, count: usize) -> Vec<String> {
         let slot = Slot::new(7).unwrap();
-        let number = |n: usize| {
-            AccountNumber::new(slot, 500_000 + n as u64)
+        let number = |index: usize| {
+            AccountNumber::new(slot, 500_000 + index as u64)
                 .unwrap()
                 .to_string()
         };
         let numbers: Vec<String> = (0..count).map(number).collect();
-        let products: Vec<&str> = (0..count).map(|n| PRODUCTS[n % 3].0).collect();
+        let products: Vec<&str> = (0..count).map(|index| PRODUCTS[index % 3].0).collect();
         let branches: Vec<&str> = (0..count)
-            .map(|n| if n % 5 == 0 { "0002" } else { "0001" })
+            .map(|index| if index % 5 == 0 { "0002" } else { "0001" })
             .collect();
         let members: Vec<&str> = (0..count)
-            .map(|n| if n % 7 == 0 { "0002" } else { "0001" })
+            .map(|index| if index % 7 == 0 { "0002" } else { "0001" })
             .collect();
         let sql = "INSERT INTO customers (customer, name) VALUES ('many', 'Li Bing') ON CONFLICT DO NOTHING";
+
         self.admin.batch_execute(sql).await.unwrap();
         let sql = "
             INSERT INTO accounts (account, customer, currency, limit_minor, member, branch, product, product_version)
@@ -81,6 +85,7 @@ impl<'a> Teller<'a> {
             .execute(sql, &[&numbers, &members, &branches, &products])
             .await
             .unwrap();
+
         numbers
     }
 
@@ -114,6 +119,7 @@ impl<'a> Teller<'a> {
             .iter()
             .map(|row| (row.get(0), (row.get(1), row.get(2), row.get(3))))
             .collect();
+
         let numbers = "SELECT nextval('entry_number') FROM generate_series(1, $1::bigint)";
         let numbers = self
             .admin
@@ -124,6 +130,7 @@ impl<'a> Teller<'a> {
         let amounts: Vec<i64> = cash.iter().map(|(_, minor, _)| minor.abs()).collect();
         let values: Vec<Date> = cash.iter().map(|(.., days)| day + days.days()).collect();
         let firsts: Vec<i64> = numbers.iter().step_by(2).copied().collect();
+
         let sql = "
             INSERT INTO postings (posting, kind, state, account, amount_minor, currency, text, booking_day, value_day,
                 first_entry, last_entry)
@@ -137,7 +144,11 @@ impl<'a> Teller<'a> {
                 &[&day, &ids, &accounts, &amounts, &values, &firsts, &lasts],
             )
             .await?;
-        let (mut names, mut minors, mut balances, mut codes) = (vec![], vec![], vec![], vec![]);
+
+        let mut names = vec![];
+        let mut minors = vec![];
+        let mut balances = vec![];
+        let mut codes = vec![];
         for (account, minor, _) in cash {
             let (balance, entity, product) = &known[*account];
             let code = PRODUCTS
@@ -150,6 +161,7 @@ impl<'a> Teller<'a> {
             balances.extend([None, Some(balance + minor)]);
             codes.extend([format!("{entity}100101"), format!("{entity}{code}")]);
         }
+
         let twice = |ids: &[Uuid]| ids.iter().flat_map(|id| [*id, *id]).collect::<Vec<_>>();
         let values: Vec<Date> = values.iter().flat_map(|day| [*day, *day]).collect();
         let sql = "
@@ -157,6 +169,7 @@ impl<'a> Teller<'a> {
             SELECT entry, posting, $1, account, amount, 'CNY', balance, value, gl
             FROM unnest($2::bigint[], $3::uuid[], $4::text[], $5::bigint[], $6::bigint[], $7::date[], $8::text[])
                 AS new (entry, posting, account, amount, balance, value, gl)";
+
         self.admin
             .execute(
                 sql,

@@ -38,6 +38,7 @@ async fn audit_all(admin: &Client, at_notice: &str) {
     let Product::Time(deposit) = &mut account.product else {
         panic!("it is no time deposit")
     };
+
     let notice = |withdraws, taken_back| NoticeRecord {
         given: date(2026, 2, 3),
         withdraws,
@@ -49,6 +50,7 @@ async fn audit_all(admin: &Client, at_notice: &str) {
         notice(date(2026, 2, 4), Some(back)),
         notice(date(2026, 2, 10), None),
     ];
+
     let report = audit(&input);
     assert!(
         report.is_clean(),
@@ -59,6 +61,7 @@ async fn audit_all(admin: &Client, at_notice: &str) {
         (report.coverage.time_deposits, report.coverage.deposits),
         (4, 4)
     );
+
     audit_input::assert_terms_match(admin, &input).await;
 }
 
@@ -294,7 +297,8 @@ async fn maturity_adjustment_preserves_withdrawal() {
         .await
         .unwrap();
     cut_off(&world, date(2026, 2, 13)).await;
-    let (deposit, key) = (opened.text("account"), fresh_key());
+    let deposit = opened.text("account");
+    let key = fresh_key();
     let path = format!("/v1/accounts/{deposit}/withdrawals");
     let early = world.post_once(&path, &key, json!({})).await;
     assert_eq!(early.brief(), (503, "unit.overloaded"), "{early:?}");

@@ -46,6 +46,7 @@ impl Migration {
         let units = UNITS.map(|(slots, _)| vec![slots.parse().unwrap()]);
         let target = Target::new(gateways, units.into(), import).unwrap();
         target.set_state(ImportState::Loading).await.unwrap();
+
         target
     }
 
@@ -109,6 +110,7 @@ impl Migration {
                     .status,
                 200
             );
+
             let response = self.call("PUT", &path, json!({"state": "live"})).await;
             assert!(
                 response
@@ -146,6 +148,7 @@ async fn breaks(extract: &Extract, target: &Target) -> Vec<String> {
     reconcile(extract, target, Scope::Takeover, &mut found)
         .await
         .unwrap();
+
     let unexplained = found.iter().filter(|found| found.explanation.is_none());
     unexplained
         .map(|found| {

@@ -47,6 +47,7 @@ impl Bank {
             require_kyc: false,
             child: None,
         };
+
         bank.write_units(slots, mesh, database_port);
         bank
     }
@@ -104,6 +105,7 @@ impl Bank {
             .stderr(log)
             .spawn()
             .unwrap();
+
         self.child = Some(child);
         let url = format!("https://{}/readyz", self.address);
         let http = dujiang_sdk::testing::gateway_client();
@@ -117,6 +119,7 @@ impl Bank {
                 "the bank exited during startup with {exit:?}:\n{}",
                 self.log()
             );
+
             async {
                 http.get(&url)
                     .send()
@@ -138,13 +141,15 @@ impl Bank {
             .arg(self.dir.join("secret"))
             .arg("--identity")
             .arg(identity);
+
         command
     }
 
     /// Opens a separate connection to the unit.
     pub(crate) async fn unit(&self) -> UnitContext {
         let identity = dujiang_sdk::testing::instance_identity(&self.dir, DATABASE);
-        let (bank, secret) = (dujiang_bank::Bank::default(), self.dir.join("secret"));
+        let bank = dujiang_bank::Bank::default();
+        let secret = self.dir.join("secret");
         wait_for("the unit's database answers", || async {
             dujiang_sdk::local_primaries(&bank, &self.units, &secret, &identity)
                 .await
@@ -165,6 +170,7 @@ impl Bank {
             "{}",
             String::from_utf8_lossy(&output.stderr)
         );
+
         String::from_utf8(output.stdout)
             .unwrap()
             .lines()
@@ -188,10 +194,12 @@ impl Bank {
                 .await
                 .unwrap();
             let text = |bytes| String::from_utf8(bytes).unwrap();
-            let (stdout, stderr) = (text(output.stdout), text(output.stderr));
+            let stdout = text(output.stdout);
+            let stderr = text(output.stderr);
             let unavailable = ["unit.unavailable", "no unit is at home"]
                 .iter()
                 .any(|why| stderr.contains(why));
+
             (!unavailable).then(|| {
                 if output.status.success() {
                     Ok(stdout)

@@ -124,6 +124,7 @@ impl Gateway {
             .fallback(forward)
             .with_state((Arc::clone(&shared), dujiang_sdk::testing::gateway_client()));
         let same = router.clone();
+
         let tasks = [
             tokio::spawn(async move { axum::serve(listener, router).await.unwrap() }),
             tokio::spawn(async move { axum::serve(secured, same).await.unwrap() }),
@@ -262,11 +263,13 @@ impl Caller {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         if let Some(body) = body {
             request = request
                 .header("content-type", "application/json")
                 .body(body);
         }
+
         let response = request.send().await.unwrap();
         let status = response.status().as_u16();
         let header = |name| {
@@ -278,6 +281,7 @@ impl Caller {
         let replayed = header("idempotency-replayed").is_some_and(|value| value == "true");
         let media_type = header("content-type").unwrap_or_default();
         let body = serde_json::from_slice(&response.bytes().await.unwrap()).unwrap_or(Value::Null);
+
         ApiResponse {
             status,
             body,
@@ -297,6 +301,7 @@ impl Caller {
                 .body(xml),
         };
         let response = request.send().await.unwrap();
+
         (
             response.status().as_u16(),
             response.bytes().await.unwrap().to_vec(),
@@ -306,7 +311,9 @@ impl Caller {
 
 fn slot(path: &str) -> Option<Slot> {
     let mut segments = path.trim_start_matches('/').split('/');
-    let (_v1, kind, key) = (segments.next()?, segments.next()?, segments.next()?);
+    let _v1 = segments.next()?;
+    let kind = segments.next()?;
+    let key = segments.next()?;
     match kind {
         "customers" | "products" | "rates" | "members" | "aliases" => Some(slot_of(key.as_bytes())),
         "imports" => key
@@ -338,6 +345,7 @@ async fn forward(
         )
         .await
         .unwrap();
+
         if let Some(account) =
             serde_json::from_slice::<Value>(&body).unwrap_or_default()["key"].as_str()
         {
@@ -349,6 +357,7 @@ async fn forward(
                 .unwrap();
         }
     }
+
     send_to_unit(&shared, &http, request).await
 }
 
@@ -357,6 +366,7 @@ async fn send_to_unit(shared: &Shared, http: &reqwest::Client, request: Request)
     if let Some(alias) = parts.uri.path().strip_prefix("/v1/aliases/") {
         shared.aliases.write().unwrap().push(alias.to_owned());
     }
+
     let path = parts.uri.path_and_query().unwrap().as_str().to_owned();
     let (unit, route) = {
         let routes = shared.routes.read().unwrap();
@@ -364,10 +374,12 @@ async fn send_to_unit(shared: &Shared, http: &reqwest::Client, request: Request)
         let owner = routes
             .iter()
             .find(|(_, route)| by_slot.is_some_and(|slot| route.slots.contains(slot)));
+
         // Without a key any instance will do.
         let (unit, route) = owner.or_else(|| routes.iter().next()).unwrap();
         (unit.clone(), route.clone())
     };
+
     let body = to_bytes(body, usize::MAX).await.unwrap();
     let send = || {
         let mut request = http.request(
@@ -379,12 +391,14 @@ async fn send_to_unit(shared: &Shared, http: &reqwest::Client, request: Request)
                 request = request.header(name, value);
             }
         }
+
         request
             .header("dujiang-unit", &unit)
             .header("dujiang-epoch", route.epoch)
             .body(body.clone())
             .send()
     };
+
     let lost = || StatusCode::BAD_GATEWAY.into_response();
     let faults = *shared.faults.read().unwrap();
     let draw = if path.starts_with("/v1/messages/") {
@@ -396,22 +410,27 @@ async fn send_to_unit(shared: &Shared, http: &reqwest::Client, request: Request)
                 .wait_for(|is_stalled| !is_stalled)
                 .await,
         );
+
         // Deterministic, evenly distributed sampling.
         shared.count.fetch_add(1, Ordering::Relaxed) * 37 % 100
     } else {
         100
     };
+
     if draw < faults.lose_message {
         return lost();
     }
+
     if draw >= 100 - faults.duplicate.min(100) && draw < 100 {
         let (_, second) = tokio::join!(send(), send());
         return relay(second).await;
     }
+
     let first = send().await;
     if draw < faults.lose_message + faults.lose_response {
         return lost();
     }
+
     relay(first).await
 }
 
@@ -419,10 +438,12 @@ async fn relay(response: reqwest::Result<reqwest::Response>) -> Response {
     let Ok(response) = response else {
         return StatusCode::BAD_GATEWAY.into_response();
     };
+
     let mut builder = Response::builder().status(response.status());
     for (name, value) in response.headers() {
         builder = builder.header(name, value);
     }
+
     match response.bytes().await {
         Ok(bytes) => builder.body(Body::from(bytes)).unwrap(),
         Err(_) => StatusCode::BAD_GATEWAY.into_response(),

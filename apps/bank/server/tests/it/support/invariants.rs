@@ -41,6 +41,7 @@ pub(crate) async fn audit(world: &World) -> Audit {
     let mut audit = Audit::default();
     let mut outgoing = BTreeMap::new();
     let mut arrived = BTreeMap::new();
+
     // Lock all units to get a consistent snapshot.
     let mut sessions = Vec::new();
     for unit in &world.units {
@@ -51,11 +52,14 @@ pub(crate) async fn audit(world: &World) -> Audit {
             .unwrap();
         sessions.push(admin);
     }
+
     for session in &sessions {
         audit_unit(session, &mut audit, &mut outgoing, &mut arrived).await;
     }
+
     // Release the locks.
     drop(sessions);
+
     // Every arrival matches a sent transfer. Duplicates were checked on insertion.
     for (posting, (amount, _)) in &arrived {
         assert_eq!(
@@ -64,6 +68,7 @@ pub(crate) async fn audit(world: &World) -> Audit {
             "{posting} came from nowhere"
         );
     }
+
     let mut in_flight = 0;
     for (posting, (amount, state)) in &outgoing {
         let arrival = arrived.get(posting).map(|(_, state)| state.as_str());
@@ -76,12 +81,15 @@ pub(crate) async fn audit(world: &World) -> Audit {
         };
         in_flight += if is_in_flight { i128::from(*amount) } else { 0 };
     }
+
     assert_eq!(
         audit.in_transit, in_flight,
         "in_transit equals the in-flight transfers"
     );
+
     let houses = audit.cash + audit.in_transit + audit.suspense + audit.clearing + audit.nostro;
     assert_eq!(houses + audit.customers, 0, "money is conserved");
+
     audit
 }
 
@@ -98,25 +106,30 @@ async fn audit_unit(
     let mut by_account: BTreeMap<String, i128> = BTreeMap::new();
     let sql = "SELECT posting, account, amount_minor, balance_after FROM entries ORDER BY entry";
     for row in client.query(sql, &[]).await.unwrap() {
-        let (posting, account, amount): (uuid::Uuid, String, i64) =
-            (row.get(0), row.get(1), row.get(2));
+        let posting: uuid::Uuid = row.get(0);
+        let account: String = row.get(1);
+        let amount: i64 = row.get(2);
         let sum = by_posting.entry(posting).or_default();
         *sum = (sum.0 + i128::from(amount), sum.1 + 1);
+
         let balance = by_account.entry(account.clone()).or_default();
         *balance += i128::from(amount);
         if let Some(after) = row.get::<_, Option<i64>>(3) {
             assert_eq!(*balance, i128::from(after), "running balance of {account}");
         }
     }
+
     for (posting, (sum, count)) in &by_posting {
         assert!(
             *sum == 0 && *count >= 2,
             "{posting} has {count} entries that sum to {sum}"
         );
     }
+
     audit.cash += by_account.remove("cash").unwrap_or(0);
     audit.in_transit += by_account.remove("in_transit").unwrap_or(0);
     audit.suspense += by_account.remove("suspense").unwrap_or(0);
+
     let clearing = by_account.remove("clearing").unwrap_or(0);
     audit.clearing += clearing;
     audit.nostro += by_account.remove("nostro").unwrap_or(0);
@@ -128,19 +141,24 @@ async fn audit_unit(
         .await
         .unwrap()
     {
-        let (account, balance, limit): (String, i64, i64) = (row.get(0), row.get(1), row.get(2));
+        let account: String = row.get(0);
+        let balance: i64 = row.get(1);
+        let limit: i64 = row.get(2);
         assert_eq!(
             by_account.remove(&account).unwrap_or(0),
             i128::from(balance),
             "balance of {account}"
         );
         assert!(balance >= limit, "{account} is below its limit");
+
         audit.customers += i128::from(balance);
     }
+
     assert!(
         by_account.is_empty(),
         "entries of unknown accounts: {by_account:?}"
     );
+
     let sql = "
         SELECT accounts.account FROM accounts LEFT JOIN holds USING (account) GROUP BY accounts.account
         HAVING held_minor <> coalesce(sum(holds.amount_minor) FILTER (WHERE holds.state = 'open'), 0)";
@@ -148,20 +166,25 @@ async fn audit_unit(
         client.query(sql, &[]).await.unwrap().is_empty(),
         "held_minor equals the open holds"
     );
+
     let sql = "SELECT count(*) FROM recalls WHERE state = 'pending'";
     audit.recalls += client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0);
+
     let mut in_flight = 0;
     let sql = "SELECT posting, kind, state, amount_minor, peer_posting FROM postings";
     for row in client.query(sql, &[]).await.unwrap() {
-        let (posting, kind, state): (uuid::Uuid, String, String) =
-            (row.get(0), row.get(1), row.get(2));
+        let posting: uuid::Uuid = row.get(0);
+        let kind: String = row.get(1);
+        let state: String = row.get(2);
         assert!(
             by_posting.contains_key(&posting),
             "{posting} has no entries"
         );
+
         if kind == "transfer_out" {
             outgoing.insert(posting, (row.get(3), state.clone()));
         }
+
         let peer = row
             .get::<_, Option<uuid::Uuid>>(4)
             .filter(|_| kind == "transfer_in");
@@ -171,11 +194,14 @@ async fn audit_unit(
                 "{peer} has arrived twice"
             );
         }
+
         if kind == "payment_out" && state == "in_transit" {
             in_flight += i128::from(row.get::<_, i64>(3));
         }
+
         *audit.postings.entry((kind, state)).or_default() += 1;
     }
+
     assert_eq!(
         clearing, in_flight,
         "clearing equals the in-flight payments"

@@ -95,6 +95,7 @@ impl World {
     async fn with(count: usize, standby: bool, clearing: bool, first_day: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("secret"), "a secret of the tests\n").unwrap();
+
         let gateway = Gateway::start().await;
         let mut units = Vec::new();
         for number in 0..count {
@@ -108,9 +109,11 @@ impl World {
             gateway.route(&name, &slots, bank.address());
             units.push(TestUnit { postgres, bank });
         }
+
         for unit in &mut units {
             unit.bank.start().await;
         }
+
         Self {
             dir,
             gateway,
@@ -206,6 +209,7 @@ impl World {
         let customer = self.gateway.customer_of(&format!("unit-{}", unit + 1));
         let path = format!("/v1/customers/{customer}");
         let body = serde_json::json!({"name": "Li Bing"}).to_string();
+
         // Retry until migrations finish.
         wait_for("customer opened", || async {
             let response = self
@@ -215,11 +219,13 @@ impl World {
             (response.status == 201).then_some(())
         })
         .await;
+
         let body = serde_json::json!({"currency": "CNY", "limit_minor": limit_minor});
         let opened = self
             .post(&format!("{path}/accounts"), &fresh_key(), body)
             .await;
         assert_eq!(opened.status, 201, "{opened:?}");
+
         let account = opened.text("account");
         if minor > 0 {
             let body = serde_json::json!({"amount": amount(minor)});
@@ -232,6 +238,7 @@ impl World {
                 .await;
             assert_eq!(paid.status, 201, "{paid:?}");
         }
+
         account
     }
 

@@ -42,12 +42,14 @@ impl EtcdServer {
             Path::new(PROGRAM).exists(),
             "{PROGRAM} is missing; install it with: apt-get install etcd-server"
         );
+
         for _ in 0..START_ATTEMPTS {
             let mut server = Self::prepare(&authority);
             if server.try_start().await {
                 return server;
             }
         }
+
         panic!("etcd did not start {START_ATTEMPTS} times, each on other ports");
     }
 
@@ -61,6 +63,7 @@ impl EtcdServer {
                 servers[0].peer_endpoint(),
                 servers[1].peer_endpoint()
             );
+
             for (server, name) in servers.iter_mut().zip(["one", "two"]) {
                 let quota = quota_bytes.to_string();
                 let options = [
@@ -71,17 +74,21 @@ impl EtcdServer {
                 ];
                 server.options = options.concat().into_iter().map(str::to_owned).collect();
             }
+
             let [one, two] = &mut servers;
             if tokio::join!(one.try_start(), two.try_start()) == (true, true) {
                 return servers;
             }
         }
+
         panic!("two members did not start {START_ATTEMPTS} times, each on other ports");
     }
 
     fn prepare(authority: &TestCa) -> Self {
-        let (client_port, peer_port) = (free_port(), free_port());
-        let (authority, dir) = (authority.clone(), tempfile::tempdir().unwrap());
+        let client_port = free_port();
+        let peer_port = free_port();
+        let authority = authority.clone();
+        let dir = tempfile::tempdir().unwrap();
         let server = Self {
             authority,
             dir,
@@ -90,6 +97,7 @@ impl EtcdServer {
             options: Vec::new(),
             child: None,
         };
+
         server.certify();
         server
     }
@@ -144,8 +152,10 @@ impl EtcdServer {
         let Some(mut child) = self.child.take() else {
             return;
         };
+
         let process = Pid::from_raw(i32::try_from(child.id()).unwrap());
         kill(process, Signal::SIGTERM).unwrap();
+
         let deadline = Instant::now() + DEADLINE;
         while child.try_wait().unwrap().is_none() {
             assert!(Instant::now() < deadline, "etcd does not stop");
@@ -160,7 +170,8 @@ impl EtcdServer {
 
     /// Starts the server and waits until it responds. Returns false if it exits.
     async fn try_start(&mut self) -> bool {
-        let (client, peer) = (self.endpoint(), self.peer_endpoint());
+        let client = self.endpoint();
+        let peer = self.peer_endpoint();
         let child = Command::new(PROGRAM)
             .args(["--name", "one", "--log-level", "error"])
             .arg("--data-dir")
@@ -184,6 +195,7 @@ impl EtcdServer {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
+
         let identity = self.client();
         let child = self.child.insert(child);
         let deadline = Instant::now() + DEADLINE;
@@ -191,12 +203,14 @@ impl EtcdServer {
             if child.try_wait().unwrap().is_some() {
                 return false;
             }
+
             if EtcdStore::connect(&[client.as_str()], &identity)
                 .await
                 .is_ok()
             {
                 return true;
             }
+
             assert!(Instant::now() < deadline, "etcd does not respond");
             sleep(Duration::from_millis(20)).await;
         }

@@ -62,10 +62,12 @@ pub(crate) async fn keep_alive_extends_lease(fixture: Fixture) {
         store.keep_alive(lease).await.unwrap();
         sleep(Duration::from_millis(100)).await;
     }
+
     assert_eq!(
         store.get("leader").await.unwrap().unwrap().revision,
         created
     );
+
     let mut watch = store.watch("leader", created).await.unwrap();
     assert_eq!(describe(&next(&mut watch).await), ["leader"]);
     assert!(matches!(
@@ -76,11 +78,10 @@ pub(crate) async fn keep_alive_extends_lease(fixture: Fixture) {
 
 pub(crate) async fn revoke_deletes_keys(fixture: Fixture) {
     let store = &fixture.store;
-    let (lease, other) = (
-        store.grant(LEASE_TTL_MAX).await.unwrap(),
-        store.grant(LEASE_TTL_MAX).await.unwrap(),
-    );
+    let lease = store.grant(LEASE_TTL_MAX).await.unwrap();
+    let other = store.grant(LEASE_TTL_MAX).await.unwrap();
     assert_ne!(lease, other);
+
     let created = commit(store, Txn::new().put_leased("a", "1", lease)).await;
     put(store, "b", "1").await;
     commit(store, Txn::new().put_leased("c", "1", other)).await;
@@ -88,12 +89,14 @@ pub(crate) async fn revoke_deletes_keys(fixture: Fixture) {
     assert_eq!(store.get("a").await.unwrap(), None);
     assert!(store.get("b").await.unwrap().is_some());
     assert!(store.get("c").await.unwrap().is_some());
+
     let mut watch = store.watch("a", created).await.unwrap();
     assert_eq!(describe(&next(&mut watch).await), ["a"]);
     assert!(matches!(
         store.revoke(lease).await,
         Err(Error::LeaseNotFound(_))
     ));
+
     store.keep_alive(other).await.unwrap();
     // A lease without keys ends without a revision.
     let revision = store.revision().await.unwrap();
@@ -104,10 +107,8 @@ pub(crate) async fn revoke_deletes_keys(fixture: Fixture) {
 
 pub(crate) async fn last_write_sets_lease(fixture: Fixture) {
     let store = &fixture.store;
-    let (first, second) = (
-        store.grant(LEASE_TTL_MAX).await.unwrap(),
-        store.grant(LEASE_TTL_MAX).await.unwrap(),
-    );
+    let first = store.grant(LEASE_TTL_MAX).await.unwrap();
+    let second = store.grant(LEASE_TTL_MAX).await.unwrap();
     commit(
         store,
         Txn::new()
@@ -127,6 +128,7 @@ pub(crate) async fn last_write_sets_lease(fixture: Fixture) {
     commit(store, Txn::new().delete("deleted")).await;
     put(store, "deleted", "2").await;
     store.revoke(first).await.unwrap();
+
     let left = store.list("").await.unwrap().entries;
     let left: Vec<_> = left
         .iter()
@@ -160,6 +162,7 @@ pub(crate) async fn rejects_unknown_lease(fixture: Fixture) {
         store.revoke(unknown).await,
         Err(Error::LeaseNotFound(_))
     ));
+
     let mixed = Txn::new()
         .put_leased("a", "1", LeaseId(1))
         .put_leased("b", "1", LeaseId(2));
@@ -167,6 +170,7 @@ pub(crate) async fn rejects_unknown_lease(fixture: Fixture) {
         store.transact(mixed).await,
         Err(Error::Invalid { .. })
     ));
+
     let endless = store.grant(LEASE_TTL_MAX + Duration::from_secs(1)).await;
     assert!(matches!(endless, Err(Error::Invalid { .. })));
     assert_eq!(store.revision().await.unwrap(), before);

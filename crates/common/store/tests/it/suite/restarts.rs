@@ -127,6 +127,7 @@ async fn check(store: &Arc<dyn Store>, acknowledged: &BTreeMap<String, Revision>
             (*revision, key.as_bytes())
         );
     }
+
     let end = put(store, "end", "1").await;
     let mut watch = store.watch("", Revision(0)).await.unwrap();
     let mut observed = BTreeMap::new();
@@ -138,6 +139,7 @@ async fn check(store: &Arc<dyn Store>, acknowledged: &BTreeMap<String, Revision>
             Revision(last.0 + 1),
             "revisions are contiguous without other writers"
         );
+
         last = batch.revision;
         observed.extend(
             batch
@@ -146,6 +148,7 @@ async fn check(store: &Arc<dyn Store>, acknowledged: &BTreeMap<String, Revision>
                 .map(|event| (event.key().to_owned(), last)),
         );
     }
+
     assert!(
         acknowledged
             .iter()
@@ -172,24 +175,29 @@ fn run_child_and_kill(path: &Path, round: usize, kill_after: usize) -> BTreeMap<
         .unwrap();
     let mut acknowledged = BTreeMap::new();
     let mut killed = false;
+
     // Drain the pipe: acknowledgements printed before the kill count.
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
         let Some(output) = line.split("acknowledged ").nth(1) else {
             continue;
         };
+
         // The last line may be truncated.
         let [key, revision, "."] = output.split(' ').collect::<Vec<_>>()[..] else {
             continue;
         };
+
         acknowledged.insert(key.to_owned(), Revision(revision.parse().unwrap()));
         if !killed && acknowledged.len() >= kill_after {
             child.kill().unwrap();
             killed = true;
         }
     }
+
     let status = child.wait().unwrap();
     assert!(killed, "round {round}: the child ended by itself: {status}");
+
     acknowledged
 }
 
@@ -212,6 +220,7 @@ pub(crate) async fn write_until_killed(path: &Path) {
             ))
         })
         .collect();
+
     for writer in writers {
         writer.await.unwrap();
     }
@@ -225,7 +234,8 @@ async fn etcd_crashes(store: &Arc<dyn Store>, mut server: EtcdServer) {
     let done = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..WRITERS)
         .map(|number| {
-            let (acknowledged, count) = (Arc::clone(&acknowledged), Arc::clone(&count));
+            let acknowledged = Arc::clone(&acknowledged);
+            let count = Arc::clone(&count);
             let acknowledge = move |key: &str, revision| {
                 acknowledged
                     .lock()
@@ -233,6 +243,7 @@ async fn etcd_crashes(store: &Arc<dyn Store>, mut server: EtcdServer) {
                     .insert(key.to_owned(), revision);
                 count.fetch_add(1, Ordering::Relaxed);
             };
+
             tokio::spawn(write(
                 Arc::clone(store),
                 format!("w/{number}"),
@@ -241,6 +252,7 @@ async fn etcd_crashes(store: &Arc<dyn Store>, mut server: EtcdServer) {
             ))
         })
         .collect();
+
     for round in 1..=3 {
         let enough = count.load(Ordering::Relaxed) + 50;
         within("acknowledged writes", async {
@@ -249,22 +261,27 @@ async fn etcd_crashes(store: &Arc<dyn Store>, mut server: EtcdServer) {
             }
         })
         .await;
+
         if round < 3 {
             server.kill();
             server.restart().await;
         }
     }
+
     done.store(true, Ordering::Relaxed);
     for writer in writers {
         within("a writer", writer).await.unwrap();
     }
+
     let acknowledged = acknowledged.lock().unwrap().clone();
     check(store, &acknowledged).await;
+
     // The watch went on through the crashes, without a gap.
     let mut last = start;
     for revision in (start.0 + 1)..=acknowledged.values().max().unwrap().0 {
         last = next(&mut watch).await.revision;
         assert_eq!(last, Revision(revision));
     }
+
     assert_eq!(Some(&last), acknowledged.values().max());
 }

@@ -104,16 +104,20 @@ pub(crate) async fn raise_is_monotonic(fixture: Fixture) {
         None,
         "there is nothing to raise"
     );
+
     let first = put(store, "heartbeat", "3").await;
     assert!(first > nothing);
+
     let raised = raise("5").await;
     assert_eq!(raise("4").await, raised, "it came late");
     assert_eq!(raise("5").await, raised, "it came twice");
+
     let entry = store.get("heartbeat").await.unwrap().unwrap();
     assert_eq!(
         (&entry.value[..], entry.revision, entry.created),
         (&b"5"[..], raised, first)
     );
+
     let rejected = Txn::new().check("other", raised).raise("heartbeat", "6");
     assert!(matches!(
         store.transact(rejected).await.unwrap(),
@@ -125,7 +129,7 @@ pub(crate) async fn raise_is_monotonic(fixture: Fixture) {
 pub(crate) async fn reports_conflict_on_large_values(fixture: Fixture) {
     let store = &fixture.store;
     let mut checks = Txn::new().put("done", "1");
-    let keys: Vec<_> = (0..20).map(|i| format!("large-{i:02}")).collect();
+    let keys: Vec<_> = (0..20).map(|index| format!("large-{index:02}")).collect();
     for key in &keys {
         let revision = commit(
             store,
@@ -134,10 +138,12 @@ pub(crate) async fn reports_conflict_on_large_values(fixture: Fixture) {
         .await;
         checks = checks.check(key.as_str(), revision);
     }
+
     let changed = put(store, &keys[19], "small").await;
     let TxnOutcome::Conflict { key, current } = store.transact(checks).await.unwrap() else {
         panic!("the last key was changed")
     };
+
     assert_eq!(
         (key.as_str(), current.unwrap().revision),
         (keys[19].as_str(), changed)
@@ -148,6 +154,7 @@ pub(crate) async fn reports_conflict_on_large_values(fixture: Fixture) {
 pub(crate) async fn concurrent_increments_lose_nothing(fixture: Fixture) {
     const TASKS: usize = 8;
     const INCREMENTS: usize = 25;
+
     let store = &fixture.store;
     let tasks: Vec<_> = (0..TASKS)
         .map(|_| {
@@ -168,19 +175,23 @@ pub(crate) async fn concurrent_increments_lose_nothing(fixture: Fixture) {
                         .unwrap();
                     revisions.extend(outcome.committed());
                 }
+
                 revisions
             })
         })
         .collect();
+
     let mut revisions = BTreeSet::new();
     for task in tasks {
         revisions.extend(within("increments", task).await.unwrap());
     }
+
     assert_eq!(
         revisions.len(),
         TASKS * INCREMENTS,
         "each increment has a revision of its own"
     );
+
     let counter = store.get("counter").await.unwrap().unwrap();
     assert_eq!(
         &counter.value[..],

@@ -49,12 +49,14 @@ pub(crate) async fn no_op_keeps_revision(fixture: Fixture) {
     assert_eq!(commit(store, Txn::new().delete("missing")).await, created);
     assert_eq!(commit(store, Txn::new().check("a", created)).await, created);
     assert_eq!(commit(store, Txn::new()).await, created);
+
     let conflict = store
         .compare_and_set("a", Revision(0), "2".into())
         .await
         .unwrap();
     assert_eq!(conflict.committed(), None);
     assert_eq!(store.revision().await.unwrap(), created);
+
     // A delete of a key that exists beside one that does not: one event.
     let deleted = commit(store, Txn::new().delete("missing").delete("a")).await;
     let batch = next(&mut watch).await;
@@ -69,6 +71,7 @@ pub(crate) async fn rejects_requests_over_limits(fixture: Fixture) {
     let puts = |count| (0..count).fold(Txn::new(), |txn, i| txn.put(format!("k{i}"), "v"));
     let checks =
         (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.check(format!("k{i}"), Revision(0)));
+
     for (detail, txn) in [
         ("a long key", Txn::new().put(long.clone(), "v")),
         (
@@ -90,6 +93,7 @@ pub(crate) async fn rejects_requests_over_limits(fixture: Fixture) {
             "{detail}"
         );
     }
+
     for (detail, txn) in [
         ("an empty key", Txn::new().put("", "v")),
         ("a zero byte", Txn::new().put("a\0b", "v")),
@@ -100,6 +104,7 @@ pub(crate) async fn rejects_requests_over_limits(fixture: Fixture) {
             "{detail}"
         );
     }
+
     assert!(matches!(store.get("").await, Err(Error::Invalid { .. })));
     assert!(matches!(
         store.list(&long).await,
@@ -117,7 +122,7 @@ pub(crate) async fn accepts_requests_at_limits(fixture: Fixture) {
     let start = store.revision().await.unwrap();
     let mut watch = store.watch("", start).await.unwrap();
     // The most operations, the longest keys, and values that fill the rest.
-    let key = |i: usize| format!("{i:0>KEY_BYTES_MAX$}");
+    let key = |index: usize| format!("{index:0>KEY_BYTES_MAX$}");
     let remaining = TXN_BYTES_MAX - 2 * TXN_OPS_MAX * KEY_BYTES_MAX;
     let value = vec![7_u8; remaining / TXN_OPS_MAX];
     let full = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| {
@@ -137,7 +142,9 @@ pub(crate) async fn accepts_requests_at_limits(fixture: Fixture) {
 pub(crate) async fn lists_prefix_in_order(fixture: Fixture) {
     let store = &fixture.store;
     // More than a page of etcd's.
-    let names: BTreeSet<String> = (0..250).map(|i| format!("units/unit-{i}")).collect();
+    let names: BTreeSet<String> = (0..250)
+        .map(|index| format!("units/unit-{index}"))
+        .collect();
     for chunk in names.iter().collect::<Vec<_>>().chunks(TXN_OPS_MAX) {
         commit(
             store,
@@ -147,6 +154,7 @@ pub(crate) async fn lists_prefix_in_order(fixture: Fixture) {
         )
         .await;
     }
+
     let last = commit(
         store,
         Txn::new()
@@ -156,6 +164,7 @@ pub(crate) async fn lists_prefix_in_order(fixture: Fixture) {
             .put("v", "x"),
     )
     .await;
+
     let listing = store.list("units/").await.unwrap();
     assert_eq!(listing.revision, last);
     assert!(listing.entries.iter().map(|entry| &entry.key).eq(&names));
@@ -177,8 +186,10 @@ pub(crate) async fn listing_is_snapshot(fixture: Fixture) {
         })
     };
     commit(store, write_all(0)).await;
+
     let writer = tokio::spawn({
-        let (store, done) = (Arc::clone(store), Arc::clone(&done));
+        let store = Arc::clone(store);
+        let done = Arc::clone(&done);
         async move {
             let mut round = 0;
             while !done.load(Ordering::Relaxed) {
@@ -188,6 +199,7 @@ pub(crate) async fn listing_is_snapshot(fixture: Fixture) {
             round
         }
     });
+
     let mut seen = BTreeSet::new();
     within("listings of several rounds", async {
         while seen.len() < 5 {
@@ -198,14 +210,17 @@ pub(crate) async fn listing_is_snapshot(fixture: Fixture) {
                 .map(|entry| (&entry.value, entry.revision))
                 .collect();
             assert_eq!((listing.entries.len(), values.len()), (TXN_OPS_MAX, 1));
+
             let revision = listing.entries[0].revision;
             assert_eq!(listing.revision, revision, "every write sets every key");
+
             seen.insert(revision);
         }
     })
     .await;
     done.store(true, Ordering::Relaxed);
     assert!(writer.await.unwrap() >= 4);
+
     let outcome = store.delete_if("k000", Revision(1)).await.unwrap();
     assert!(matches!(outcome, TxnOutcome::Conflict { .. }));
 }

@@ -19,7 +19,8 @@ fn spawn_writers(store: &Arc<dyn Store>) -> Vec<JoinHandle<BTreeMap<Revision, Ve
         async move {
             let mut written = BTreeMap::new();
             for i in 0..WRITES {
-                let (a, b) = (format!("w/{number}/a"), format!("w/{number}/b"));
+                let a = format!("w/{number}/a");
+                let b = format!("w/{number}/b");
                 let txn = Txn::new().put(format!("noise/{number}"), i.to_string());
                 let (txn, events) = match i % 3 {
                     0 => (txn.put(a.clone(), i.to_string()), vec![format!("{a}={i}")]),
@@ -32,6 +33,7 @@ fn spawn_writers(store: &Arc<dyn Store>) -> Vec<JoinHandle<BTreeMap<Revision, Ve
                 written.insert(commit(&store, txn).await, events);
                 put(&store, "noise", "n").await;
             }
+
             written
         }
     };
@@ -67,8 +69,10 @@ pub(crate) async fn watch_is_ordered_and_complete(fixture: Fixture) {
     while batches.len() < WRITERS * WRITES {
         batches.push(next(&mut watch).await);
     }
+
     let written = join(writers).await;
     assert_eq!(describe_all(&batches), written);
+
     // From the beginning, after the fact.
     let mut late = store.watch("w/", start).await.unwrap();
     for expected in written {
@@ -89,6 +93,7 @@ pub(crate) async fn watch_resumes_exactly(fixture: Fixture) {
         }
         after = batches[batches.len() - 1].revision;
     }
+
     assert_eq!(describe_all(&batches), join(writers).await);
 }
 
@@ -105,6 +110,7 @@ pub(crate) async fn batches_events_by_revision(fixture: Fixture) {
     let batch = next(&mut watch).await;
     assert_eq!(batch.revision, revision);
     assert_eq!(describe(&batch), ["units/a=1", "units/b", "units/c=1"]);
+
     let listing = store.list("units/").await.unwrap();
     put(store, "units/d", "1").await;
     assert_eq!(
@@ -120,6 +126,7 @@ pub(crate) async fn never_splits_revision(fixture: Fixture) {
         .await
         .unwrap();
     let mut revisions = Vec::new();
+
     // Sizes at which any page of a whole number of MiB ends within a revision.
     for _ in 0..12 {
         let large = vec![1_u8; 100 * 1024];
@@ -129,6 +136,7 @@ pub(crate) async fn never_splits_revision(fixture: Fixture) {
             .put("c", large);
         revisions.push(commit(store, txn).await);
     }
+
     for revision in revisions {
         let batch = next(&mut watch).await;
         assert_eq!((batch.revision, batch.events.len()), (revision, 3));
@@ -204,9 +212,11 @@ pub(crate) async fn slow_reader_gets_compaction_error(fixture: Fixture) {
     let mut watch = store.watch("", start).await.unwrap();
     put(store, "first", "1").await;
     next(&mut watch).await;
+
     let revisions = write_large(store, LARGE_WRITES).await;
     let last = revisions[LARGE_WRITES - 1];
     store.compact(last).await.unwrap();
+
     let mut held = 0;
     let end = loop {
         match within("the end of the watch", watch.next()).await {
@@ -229,6 +239,7 @@ pub(crate) async fn slow_reader_gets_compaction_error(fixture: Fixture) {
         matches!(watch.next().await, Err(Error::Closed)),
         "an error ends the watch"
     );
+
     // Recover by listing and watching from the listing's revision.
     let listing = store.list("").await.unwrap();
     let newer = put(store, "newer", "1").await;

@@ -24,6 +24,7 @@ fn overridden() -> Harness {
     );
     harness.assert_enters(&Phase::Serving);
     harness.assert_waits("serving");
+
     harness
 }
 
@@ -41,6 +42,7 @@ fn durability_unknown_until_reconfirmed() {
             .reason
             .contains("synchronous_standby_names")
     );
+
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["b", "c"]));
     assert_eq!(harness.assert_enters(&Phase::Serving).status.unverified, []);
     assert_eq!(
@@ -50,6 +52,7 @@ fn durability_unknown_until_reconfirmed() {
             .fully_replicated,
         ConditionStatus::True
     );
+
     harness.advance(harness.timing.fresh_ms + 1, &["a"]);
     assert_eq!(
         harness
@@ -72,6 +75,7 @@ fn loss_unknown_unless_overridden_primary_wins() {
         if returns {
             harness.receive("a", detached(2, Some(1), at(2, 99)));
         }
+
         let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
         let rule = change.operations[0]
             .event
@@ -112,13 +116,16 @@ fn failing_promotions_back_off() {
             ),
         );
         harness.receive("c", detached(epoch + 1, None, at(2, 80)));
+
         if delay_ms > 0 {
             harness.advance(delay_ms - 1, &[]);
             harness.assert_waits("ERROR: read-only transaction");
             harness.advance(1, &[]);
         }
+
         harness.assert_enters(&Phase::Promoting { from: dc("b") });
     }
+
     // A stable primary resets the backoff.
     let members = harness.unit.status.desired_set().unwrap().clone();
     harness.receive("b", primary(11, &members, &["c"]));
@@ -145,6 +152,7 @@ fn loss_stays_unknown_after_retry() {
             ),
         );
         harness.receive("c", detached(epoch, None, at(2, 80)));
+
         let change = harness.assert_enters(&Phase::Promoting { from: dc(from) });
         assert!(
             change.operations[0]
@@ -154,6 +162,7 @@ fn loss_stays_unknown_after_retry() {
                 .any(|rule| rule.unknown),
             "epoch {epoch}"
         );
+
         harness.receive("b", stopped(epoch, None));
     }
 }

@@ -18,14 +18,17 @@ fn failover_waits_for_lease() {
     harness.advance(harness.timing.lease_ms, &["a"]);
     harness.assert_waits("serving");
     harness.advance(1, &["a"]);
+
     let change = harness.assert_enters(&Phase::Electing);
     assert_eq!(change.status.epoch, Epoch(2));
+
     harness.assert_waits("the lease of a may not have expired yet");
     harness.advance(harness.timing.margin_ms, &["a"]);
     harness.assert_waits("may be missing");
     harness.receive("b", detached(2, None, at(2, 90)));
     harness.assert_waits("1 more of c");
     harness.receive("c", detached(2, None, at(2, 80)));
+
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(change.status.home, dc("b"));
     assert_eq!(change.status.claims.last().unwrap().set, set(&["c"], 1));
@@ -39,6 +42,7 @@ fn paused_controller_restarts_timers() {
     for seen in harness.reports.values_mut() {
         seen.age_ms = 60_000;
     }
+
     // The standbys' queued reports are processed before the home's.
     harness.receive("b", following("a", 1, at(2, 90)));
     harness.receive("c", following("a", 1, at(2, 80)));
@@ -90,6 +94,7 @@ fn reelects_cleanly_stopped_home() {
     harness.receive("c", detached(2, None, at(2, 95)));
     harness.assert_waits("waiting for it to restart");
     harness.receive("a", detached(2, Some(1), at(2, 96)));
+
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(change.status.home, dc("a"));
 }
@@ -99,6 +104,7 @@ fn waits_for_home_during_restart() {
     let mut harness = Harness::serving();
     harness.advance(60_000, &["a"]);
     harness.assert_enters(&Phase::Electing);
+
     let mut restarting = detached(2, None, at(2, 95));
     restarting.health.restarting = true;
     harness.receive("b", restarting.clone());
@@ -112,17 +118,21 @@ fn waits_for_home_during_restart() {
 fn failed_promotion_retains_claims() {
     let mut harness = Harness::promoting();
     harness.receive("b", stopped(2, None));
+
     let change = harness.assert_enters(&Phase::Electing);
     assert_eq!(change.status.epoch, Epoch(3));
     assert_eq!(
         change.status.claims,
         vec![claim(1, "a", &["b", "c"]), claim(2, "b", &["c"])]
     );
+
     // c alone proves epoch 2 but not epoch 1.
     harness.receive("c", detached(3, None, at(2, 80)));
     harness.assert_waits("commits of epoch 1 may be missing");
+
     // b returns and wins: it is still the home.
     harness.receive("b", detached(3, Some(2), at(3, 91)));
+
     let change = harness.assert_enters(&Phase::Promoting { from: dc("b") });
     assert_eq!(change.status.home, dc("b"));
 }
@@ -147,6 +157,7 @@ fn drops_claim_of_unexecuted_promotion() {
     harness.assert_enters(&Phase::Electing);
     harness.receive("a", detached(3, Some(1), at(2, 95)));
     harness.receive("b", detached(3, None, at(2, 90)));
+
     // Epoch 2 would be unprovable without c, but b reports that it was never promoted.
     let change = harness.assert_enters(&Phase::Promoting { from: dc("b") });
     assert_eq!(change.status.home, dc("a"));

@@ -6,18 +6,20 @@ use super::*;
 fn forces_unprovable_promotion() {
     let mut harness = with_forced_promotion();
     let change = harness.assert_enters(&Phase::Electing);
+
     // All events belong to the forcing operation.
     let actual = |change: &Change| {
         change
             .operations
             .iter()
-            .map(|o| (o.id.to_string(), o.state))
+            .map(|operation| (operation.id.to_string(), operation.state))
             .collect::<Vec<_>>()
     };
     assert_eq!(
         actual(&change),
         [("force-1".to_owned(), OperationState::Running)]
     );
+
     harness.receive("c", detached(2, None, at(2, 80)));
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(
@@ -40,17 +42,20 @@ fn forced_promotion_yields_to_complete_replica() {
     let mut harness = with_forced_promotion();
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["b", "c"]));
     harness.memory.last_grant_ms = harness.now_ms;
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(
         (change.status.forced, change.operations[0].state),
         (None, OperationState::Failed)
     );
+
     harness.assert_waits("serving");
     // The other member is back in time: nothing is lost, and the claims stay.
     let mut harness = with_forced_promotion();
     harness.assert_enters(&Phase::Electing);
     harness.receive("b", detached(2, None, at(2, 90)));
     harness.receive("c", detached(2, None, at(2, 80)));
+
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(
         (change.status.home.as_str(), change.status.claims.len()),
@@ -81,6 +86,7 @@ fn rejects_unneeded_force() {
             .unwrap_err()
             .starts_with("target-ready")
     );
+
     harness
         .reports
         .get_mut(&dc("c"))
@@ -92,12 +98,14 @@ fn rejects_unneeded_force() {
             .unwrap_err()
             .starts_with("one-home: a is unreachable, but")
     );
+
     let calm = Harness::serving();
     assert!(
         reason(&calm, "c")
             .unwrap_err()
             .starts_with("one-home: a is reporting")
     );
+
     let mut provable = Harness::serving();
     provable.advance(10_000, &["a"]);
     assert_eq!(

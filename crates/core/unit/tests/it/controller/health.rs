@@ -59,6 +59,7 @@ fn agent_b(
         health,
         busy: None,
     };
+
     let promises = Promises::after_start(0);
     let view = AgentView {
         dc: &dc("b"),
@@ -68,6 +69,7 @@ fn agent_b(
         promises,
         now_ms: 10_000,
     };
+
     (
         agent::next(&view).action,
         agent::report(&view, "").health.remedy.unwrap_or_default(),
@@ -79,6 +81,7 @@ fn rebuilds_damaged_replica_unless_only_copy() {
     let record = |home, phase| unit(2, home, phase, vec![claim(2, home, &["c"])]);
     let mut forced = record("a", Phase::Serving);
     forced.status.unproven_epoch = Some(Epoch(2));
+
     let running = ReplicaHealth {
         replay: Some(Replay::default()),
         ..damaged()
@@ -87,6 +90,7 @@ fn rebuilds_damaged_replica_unless_only_copy() {
         recent_rebuilds: REBUILDS_PER_HOUR_MAX,
         ..damaged()
     };
+
     for (unit, health, blocked) in [
         (record("a", Phase::Serving), damaged(), None),
         (
@@ -159,8 +163,10 @@ fn ignores_environmental_failures() {
         detector.observe(&mut standby(None, None), 0);
         detector.failed("invalid page");
     }
+
     detector.observe(&mut standby(None, None), STABLE_MS);
     assert_eq!(detector.damage().as_deref(), Some("invalid page"));
+
     detector.observe(&mut standby(None, None), 2 * STABLE_MS);
     assert_eq!(detector.damage(), None, "repaired in place");
     assert!(is_crash("startup process (PID 7) exited with exit code 1"));
@@ -175,6 +181,7 @@ fn lost_wal_hides_position() {
     for (flushed, lost) in [(8000, false), (8192, false), (8200, true)] {
         let mut detector = Detector::default();
         detector.observe(&mut standby(Some("a"), Some(at(2, flushed))), 0);
+
         let mut restarted = standby(None, Some(at(2, 8000)));
         detector.observe(&mut restarted, 0);
         assert_eq!(
@@ -207,11 +214,13 @@ fn elects_damaged_primary_last() {
                 ..detached(2, Some(1), at(2, 95))
             },
         );
+
         if c_reports {
             harness.receive("c", detached(2, None, at(2, 80)));
         } else {
             harness.reports.remove(&dc("c"));
         }
+
         assert_eq!(
             harness
                 .assert_enters(&Phase::Promoting { from: dc("a") })
@@ -274,6 +283,7 @@ fn lost_data_requires_forced_promotion() {
             harness.check_force_promote("c").unwrap_err().rule,
             Rule::TargetReady
         );
+
         harness.check_force_promote("b").unwrap();
         harness.unit.status = force(
             &harness.unit,
@@ -372,6 +382,7 @@ fn rejects_move_to_stalled_replay() {
             },
         );
         assert_eq!(harness.rejection("c"), None);
+
         harness.request_move("b");
         assert!(
             harness.assert_enters(&Phase::Serving).operations[0]

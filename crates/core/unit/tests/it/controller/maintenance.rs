@@ -15,6 +15,7 @@ fn activated(timeline: u32) -> Harness {
         timeline,
         Timestamp::UNIX_EPOCH,
     );
+
     harness
 }
 
@@ -24,9 +25,11 @@ fn activation_epoch_exceeds_the_unit_and_the_copy() {
         [1, 2, 9].map(|timeline| activated(timeline).unit.status.epoch.0),
         [2, 2, 9]
     );
+
     let mut harness = activated(3);
     assert!(harness.unit.status.supersedes(Epoch(2)) && !harness.unit.status.supersedes(Epoch(3)));
     assert!(UnitSpec::check_deletion(&harness.unit).is_err());
+
     // Reports about the replaced database must not make the unit serve.
     harness.assert_waits("b is initializing");
 }
@@ -43,7 +46,9 @@ fn activated_unit_is_never_initialized_empty() {
         health: ReplicaHealth::default(),
         busy: None,
     };
-    let (unit, promises) = (activated(3).unit, Promises::after_start(0));
+
+    let unit = activated(3).unit;
+    let promises = Promises::after_start(0);
     let view = AgentView {
         dc: &dc("b"),
         unit: Some(&unit),
@@ -80,16 +85,18 @@ fn activation_requires_that_the_old_database_cannot_commit() {
 #[test]
 fn standby_restarts_only_while_another_acknowledges() {
     let may_restart = |harness: &Harness| {
-        ["a", "b", "c"].map(|it| check_standby_restart(&harness.view(), &dc(it)).is_ok())
+        ["a", "b", "c"].map(|name| check_standby_restart(&harness.view(), &dc(name)).is_ok())
     };
     let mut harness = Harness::serving();
     assert_eq!(may_restart(&harness), [false, true, true]);
+
     harness.unit.status.claims = vec![claim(1, "a", &["b"])];
     assert_eq!(
         may_restart(&harness),
         [false, false, true],
         "c has not joined"
     );
+
     let mut harness = Harness::serving();
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["b"]));
     assert_eq!(may_restart(&harness), [false, false, true], "c is down");

@@ -45,7 +45,7 @@ fn dc(name: &str) -> DcId {
 
 fn set(members: &[&str], need: u8) -> SyncSet {
     SyncSet {
-        members: members.iter().map(|m| dc(m)).collect(),
+        members: members.iter().map(|member| dc(member)).collect(),
         required_acks: need,
     }
 }
@@ -63,7 +63,7 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
     let spec = UnitSpec {
         application: AppId::new("app").unwrap(),
         home: dc("a"),
-        replicas: ["a", "b", "c"].iter().map(|d| dc(d)).collect(),
+        replicas: ["a", "b", "c"].iter().map(|name| dc(name)).collect(),
         slots: vec!["0-16383".parse().unwrap()],
         durability: Durability::Synchronous,
         failure_domain: FailureDomain::DataCenter,
@@ -74,11 +74,10 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
         parameters: [].into(),
         backup_repository: None,
     };
+
     let placement = [("a", "west"), ("b", "west"), ("c", "south")].map(|(name, region)| {
-        let (host, region) = (
-            format!("{name}-host").parse().unwrap(),
-            region.parse().unwrap(),
-        );
+        let host = format!("{name}-host").parse().unwrap();
+        let region = region.parse().unwrap();
         (
             dc(name),
             Placement {
@@ -89,6 +88,7 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
             },
         )
     });
+
     let status = UnitStatus {
         placement: placement.into(),
         epoch: Epoch(epoch),
@@ -97,6 +97,7 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
         claims,
         ..spec.initial_status(Timestamp::UNIX_EPOCH)
     };
+
     Unit::new("unit-1".to_owned(), spec, status).with_revision(Revision(10))
 }
 
@@ -121,7 +122,7 @@ fn report(
         health: ReplicaHealth::default(),
         state,
         position,
-        replayed: position.map(|p| p.flushed),
+        replayed: position.map(|position| position.flushed),
         promised_ms: 0,
         note: String::new(),
         error: None,
@@ -141,6 +142,7 @@ fn primary(epoch: u64, confirmed: &SyncSet, standbys: &[&str]) -> ReplicaReport 
             },
         )
     };
+
     let state = ReplicaState::Primary {
         epoch: Epoch(epoch),
         open: true,
@@ -214,6 +216,7 @@ impl Harness {
         harness.receive("a", primary(1, &set(&["b", "c"], 1), &["b", "c"]));
         harness.receive("b", following("a", 1, at(2, 90)));
         harness.receive("c", following("a", 1, at(2, 80)));
+
         harness
     }
 
@@ -247,6 +250,7 @@ impl Harness {
             {
                 seen.age_ms += 1;
             }
+
             if !unreachable.contains(&self.unit.status.home.as_str()) {
                 self.memory.last_grant_ms = self.now_ms;
             }
@@ -311,6 +315,7 @@ impl Harness {
                 for seen in self.reports.values_mut() {
                     seen.report.revision = self.unit.metadata.revision;
                 }
+
                 *change
             }
         }
@@ -350,6 +355,7 @@ fn unprovable() -> Harness {
     harness.assert_waits(
         "nothing-lost: a is unreachable and its lease has expired, but a failover cannot be proven",
     );
+
     harness
 }
 

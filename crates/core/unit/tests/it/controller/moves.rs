@@ -8,8 +8,10 @@ fn move_runs_all_phases() {
     harness.request_move("b");
     harness.gateway("a", 10, 0);
     harness.gateway("b", 10, 0);
+
     let change = harness.assert_enters(&Phase::Holding { to: dc("b") });
     assert_eq!(change.operations[0].state, OperationState::Running);
+
     harness.assert_waits("gateway a is not holding requests yet");
     harness.gateway("a", 11, 3);
     harness.gateway("b", 11, 0);
@@ -20,16 +22,19 @@ fn move_runs_all_phases() {
     harness.receive("a", stopped(1, Some(at(2, 95))));
     harness.assert_waits("yet to replay");
     harness.receive("b", following("a", 1, at(2, 96)));
+
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(
         (change.status.epoch, change.status.home.as_str()),
         (Epoch(2), "b")
     );
+
     // The commits of epoch 1 stay claimed until the new home has its own sync set.
     assert_eq!(
         change.status.claims,
         vec![claim(1, "a", &["b", "c"]), claim(2, "b", &["a", "c"])]
     );
+
     harness.receive("b", primary(2, &set(&["a", "c"], 1), &["a", "c"]));
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.status.claims, vec![claim(2, "b", &["a", "c"])]);
@@ -64,6 +69,7 @@ fn aborts_move_on_drain_timeout() {
     harness.gateway("a", 11, 1);
     harness.assert_waits("in flight");
     harness.advance(harness.timing.drain_ms_max + 1, &[]);
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.operations[0].state, OperationState::Failed);
     assert_eq!(
@@ -77,6 +83,7 @@ fn rejects_move_to_disconnected_replica() {
     let mut harness = Harness::serving();
     harness.request_move("b");
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["c"]));
+
     let change = harness.assert_enters(&Phase::Serving);
     assert!(
         change.operations[0].event.reason.contains("not connected"),
@@ -115,9 +122,11 @@ fn move_rejection_names_rule() {
         ("the host is overloaded", hosts(host(50, 9_000), host(450, 9_000)), Some("capacity: b has a load")),
         ("the home is no better", hosts(host(400, 9_000), host(450, 9_000)), None),
     ];
+
     for (case, context, expected) in cases {
         let mut harness = Harness::serving();
         harness.context = context.clone();
+
         let rejection = harness
             .rejection("b")
             .map(|rejection| rejection.to_string());
@@ -125,12 +134,15 @@ fn move_rejection_names_rule() {
             None => assert_eq!(rejection, None, "{case}"),
             Some(expected) => {
                 assert!(
-                    rejection.as_ref().is_some_and(|r| r.starts_with(expected)),
+                    rejection
+                        .as_ref()
+                        .is_some_and(|reason| reason.starts_with(expected)),
                     "{case}: {rejection:?}"
                 );
             }
         }
     }
+
     let mut harness = Harness::serving();
     harness.unit.status.operation = Some(OperationId::new("move-9").unwrap());
     assert_eq!(harness.rejection("b").unwrap().rule, Rule::OneOperation);

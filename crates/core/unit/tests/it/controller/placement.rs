@@ -26,11 +26,13 @@ fn standby_in_the_home_region_leaves_a_regional_sync_set() {
         harness.assert_enters(&Phase::Serving).status.desired_set(),
         Some(&set(&["c"], 1))
     );
+
     harness.receive("a", primary(1, &set(&["c"], 1), &["b", "c"]));
     assert_eq!(
         harness.assert_enters(&Phase::Serving).status.claims,
         [claim(1, "a", &["c"])]
     );
+
     // Without the other region, commits block although b is streaming.
     harness.receive("a", primary(1, &set(&["c"], 1), &["b"]));
     harness.advance(2 * harness.timing.member_lost_ms, &[]);
@@ -41,11 +43,13 @@ fn standby_in_the_home_region_leaves_a_regional_sync_set() {
 fn evicted_replica_keeps_its_host_until_no_claim_names_it() {
     let mut harness = placed(FailureDomain::DataCenter);
     evict(&mut harness, "b");
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(
         change.status.claims,
         [claim(1, "a", &["b", "c"]), claim(1, "a", &["c"])]
     );
+
     harness.assert_waits("serving");
     harness.receive("a", primary(1, &set(&["c"], 1), &["b", "c"]));
     assert!(
@@ -62,6 +66,7 @@ fn evicted_replica_keeps_its_host_until_no_claim_names_it() {
             .host_in(&dc("b"))
             .is_none()
     );
+
     // The primary's last report still lists it as streaming.
     harness.assert_waits("serving");
 }

@@ -25,6 +25,7 @@ fn fully_observed() -> Harness {
         }),
         ..SafetyContext::default()
     };
+
     harness
 }
 
@@ -36,6 +37,7 @@ fn failed_checks(harness: &Harness) -> Vec<(Aspect, String)> {
         takeover.is_ready(),
         takeover.checks.iter().all(|check| check.passed)
     );
+
     takeover
         .checks
         .into_iter()
@@ -65,6 +67,7 @@ fn reports_failed_and_unknown_checks() {
         fn(&mut Harness),
         &'static [(Aspect, &'static str)],
     );
+
     let cases: &[Case] = &[
         (
             "the unit is elsewhere",
@@ -146,11 +149,14 @@ fn reports_failed_and_unknown_checks() {
             &[(Aspect::Capacity, "no host statistics")],
         ),
     ];
+
     for (case, change, expected) in cases {
         let mut harness = fully_observed();
         change(&mut harness);
+
         let actual = failed_checks(&harness);
         assert_eq!(actual.len(), expected.len(), "{case}: {actual:?}");
+
         for ((aspect, detail), (wanted, words)) in actual.iter().zip(*expected) {
             assert!(
                 aspect == wanted && detail.contains(words),
@@ -175,6 +181,7 @@ fn checks_certificate_expiry_and_renewal() {
         error: Some("connection refused".to_owned()),
         ..certificate("database", 0, 0)
     };
+
     let evaluate = |certificate: &[CertificateStatus], minute| {
         let Check {
             passed: holds,
@@ -187,6 +194,7 @@ fn checks_certificate_expiry_and_renewal() {
         certificate("agent", 60, 120),
         certificate("gateway", 50, 110),
     ];
+
     assert_eq!(
         evaluate(&two, 10),
         (
@@ -195,13 +203,16 @@ fn checks_certificate_expiry_and_renewal() {
         )
     );
     assert!(evaluate(&two, 79).0, "renewal is still being retried");
+
     let (holds, reason) = evaluate(&two, 81);
     assert!(
         !holds && reason.contains("gateway: certificate renewal was due"),
         "{reason}"
     );
+
     let (holds, reason) = evaluate(&two, 130);
     assert!(!holds && reason.contains("expired"), "{reason}");
+
     let (holds, reason) = evaluate(&[two[0].clone(), unreachable], 10);
     assert!(
         !holds && reason == "database: connection refused",
@@ -220,6 +231,7 @@ fn only_successful_test_promotion_passes() {
         promoted_ms: 300,
     };
     assert!(check_test_promotion(&TestPromotion::Promoted(done)).passed);
+
     let reason = "no disk".to_owned();
     assert!(
         !check_test_promotion(&TestPromotion::Rejected {
@@ -247,6 +259,7 @@ fn test_promotion_requires_streaming_standby() {
     let may =
         |process: Option<Process>| may_test_promote(&harness.unit, &dc("b"), process.as_ref());
     assert_eq!(may(Some(standby(Some("a"), true))), Ok(()));
+
     for other in [
         None,
         Some(standby(Some("a"), false)),
@@ -255,6 +268,7 @@ fn test_promotion_requires_streaming_standby() {
     ] {
         assert!(may(other).is_err());
     }
+
     assert!(may(Some(Process::Stopped { sealed: None })).is_err());
     let healthy = standby(Some("a"), true);
     assert!(
@@ -262,6 +276,7 @@ fn test_promotion_requires_streaming_standby() {
             .unwrap_err()
             .contains("unit's home")
     );
+
     let moving = unit(2, "a", Phase::Holding { to: dc("b") }, vec![]);
     assert!(
         may_test_promote(&moving, &dc("b"), Some(&healthy))

@@ -14,6 +14,7 @@ fn serving() -> Harness {
             .unwrap()
             .region = region.parse().unwrap();
     }
+
     harness
 }
 

@@ -37,6 +37,7 @@ fn restored() -> Unit {
         "the store was restored".to_owned(),
         Timestamp::UNIX_EPOCH,
     );
+
     Unit { status, ..old }
 }
 
@@ -59,6 +60,7 @@ fn elects_above_all_reported_epochs() {
         };
         after_restore(state, Some(epoch), epoch)
     };
+
     #[rustfmt::skip]
     let cases: Vec<RestoredCase> = vec![
         ("no reports", vec![], None),
@@ -69,6 +71,7 @@ fn elects_above_all_reported_epochs() {
         ("one has lost its disk", vec![("a", leading(4)), ("b", following(4)), ("c", empty(0))], Some((6, "a"))),
         ("all have lost what they had seen", vec![("a", empty(0)), ("b", empty(0)), ("c", empty(0))], Some((5, "a"))),
     ];
+
     for (case, reports, expected) in cases {
         let mut harness = Harness::new(restored());
         for (name, report) in reports {
@@ -76,6 +79,7 @@ fn elects_above_all_reported_epochs() {
                 .reports
                 .insert(dc(name), Observation { report, age_ms: 0 });
         }
+
         let status = match (harness.decide(), expected) {
             (Decision::Keep { .. }, None) => continue,
             (Decision::Change(change), Some(_)) => change.status,
@@ -87,9 +91,11 @@ fn elects_above_all_reported_epochs() {
             (Epoch(epoch), &dc(home), &Phase::Electing),
             "{case}"
         );
+
         let [claim] = &status.claims[..] else {
             panic!("{case}: {:?}", status.claims)
         };
+
         assert_eq!(
             (claim.epoch, &claim.set),
             (Epoch(epoch - 2), &set(&["a", "b", "c"], 1)),
@@ -110,6 +116,7 @@ fn unreadable_replica_is_not_empty() {
             .reports
             .insert(dc(name), Observation { report, age_ms: 0 });
     }
+
     assert!(matches!(harness.decide(), Decision::Keep { .. }));
 }
 
@@ -124,9 +131,11 @@ fn detects_stale_record() {
             age_ms: 60_000,
         },
     );
+
     let Decision::Change(change) = harness.decide() else {
         panic!("it is kept")
     };
+
     assert_eq!(change.status.epoch, UNKNOWN_EPOCH);
     assert!(!dujiang_unit::lease::may_grant(
         &Unit {
@@ -148,6 +157,7 @@ fn initializes_unit_without_data() {
         Timestamp::UNIX_EPOCH,
     );
     let mut harness = Harness::new(Unit { status, ..young });
+
     for name in ["a", "b", "c"] {
         harness.reports.insert(
             dc(name),
@@ -157,9 +167,11 @@ fn initializes_unit_without_data() {
             },
         );
     }
+
     let Decision::Change(change) = harness.decide() else {
         panic!("it is kept")
     };
+
     assert_eq!(
         (change.status.epoch, change.status.phase),
         (Epoch(1), Phase::Initializing)
@@ -179,6 +191,7 @@ fn forces_promotion_after_restore() {
             .to_string()
             .starts_with("target-ready: b is unreachable")
     );
+
     // The surviving replica may be the last primary.
     assert!(
         harness
@@ -186,6 +199,7 @@ fn forces_promotion_after_restore() {
             .unwrap()
             .contains("b, c may hold later commits")
     );
+
     harness.unit.status = force(
         &harness.unit,
         &dc("a"),
@@ -198,11 +212,13 @@ fn forces_promotion_after_restore() {
             .to_string()
             .starts_with("one-operation")
     );
+
     let change = harness.assert_enters(&Phase::Electing);
     assert_eq!(
         (change.status.epoch, change.status.home.clone()),
         (Epoch(5), dc("a"))
     );
+
     let actual: Vec<_> = change
         .operations
         .iter()
@@ -213,13 +229,16 @@ fn forces_promotion_after_restore() {
         [("force-1", OperationState::Running)],
         "all events belong to the forcing operation"
     );
+
     harness.receive("a", detached(5, Some(3), at(4, 90)));
     harness.advance(
         harness.timing.lease_ms + harness.timing.margin_ms + 1,
         &["b", "c"],
     );
+
     let change = harness.assert_enters(&Phase::Promoting { from: dc("a") });
     assert_eq!(change.status.home, dc("a"));
+
     // With all replicas reporting, there is nothing to force.
     let mut harness = Harness::new(restored());
     for name in ["a", "b", "c"] {
@@ -228,6 +247,7 @@ fn forces_promotion_after_restore() {
             after_restore(ReplicaState::Stopped { sealed: None }, None, 3),
         );
     }
+
     assert!(
         harness
             .check_force_promote("a")

@@ -8,20 +8,25 @@ fn replication_condition_is_conservative() {
     let both = set(&["b", "c"], 1);
     harness.receive("a", primary(1, &both, &["b"]));
     harness.advance(harness.timing.member_lost_ms + 100, &["c"]);
+
     // Both sets are recorded and PostgreSQL still waits for the larger one.
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.status.claims.len(), 2);
+
     let (state, reason) = replication_condition(&change.status);
     assert_eq!(state, ConditionStatus::False);
     assert!(reason.contains("not in the sync set: c"), "{reason}");
+
     harness.receive("a", primary(1, &set(&["b"], 1), &["b"]));
     assert_eq!(
         replication_condition(&harness.assert_enters(&Phase::Serving).status).0,
         ConditionStatus::False
     );
+
     // c is back: recorded, but not yet in force.
     harness.receive("a", primary(1, &set(&["b"], 1), &["b", "c"]));
     harness.receive("c", following("a", 1, at(2, 90)));
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(
         (
@@ -30,6 +35,7 @@ fn replication_condition_is_conservative() {
         ),
         (2, ConditionStatus::False)
     );
+
     harness.receive("a", primary(1, &both, &["b", "c"]));
     assert_eq!(
         replication_condition(&harness.assert_enters(&Phase::Serving).status).0,
@@ -51,10 +57,13 @@ fn rpo_reports_target_and_data_at_risk() {
         &stats,
         harness.now_ms,
     );
+
     let rpo = harness.rpo(&progress);
     assert_eq!((rpo.to, rpo.at_risk_bytes), (Some(dc("b")), Some(0)));
+
     // With one standby unreachable, nothing can be proven.
     harness.reports.get_mut(&dc("b")).unwrap().age_ms = 60_000;
+
     let rpo = harness.rpo(&progress);
     assert!(!rpo.automatic && rpo.reason.contains("commits of epoch 1 may be missing"));
     assert_eq!(
@@ -75,6 +84,7 @@ fn blocked_failover_is_not_automatic() {
         ("flap protection ignores the loss of a data center", Some(60), 9_000, Ok("b")),
         ("the complete replica has a full disk", None, 1, Err("capacity: b has only 1 MiB of disk free")),
     ];
+
     for (case, ago_s, free_mib, expected) in cases {
         let mut harness = Harness::serving();
         let at = |ago_s: i64| Timestamp::from_second(1_000 - ago_s).unwrap();
@@ -89,8 +99,10 @@ fn blocked_failover_is_not_automatic() {
             &[],
             &["a", "b", "c"],
         );
+
         let rpo = harness.rpo(&LagTracker::default());
-        let (to, reason) = (expected.ok().map(dc), expected.err().unwrap_or_default());
+        let to = expected.ok().map(dc);
+        let reason = expected.err().unwrap_or_default();
         assert_eq!(
             (rpo.automatic, &rpo.to),
             (to.is_some(), &to),
@@ -104,6 +116,7 @@ fn blocked_failover_is_not_automatic() {
             rpo.reason
         );
     }
+
     // Another complete replica is chosen instead.
     let mut harness = Harness::serving();
     harness.receive("c", following("a", 1, at(2, 90)));

@@ -69,7 +69,9 @@ fn move_records_verdicts_until_rejection() {
         active_moves: MOVES_MAX,
         ..healthy.clone()
     };
-    let (yes, no) = (Some(true), Some(false));
+
+    let yes = Some(true);
+    let no = Some(false);
     for (context, phase, expected) in [
         (healthy, Phase::Holding { to: dc("b") }, [yes; 5]),
         (many, Phase::Serving, [yes, yes, no, None, None]),

@@ -21,6 +21,7 @@ fn suspension_ends_when_standby_returns() {
             .unwrap()
             .contains("no other replica streams from a")
     );
+
     harness.unit.status = suspend_sync(&harness.unit);
     let alone = Claim {
         set: set(&[], 0),
@@ -31,19 +32,25 @@ fn suspension_ends_when_standby_returns() {
         harness.unit.status.claims, both,
         "the new claim is added to the old one"
     );
+
     harness.assert_waits("serving");
     harness.receive("a", primary(1, &alone.set, &[]));
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.status.claims, vec![alone]);
+
     let (state, reason) = replication_condition(&change.status);
     assert!(
         state == ConditionStatus::False && reason.contains("no second copy"),
         "{reason}"
     );
+
     // Only the home can prove the claim now.
     assert!(proven_candidate(&harness.view()).is_err());
+
     harness.assert_waits("serving");
     harness.receive("a", primary(1, &set(&[], 0), &["b"]));
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(
         change.status.claims.last().unwrap().set,
@@ -51,6 +58,7 @@ fn suspension_ends_when_standby_returns() {
         "commits are synchronous again"
     );
     assert_eq!(change.status.claims.len(), 2);
+
     harness.assert_waits("serving");
     harness.receive("a", primary(1, &set(&["b"], 1), &["b"]));
     assert_eq!(
@@ -63,21 +71,26 @@ fn suspension_ends_when_standby_returns() {
 fn rejects_unneeded_suspension() {
     let reason = |harness: &Harness| check_suspend_sync(&harness.view()).unwrap_err().to_string();
     assert!(reason(&Harness::serving()).starts_with("nothing-lost: b streams from a"));
+
     let mut harness = without_standbys();
     harness.unit.spec.durability = Durability::Asynchronous;
     assert!(reason(&harness).contains("asynchronously"));
+
     let mut harness = without_standbys();
     harness.unit.status = suspend_sync(&harness.unit);
     assert!(reason(&harness).contains("already suspended"));
     assert!(reason(&unprovable()).starts_with("target-ready: no primary is reporting"));
+
     let mut harness = without_standbys();
     harness.unit.status.phase = Phase::Electing;
     assert!(reason(&harness).contains("electing"));
+
     // A force-promoted primary serves once synchronous replication is suspended.
     let mut harness = with_forced_promotion();
     harness.assert_enters(&Phase::Electing);
     harness.receive("c", detached(2, None, at(2, 80)));
     harness.assert_enters(&Phase::Promoting { from: dc("a") });
+
     let waits = ReplicaReport {
         state: ReplicaState::Primary {
             epoch: Epoch(2),
@@ -93,6 +106,7 @@ fn rejects_unneeded_suspension() {
     harness.unit.status = suspend_sync(&harness.unit);
     harness.receive("c", primary(2, &set(&[], 0), &[]));
     harness.assert_enters(&Phase::Promoting { from: dc("a") });
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.operations[0].state, OperationState::Succeeded);
 }

@@ -20,21 +20,26 @@ fn records_both_sets_during_change() {
     let mut harness = Harness::serving();
     harness.unit.status.claims = vec![claim(1, "a", &["b"])];
     harness.receive("a", primary(1, &set(&["b"], 1), &["b", "c"]));
+
     // c joins: both sets are recorded first.
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(
         change.status.claims,
         vec![claim(1, "a", &["b"]), claim(1, "a", &["b", "c"])]
     );
+
     harness.assert_waits("serving");
     // The old set is dropped only after the primary confirms the new one.
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["b", "c"]));
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(change.status.claims, vec![claim(1, "a", &["b", "c"])]);
+
     // b is lost: after a while the set is tightened, again with both recorded meanwhile.
     harness.receive("a", primary(1, &set(&["b", "c"], 1), &["c"]));
     harness.assert_waits("serving");
     harness.advance(harness.timing.member_lost_ms + 1, &[]);
+
     let change = harness.assert_enters(&Phase::Serving);
     assert_eq!(
         change.status.claims,
@@ -57,6 +62,7 @@ fn widens_unconfirmable_sync_set() {
     let mut harness = Harness::serving();
     harness.unit.status.claims = vec![claim(1, "a", &[]), claim(1, "a", &["b"])];
     harness.receive("a", primary(1, &set(&[], 1), &["c"]));
+
     let change = harness.assert_enters(&Phase::Serving);
     let expected = vec![
         claim(1, "a", &[]),

@@ -17,10 +17,8 @@ use crate::output;
 pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Result<(), Failure> {
     let failed = |error| Failure::because("cannot obtain a certificate", &error);
     let key = SigningRequest::new().map_err(failed)?;
-    let (path, request) = (
-        format!("/v1/applications/{}/bindings", project.name),
-        key.pem().to_owned(),
-    );
+    let path = format!("/v1/applications/{}/bindings", project.name);
+    let request = key.pem().to_owned();
     let LocalBindings {
         certificate,
         bindings,
@@ -29,6 +27,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
     } = client
         .post(&path, &DatabaseCredentialsRequest { request })
         .await?;
+
     let bundle = Bundle::from_response(&key, certificate.certificate, certificate.ca_certificate)
         .map_err(failed)?;
     let settings = tempfile::tempdir()
@@ -46,6 +45,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         )
         .map_err(Failure::file("write", &path))?;
     }
+
     let options = Options {
         listen: None,
         identity: Identity::from_bundle(&bundle).map_err(failed)?,
@@ -57,6 +57,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
             sandbox: None,
         }),
     };
+
     let announce = |port| {
         drop(output::line(format_args!(
             "listening on http://127.0.0.1:{port}"

@@ -115,7 +115,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             ))
         }
         Command::Deploy { dir, options } => {
-            let (project, client) = (project::read(dir)?, context.client()?);
+            let project = project::read(dir)?;
+            let client = context.client()?;
             context.block_on(async {
                 let response = deploy(&client, &project, dir).await?;
                 if awaits_approval(&response) {
@@ -152,6 +153,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 })
             })
             .await?;
+
             follow_rollout(&client, name, options).await
         }),
     }
@@ -172,11 +174,14 @@ pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, 
             .flatten()
             .map(|entry| entry.path());
         for file in files.filter(|file| {
-            file.extension().is_some_and(|it| it == "yaml") && !file.ends_with(PROJECT_FILE)
+            file.extension()
+                .is_some_and(|extension| extension == "yaml")
+                && !file.ends_with(PROJECT_FILE)
         }) {
             apply::apply(client, apply::read(&file)?, false, drop).await?;
         }
     }
+
     urls(
         client,
         &client
@@ -191,7 +196,8 @@ pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, 
 async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value, Failure> {
     let data_centers = client.resources::<DataCenterSpec>().list(None).await?;
     let data_centers: Vec<_> = data_centers.iter().map(Resource::name).collect();
-    let (mut port, fields) = (free_port(client).await?, project::fields(project, dir)?);
+    let mut port = free_port(client).await?;
+    let fields = project::fields(project, dir)?;
     loop {
         let result = edit::<ApplicationSpec>(client, project.name.as_str(), |old| {
             let base = old
@@ -202,6 +208,7 @@ async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value,
             serde_json::from_value(with_fields(base, &fields))
                 .map_err(|error| Failure::because("invalid project", &error))
         });
+
         let result = result.await;
         // A concurrent deployment may have taken the port.
         if result.is_ok() || std::mem::replace(&mut port, free_port(client).await?) == port {
@@ -224,6 +231,7 @@ async fn follow_rollout(
     let spinner = Progress::new();
     let result = timeout(options.timeout, wait_until_updated(client, name, &spinner)).await;
     spinner.clear();
+
     let timed_out = |_| {
         Failure::failed("the rollout has not finished")
             .hint(format!("see `dujiang describe app {name}`"))
@@ -232,6 +240,7 @@ async fn follow_rollout(
     if options.output == Format::Json {
         return output::json(&application);
     }
+
     output::line(format_args!(
         "{name}: {}",
         application.status.conditions[0].reason
@@ -254,6 +263,7 @@ async fn urls(
     let (Some(host), Some(hostname)) = (host, spec.hostnames.first()) else {
         return Ok(Vec::new());
     };
+
     let gateway = host.spec.gateway_url(
         &client
             .resources::<DataCenterSpec>()
@@ -267,6 +277,7 @@ async fn urls(
     } else {
         format!(" (Host: {hostname})")
     };
+
     Ok(spec
         .routes
         .iter()
@@ -291,12 +302,12 @@ async fn wait_until_updated(
             .conditions
             .first()
             .filter(|_| is_current)
-            .map(|it| (it.status, &it.reason))
+            .map(|condition| (condition.status, &condition.reason))
         {
             Some((ConditionStatus::True, _)) => {
                 let units = client.resources::<UnitSpec>().list(None).await?;
-                if units.iter().all(|it| {
-                    it.spec.application != *name || it.status.phase != Phase::Initializing
+                if units.iter().all(|unit| {
+                    unit.spec.application != *name || unit.status.phase != Phase::Initializing
                 }) {
                     return Ok(application);
                 }
@@ -309,6 +320,7 @@ async fn wait_until_updated(
             Some((ConditionStatus::Unknown, reason)) => spinner.update(reason),
             None => {}
         }
+
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -52,6 +52,7 @@ impl Template {
                 ),
             ],
         };
+
         let dir = Path::new(name.as_str());
         let absolute = fs::create_dir(dir)
             .and_then(|()| dir.canonicalize())
@@ -65,6 +66,7 @@ impl Template {
                 .and_then(|()| fs::write(&path, text))
                 .map_err(Failure::file("write", &path))?;
         }
+
         Ok(())
     }
 }
@@ -89,5 +91,6 @@ pub(super) fn fields(project: &Project, dir: &Path) -> Result<Map<String, Value>
                 .map_err(|error| Failure::file("read", &path)(error).hint(hint))?,
         );
     }
+
     Ok(project.fields(&template))
 }

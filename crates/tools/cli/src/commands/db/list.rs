@@ -32,7 +32,8 @@ pub(super) struct UnitArgs {
 }
 
 pub(super) fn get<T: DeserializeOwned>(path: &str, context: &Context) -> Result<T, Failure> {
-    let (client, progress) = (context.client()?, Progress::new());
+    let client = context.client()?;
+    let progress = Progress::new();
     progress.update("waiting for the agents");
     context.call(
         client
@@ -62,6 +63,7 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
     if format == Format::Json {
         return output::json(&all);
     }
+
     let mut table = Table::new(&[
         "UNIT",
         "SLOTS",
@@ -73,6 +75,7 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
         "RESTORABLE UNTIL",
         "PENDING RESTART",
     ]);
+
     for (unit, view) in &all {
         let age = |time: fn(&BackupStatus) -> Option<Timestamp>| match view.backups() {
             None if view.repository.is_none() => Cell::new("no repository", Tone::Bad),
@@ -92,22 +95,26 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
             view.home.as_str().into(),
             or_dash(join(
                 reports()
-                    .filter_map(|it| it.version.as_ref())
+                    .filter_map(|report| report.version.as_ref())
                     .collect::<BTreeSet<_>>(),
             )),
             or_dash(join(
-                reports().filter_map(|it| it.bytes).max().map(format::bytes),
+                reports()
+                    .filter_map(|report| report.bytes)
+                    .max()
+                    .map(format::bytes),
             )),
             age(BackupStatus::backed_up_at),
             age(BackupStatus::verified_at),
             age(BackupStatus::restorable_until),
             or_dash(join(
                 reports()
-                    .flat_map(|it| &it.pending_restart)
+                    .flat_map(|report| &report.pending_restart)
                     .collect::<BTreeSet<_>>(),
             )),
         ]);
     }
+
     table.print()?;
     let mut errors = all
         .iter()
@@ -123,12 +130,13 @@ pub(super) fn backups(
     if *output == Format::Json {
         return output::json(&all);
     }
+
     let mut table = Table::new(&[
         "SERIES", "BACKUP", "TYPE", "FINISHED", "SIZE", "STORED", "VERIFIED",
     ]);
     for (series, backup) in all
         .iter()
-        .flat_map(|series| series.backups.iter().map(move |it| (series, it)))
+        .flat_map(|series| series.backups.iter().map(move |backup| (series, backup)))
     {
         table.row([
             series.name.as_str().into(),
@@ -149,6 +157,7 @@ pub(super) fn backups(
             },
         ]);
     }
+
     table.print()?;
     all.iter()
         .filter_map(|series| series.error.as_ref())
@@ -181,6 +190,7 @@ pub(super) fn copies(
                 .collect::<BTreeMap<_, _>>(),
         );
     }
+
     let mut table = Table::new(&["COPY", "DC", "AS OF", "SOURCE"]);
     for (dc, copy) in view.copies() {
         let role = copy.primary_epoch.map_or_else(
@@ -202,6 +212,7 @@ pub(super) fn copies(
             .map(Cell::from),
         );
     }
+
     table.print()
 }
 
@@ -213,6 +224,7 @@ pub(super) fn sessions(
     if *output == Format::Json {
         return output::json(&sessions);
     }
+
     let mut table = Table::new(&[
         "PID",
         "USER",
@@ -223,11 +235,12 @@ pub(super) fn sessions(
         "BLOCKED BY",
         "QUERY",
     ]);
+
     for session in sessions {
         // An application chooses this text, so it must not control the terminal.
         let query = session
             .query
-            .split(|it: char| it.is_whitespace() || it.is_control())
+            .split(|character: char| character.is_whitespace() || character.is_control())
             .filter(|word| !word.is_empty());
         let query: String = query
             .collect::<Vec<_>>()
@@ -235,6 +248,7 @@ pub(super) fn sessions(
             .chars()
             .take(QUERY_CHARS_MAX)
             .collect();
+
         let DatabaseSession {
             pid,
             user,
@@ -245,6 +259,7 @@ pub(super) fn sessions(
             blocked_by,
             ..
         } = session;
+
         let age = join(transaction_ms.map(format::seconds));
         table.row(
             [
@@ -260,5 +275,6 @@ pub(super) fn sessions(
             .map(or_dash),
         );
     }
+
     table.print()
 }

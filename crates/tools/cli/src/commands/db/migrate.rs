@@ -59,6 +59,7 @@ fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
         if path.extension().is_none_or(|extension| extension != "sql") {
             continue;
         }
+
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let unnumbered = || {
             Failure::rejected(format!("{} has no version", path.display()))
@@ -67,18 +68,21 @@ fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
         let sql = std::fs::read_to_string(&path).map_err(Failure::file("read", &path))?;
         migrations.push(Migration::from_file(&name, sql).ok_or_else(unnumbered)?);
     }
+
     if migrations.is_empty() {
         return Err(Failure::rejected(format!(
             "{} contains no .sql file",
             dir.display()
         )));
     }
+
     migrations.sort_by_key(|migration| migration.version);
     Ok(migrations)
 }
 
 pub(super) fn migrate(args: &MigrateArgs, context: &Context) -> Result<(), Failure> {
-    let (client, application) = (context.client()?, args.application.clone());
+    let client = context.client()?;
+    let application = args.application.clone();
     if let Some(dir) = &args.dir {
         let spec = MigrationSetSpec {
             migrations: read_migrations(dir)?,
@@ -89,6 +93,7 @@ pub(super) fn migrate(args: &MigrateArgs, context: &Context) -> Result<(), Failu
             |_| Ok(spec.clone()),
         ))?;
     }
+
     let revision = context
         .call(
             client
@@ -102,6 +107,7 @@ pub(super) fn migrate(args: &MigrateArgs, context: &Context) -> Result<(), Failu
         revision,
         lock_timeout_ms: args.lock_timeout_ms,
     };
+
     args.selection.start(FleetJob::Migrate(plan), context)
 }
 
@@ -124,6 +130,7 @@ pub(super) fn drift(args: &DriftArgs, context: &Context) -> Result<(), Failure> 
                 [join(it.version), join(&it.pending), join(&it.edited)].map(or_dash);
             table.row([unit.as_str().into(), version, pending, edited, objects]);
         }
+
         table.print()?;
         for (unit, it) in &all {
             it.differences
@@ -132,6 +139,7 @@ pub(super) fn drift(args: &DriftArgs, context: &Context) -> Result<(), Failure> 
                 .try_for_each(|line| output::line(format_args!("{unit}: {line}")))?;
         }
     }
+
     if all.values().all(SchemaDrift::is_clean) {
         Ok(())
     } else {

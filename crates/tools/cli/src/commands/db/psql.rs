@@ -48,8 +48,10 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .transpose()?;
     let client = context.client()?;
     let dir = tempfile::tempdir()
-        .map_err(|e| Failure::because("cannot create a temporary directory", &e))?;
-    let (ca_file, identity) = (dir.path().join("ca.pem"), dir.path().join("database.pem"));
+        .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
+    let ca_file = dir.path().join("ca.pem");
+    let identity = dir.path().join("database.pem");
+
     let status = context.block_on(async {
         let unit = client
             .resources::<UnitSpec>()
@@ -66,11 +68,10 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 .await?
             }
         };
+
         let failed = |error| Failure::because("cannot create the database certificate", &error);
-        let (key, application) = (
-            SigningRequest::new().map_err(failed)?,
-            &unit.spec.application,
-        );
+        let key = SigningRequest::new().map_err(failed)?;
+        let application = &unit.spec.application;
         let request = DatabaseCredentialsRequest {
             request: key.pem().to_owned(),
         };
@@ -85,6 +86,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 format!("/v1/applications/{application}/database-credentials"),
             )
         };
+
         let DatabaseCredentials {
             certificate,
             ca_certificate,
@@ -92,8 +94,9 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         } = client.post(&path, &request).await?;
         std::fs::write(&ca_file, &ca_certificate).map_err(Failure::file("write", &ca_file))?;
         Bundle::from_response(&key, certificate, ca_certificate)
-            .and_then(|it| it.write(&identity))
+            .and_then(|issued| issued.write(&identity))
             .map_err(failed)?;
+
         let mut psql = Command::new("psql");
         psql.args(&args.psql)
             .env_remove("PGSERVICE")
@@ -110,16 +113,20 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         psql.env("PGSSLROOTCERT", &ca_file)
             .env("PGSSLCERT", &identity)
             .env("PGSSLKEY", &identity);
+
         // Ctrl-C cancels psql's statement, and must not end this process before it has removed the key.
         let _interrupt = signal(SignalKind::interrupt())
-            .map_err(|e| Failure::because("cannot handle SIGINT", &e))?;
-        psql.status().await.map_err(|e| {
-            Failure::because("cannot run psql", &e).hint("install the package postgresql-client")
+            .map_err(|error| Failure::because("cannot handle SIGINT", &error))?;
+        psql.status().await.map_err(|error| {
+            Failure::because("cannot run psql", &error)
+                .hint("install the package postgresql-client")
         })
     })?;
+
     if status.success() {
         return Ok(());
     }
+
     Err(Failure::silent(
         status
             .code()

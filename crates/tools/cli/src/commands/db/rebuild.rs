@@ -64,6 +64,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         if *no_wait {
             return Ok(("requested", None));
         }
+
         let limit = Duration::from_secs((*timeout).into());
         let finished = tokio::time::timeout(limit, wait(&client, unit, &request))
             .await
@@ -71,13 +72,16 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 Failure::failed(format!("the rebuild has not finished after {timeout} s"))
                     .hint("follow it with `dujiang status --watch`")
             })?;
+
         Ok(("succeeded", finished?))
     })?;
+
     if *output == Format::Json {
         return output::json(
             &json!({"unit": unit, "dc": dc, "state": state, "quarantine": quarantine}),
         );
     }
+
     let files = quarantine
         .map(|old| format!("; the old files are in {}", old.path))
         .unwrap_or_default();
@@ -104,6 +108,7 @@ async fn wait(
             .units
             .get(unit)
             .ok_or_else(|| Failure::failed(format!("{unit} was deleted")))?;
+
         let replica = view
             .replicas
             .get(&request.dc)
@@ -112,6 +117,7 @@ async fn wait(
             progress.update(format_args!("waiting for the agent in {}", request.dc));
             continue;
         };
+
         match (
             report.health.outcome(request).map(|outcome| &outcome.error),
             &report.state,

@@ -78,6 +78,7 @@ pub(super) fn restore(args: &RestoreArgs, context: &Context) -> Result<(), Failu
         series: args.series.clone(),
         dc: args.dc.clone(),
     };
+
     operations::start(&OperationSpec::new(&params), &args.options, context)
 }
 
@@ -101,6 +102,7 @@ pub(super) fn activate(
         dc,
         as_of: recovered_until,
     };
+
     operations::start(&OperationSpec::new(&params), options, context)
 }
 
@@ -111,8 +113,10 @@ pub(super) fn open_copy(
     context: &Context,
 ) -> Result<CopyEndpoint, Failure> {
     dujiang_api::ids::check_name(copy).map_err(|error| Failure::usage(error.to_string()))?;
-    let (client, progress) = (context.client()?, Progress::new());
+    let client = context.client()?;
+    let progress = Progress::new();
     progress.update(format_args!("starting {copy}"));
+
     let request = client.request(
         Method::POST,
         &format!("/v1/units/{unit}/copies/{copy}/open"),

@@ -47,7 +47,8 @@ enum Command {
 }
 
 pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (selection, version) = (&args.selection, args.to.clone().unwrap_or_default());
+    let selection = &args.selection;
+    let version = args.to.clone().unwrap_or_default();
     let unit = match (&args.command, &selection.unit) {
         (Some(Command::Rollback(selection)), _) => {
             return selection.start(FleetJob::RollBack, context);
@@ -58,6 +59,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         (None, None) => return selection.start(FleetJob::Upgrade(version), context),
         (None, Some(unit)) => unit,
     };
+
     let view = list::view(unit, context)?;
     let running = view
         .replicas
@@ -72,5 +74,6 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }),
         minor => minor.for_unit(unit),
     };
+
     operations::start(&spec, &selection.options, context)
 }

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::{DcId, OperationId, RegionId, UnitId};
-use dujiang_install::{Failure, parse_duration};
 use dujiang_drill::lock::{request_stop, run_exclusive};
 use dujiang_drill::plan::Plan;
 use dujiang_drill::{LoadSpec, Options, Scenario, readiness};
+use dujiang_install::{Failure, parse_duration};
 
 use crate::context::Context;
 use crate::output::{self, Format};
@@ -176,7 +176,8 @@ struct CommonArgs {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (data, spinner) = (&context.drill_dir()?, Progress::new());
+    let data = &context.drill_dir()?;
+    let spinner = Progress::new();
     let progress = |message: &str| spinner.update(message);
     let drill = |scenario: Scenario, duration: &Option<Duration>, common: &CommonArgs| {
         let report = context.block_on(run_exclusive(data, async |cancel| {
@@ -189,6 +190,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 keys: common.keys,
                 seed: common.seed,
             };
+
             let mut options = Options {
                 load,
                 duration: *duration,
@@ -198,9 +200,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             dujiang_drill::request_and_run(&client, &environment, &scenario, &options, &progress)
                 .await
         }));
+
         spinner.clear();
         print::report(&report?, common.strict, args.output)
     };
+
     match &args.command {
         Command::DcLoss { dc, outage, common } => {
             drill(Scenario::DcLoss(dc.clone()), outage, common)
@@ -236,7 +240,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         Command::Plan { file, check: true } => print::plan(&Plan::read(file)?, args.output),
         Command::Plan { file, check: false } => {
-            let (plan, client) = (Plan::read(file)?, context.local_client()?);
+            let plan = Plan::read(file)?;
+            let client = context.local_client()?;
             let results = context.block_on(run_exclusive(data, async |cancel| {
                 Ok(plan.run(&client, data, cancel, &progress).await)
             }));
@@ -260,6 +265,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 &progress,
             ));
             spinner.clear();
+
             print::readiness(report?, args.output)
         }
         Command::Stop => {

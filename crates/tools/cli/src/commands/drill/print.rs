@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use dujiang_api::DcId;
-use dujiang_install::Failure;
 use dujiang_drill::Report;
 use dujiang_drill::plan::{Plan, StepResult};
 use dujiang_drill::readiness::{Candidate, ReadinessReport};
 use dujiang_drill::summary::Summary;
+use dujiang_install::Failure;
 use serde_json::json;
 
 use crate::output::{self, Format, Paint};
@@ -22,6 +22,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
     if format == Format::Json {
         return output::json(report).and(status);
     }
+
     let paint = Paint::stdout();
     let killed = if report.killed == 0 {
         String::new()
@@ -32,6 +33,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
         "{}{killed} (timing profile {})\n",
         report.subject, report.timing
     )))?;
+
     let home = |dc: &Option<DcId>| dc.as_ref().map_or("-", DcId::as_str).to_owned();
     let units = report.units.iter().map(|(name, unit)| {
         let failed = format!("{} + {}", unit.failed_in_flight, unit.failed_otherwise);
@@ -45,6 +47,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
             gap,
         ]
     });
+
     table(
         &[
             "UNIT",
@@ -56,6 +59,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
         ],
         units,
     )?;
+
     let moves = report.moves.iter().map(|outcome| {
         let [duration, gap] =
             [outcome.duration_ms, outcome.longest_gap_ms].map(|ms| format!("{ms:.1}"));
@@ -68,6 +72,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
             outcome.aborted.to_string(),
         ]
     });
+
     table(
         &[
             "FROM",
@@ -79,6 +84,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
         ],
         moves,
     )?;
+
     let losses = report.losses.iter().map(|(name, loss)| {
         [
             name.to_string(),
@@ -91,6 +97,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
         losses,
     )?;
     table(&Summary::HEADINGS, report.load.rows())?;
+
     let measurements = report.measurements().into_iter().map(|measurement| {
         let amount = |value: f64| format!("{} {}", (value * 10.0).round() / 10.0, measurement.unit);
         let value = Cell::new(
@@ -101,12 +108,14 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
                 Tone::Bad
             },
         );
+
         [
             measurement.name.as_str().into(),
             value,
             measurement.limit.map_or("-".to_owned(), amount).into(),
         ]
     });
+
     table(&["MEASUREMENT", "VALUE", "LIMIT"], measurements)?;
     report
         .verification
@@ -121,6 +130,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
         (true, false) => paint.yellow(report.conclusion()),
         (false, _) => paint.red(format_args!("the drill failed: {}", report.conclusion())),
     })?;
+
     evidence(report.evidence.as_deref()).and(status)
 }
 
@@ -139,6 +149,7 @@ pub(super) fn readiness(report: ReadinessReport, format: Format) -> Result<(), F
             ],
             report.candidates.iter().map(Candidate::row),
         )?;
+
         let paint = Paint::stdout();
         output::line(if report.ready {
             paint.green(&report.conclusion)
@@ -155,6 +166,7 @@ pub(super) fn plan(plan: &Plan, format: Format) -> Result<(), Failure> {
     if format == Format::Json {
         return output::json(&json!({"name": plan.name, "steps": steps}));
     }
+
     output::line(&plan.name)?;
     (1_u32..)
         .zip(steps)
@@ -187,6 +199,7 @@ pub(super) fn plan_results(
         );
         table(&["STEP", "OUTCOME", "EVIDENCE", "REASON"], rows)?;
     }
+
     exit_status(passed)
 }
 
@@ -195,10 +208,12 @@ fn table<C: Into<Cell>>(
     headings: &[&str],
     rows: impl Iterator<Item = impl IntoIterator<Item = C>>,
 ) -> Result<(), Failure> {
-    let (mut table, mut rows) = (Table::new(headings), rows.peekable());
+    let mut table = Table::new(headings);
+    let mut rows = rows.peekable();
     if rows.peek().is_none() {
         return Ok(());
     }
+
     rows.for_each(|row| table.row(row.into_iter().map(Into::into)));
     table.print()?;
     output::line("")

@@ -6,9 +6,9 @@ mod verify;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dujiang_install::{Failure, evidence_key};
 use dujiang_drill::export_report;
 use dujiang_evidence::{Envelope, EvidenceList, html};
+use dujiang_install::{Failure, evidence_key};
 use dujiang_service::files;
 
 use crate::context::Context;
@@ -128,9 +128,10 @@ fn show(context: &Context, id: &str, page: Option<&Path>, format: Format) -> Res
         eprintln!("wrote {}", path.display());
         return Ok(());
     }
+
     let report = envelope
         .read_unverified()
-        .map_err(|e| Failure::because("cannot decode the report", &e))?;
+        .map_err(|error| Failure::because("cannot decode the report", &error))?;
     match format {
         Format::Json => output::json(&report),
         Format::Table => print(&report, Paint::stdout()),
@@ -139,7 +140,8 @@ fn show(context: &Context, id: &str, page: Option<&Path>, format: Format) -> Res
 
 fn export(context: &Context, dir: &Path) -> Result<(), Failure> {
     std::fs::create_dir_all(dir)
-        .map_err(|e| Failure::because(format!("cannot create {}", dir.display()), &e))?;
+        .map_err(|error| Failure::because(format!("cannot create {}", dir.display()), &error))?;
+
     let envelopes = fetch_all(context)?;
     let mut written = 0;
     for (id, envelope) in &envelopes {
@@ -148,6 +150,7 @@ fn export(context: &Context, dir: &Path) -> Result<(), Failure> {
             written += 1;
         }
     }
+
     output::line(format_args!(
         "exported {written} of {} reports to {}",
         envelopes.len(),
@@ -179,20 +182,23 @@ fn fetch_all(context: &Context) -> Result<BTreeMap<String, Envelope>, Failure> {
                 envelopes.len() + 1,
                 list.items.len()
             ));
+
             // Retention may have deleted the report since it was listed.
             if let Some(envelope) = client.get_opt(&format!("/v1/evidence/{}", line.id)).await? {
                 envelopes.insert(line.id.clone(), envelope);
             }
         }
+
         Ok(envelopes)
     });
+
     progress.clear();
     envelopes
 }
 
 fn write_page(path: &Path, envelope: &Envelope) -> Result<(), Failure> {
-    let page =
-        html::page(envelope).map_err(|e| Failure::because("cannot render the report", &e))?;
+    let page = html::page(envelope)
+        .map_err(|error| Failure::because("cannot render the report", &error))?;
     files::write_atomically(path, page.as_bytes(), files::MODE_PUBLIC)
         .map_err(Failure::file("write", path))
 }

@@ -1,7 +1,7 @@
 //! Renders evidence reports as terminal text.
 
-use dujiang_install::Failure;
 use dujiang_evidence::{EvidenceSummary, Outcome, Report};
+use dujiang_install::Failure;
 
 use crate::format::rounded;
 use crate::output::{self, Paint};
@@ -19,6 +19,7 @@ pub(super) fn table(items: &[EvidenceSummary]) -> Table {
             line.requested_by.as_str().into(),
         ]);
     }
+
     table
 }
 
@@ -44,9 +45,11 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
     for name in &report.approved_by {
         output::line(format_args!("approved by {name}"))?;
     }
+
     for unit in &report.units {
         output::line("")?;
         output::line(paint.bold(&unit.unit))?;
+
         let mut table = Table::new(&["OFFSET (MS)", "LAYER", "EVENT", "DETAIL"]);
         for event in &unit.timeline {
             table.row([
@@ -56,6 +59,7 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
                 event.detail.as_str().into(),
             ]);
         }
+
         output::bytes(table.render(paint).as_bytes())?;
         for (layer, ms) in &unit.recovery_ms {
             output::line(format_args!(
@@ -64,6 +68,7 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
                 rounded(*ms)
             ))?;
         }
+
         if let Some(requests) = unit.requests {
             output::line(format_args!(
                 "{} requests were held, the longest for {} ms; {} failed",
@@ -73,6 +78,7 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
             ))?;
         }
     }
+
     print_measurements(report, paint)?;
     for rule in &report.rules {
         let verdict = match rule.holds {
@@ -86,15 +92,18 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
             rule.name, rule.detail
         ))?;
     }
+
     if let Some(result) = &report.verification {
         output::line(format_args!(
             "verification: {} violations, {} acknowledged writes lost ({} confirmed, {} rejected, {} unknown)",
             result.violations, result.lost, result.acknowledged, result.rejected, result.unknown
         ))?;
     }
+
     for remark in &report.remarks {
         output::line(paint.yellow(remark))?;
     }
+
     Ok(())
 }
 
@@ -102,6 +111,7 @@ fn print_measurements(report: &Report, paint: Paint) -> Result<(), Failure> {
     if report.measurements.is_empty() {
         return Ok(());
     }
+
     output::line("")?;
     let mut table = Table::new(&["MEASUREMENT", "VALUE", "LIMIT"]);
     for measurement in &report.measurements {
@@ -122,5 +132,6 @@ fn print_measurements(report: &Report, paint: Paint) -> Result<(), Failure> {
                 .into(),
         ]);
     }
+
     output::bytes(table.render(paint).as_bytes())
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dujiang_api::error;
-use dujiang_install::Failure;
 use dujiang_evidence::{Envelope, PublicKey, Report, chain, html};
+use dujiang_install::Failure;
 use serde::Serialize;
 
 use crate::output::{self, Format, Paint};
@@ -33,6 +33,7 @@ pub(super) fn run(
             .map(|path| verify_file(path, keys))
             .collect::<Result<_, _>>()?
     };
+
     match format {
         Format::Json => output::json(&results)?,
         Format::Table => {
@@ -52,6 +53,7 @@ pub(super) fn run(
             }
         }
     }
+
     if results.iter().all(|result| result.valid) {
         Ok(())
     } else {
@@ -77,10 +79,11 @@ fn verify_chain(envelopes: &BTreeMap<String, Envelope>, keys: &[PublicKey]) -> V
 fn verify_file(path: &Path, keys: &[PublicKey]) -> Result<Verification, Failure> {
     let name = path.display().to_string();
     let text = std::fs::read_to_string(path)
-        .map_err(|e| Failure::because(format!("cannot read {name}"), &e))?;
+        .map_err(|error| Failure::because(format!("cannot read {name}"), &error))?;
     let embedded = html::embedded_envelope(&text);
     let is_page = embedded.is_some();
     let envelope: Option<Envelope> = embedded.or_else(|| serde_json::from_str(&text).ok());
+
     let Some(envelope) = envelope else {
         let detail = "the file contains no signed report".to_owned();
         return Ok(Verification {
@@ -89,6 +92,7 @@ fn verify_file(path: &Path, keys: &[PublicKey]) -> Result<Verification, Failure>
             detail,
         });
     };
+
     Ok(match envelope.verify(keys) {
         Ok(report) if is_page && html::page(&envelope).is_ok_and(|page| page != text) => {
             let detail = format!(

@@ -108,6 +108,7 @@ impl Dataset {
         {
             eprintln!("note: CCSID {} follows {edition}", self.code_page);
         }
+
         let conventions = dujiang_migration::Dataset {
             code_page: Some(self.code_page),
             select: self.select.clone(),
@@ -119,12 +120,14 @@ impl Dataset {
             little_endian: self.little_endian,
             ..dujiang_migration::Dataset::default()
         };
+
         let (codec, framing) = conventions.open(layout).map_err(Failure::usage)?;
         for name in codec.unselected() {
             eprintln!(
                 "note: the redefinitions of {name} are ignored; choose among them with --select"
             );
         }
+
         Ok((codec, framing))
     }
 }
@@ -142,13 +145,14 @@ fn open(path: &Path) -> Result<(impl BufRead, Option<u64>), Failure> {
         .ok()
         .filter(std::fs::Metadata::is_file)
         .map(|metadata| metadata.len());
+
     Ok((BufReader::with_capacity(BUFFER_BYTES, file), size))
 }
 
 fn show(progress: &Progress, totals: Totals, size: Option<u64>) {
     let percent = size
         .and_then(|size| (100 * totals.bytes).checked_div(size))
-        .map(|it| format!(", {it} %"));
+        .map(|percent| format!(", {percent} %"));
     progress.update(format_args!(
         "{} records{}",
         totals.written + totals.rejected,
@@ -175,6 +179,7 @@ impl DecodeObserver for Observer<'_> {
                 ))
             })
         };
+
         let file = self.file.take().map_or_else(create, Ok)?;
         self.file
             .insert(file)
@@ -204,12 +209,14 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
             rejects,
             output,
         } => {
-            let ((codec, framing), (reader, size)) = (dataset.load()?, open(input)?);
+            let (codec, framing) = dataset.load()?;
+            let (reader, size) = open(input)?;
             framing
                 .check_size(size.unwrap_or_default())
                 .map_err(|cause| {
                     Failure::usage(cause).hint("check the copybook, --records and --record-length")
                 })?;
+
             let format = if output == "csv" {
                 OutputFormat::Csv
             } else {
@@ -222,6 +229,7 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
                 progress: Progress::new(),
                 size,
             };
+
             let result = decode(
                 (&codec, framing),
                 reader,
@@ -229,6 +237,7 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
                 &mut observer,
             );
             observer.progress.clear();
+
             match (result, observer.first) {
                 (Err(StreamError::Io(error)), _) if error.kind() == io::ErrorKind::BrokenPipe => {
                     Ok(())
@@ -255,6 +264,7 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
                         "{rejected} of {} records were rejected; the first is {first}",
                         written + rejected
                     );
+
                     Err(Failure::failed(message)
                         .hint(format!("{} has all of them", rejects.display())))
                 }
@@ -266,8 +276,9 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
             out,
             output,
         } => {
-            let ((codec, framing), (reader, size), progress) =
-                (dataset.load()?, open(input)?, Progress::new());
+            let (codec, framing) = dataset.load()?;
+            let (reader, size) = open(input)?;
+            let progress = Progress::new();
             let dir = out
                 .parent()
                 .filter(|dir| *dir != Path::new(""))
@@ -281,6 +292,7 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
                     show(&progress, totals, size);
                 },
             );
+
             progress.clear();
             let totals =
                 result.map_err(|error| Failure::failed(format!("{}: {error}", input.display())))?;
@@ -288,6 +300,7 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
                 .sync_all()
                 .and_then(|()| Ok(file.persist(out)?))
                 .map_err(Failure::file("write", out))?;
+
             if *output == Format::Json {
                 output::json(&totals)
             } else {
@@ -307,6 +320,7 @@ fn print(layout: &Layout, format: Format) -> Result<(), Failure> {
             &json!({"record_length": layout.record_length(), "items": layout.rows()}),
         );
     }
+
     let mut table = Table::new(&["ITEM", "OFFSET", "LENGTH", "TYPE", "CLAUSES"]);
     for row in layout.rows() {
         let name = format!("{}{:02} {}", "  ".repeat(row.depth), row.level, row.name);
@@ -321,6 +335,7 @@ fn print(layout: &Layout, format: Format) -> Result<(), Failure> {
             .map(Into::into),
         );
     }
+
     table.print()?;
     output::line(format_args!(
         "The record has at most {} bytes.",

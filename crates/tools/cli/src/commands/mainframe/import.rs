@@ -7,9 +7,9 @@ use dujiang_api::auth::AppToken;
 use dujiang_api::import::ImportState;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_client::Client;
-use dujiang_install::Failure;
 use dujiang_drill::environment::{Environment, Secret};
 use dujiang_iaas::kinds::ExternalSystemSpec;
+use dujiang_install::Failure;
 use dujiang_migration::{
     Endpoints, Error, Extract, Mapping, ReplayReport, Scope, Target, load, reconcile, replay,
 };
@@ -101,17 +101,16 @@ fn failed(Error(message): Error) -> Failure {
 
 impl Import {
     async fn connect(&self, client: &Client, data: &Path) -> Result<Target, Failure> {
-        let (name, application) = (
-            &self.application,
-            client
-                .resources::<ApplicationSpec>()
-                .get(&self.application)
-                .await?,
-        );
+        let name = &self.application;
+        let application = client
+            .resources::<ApplicationSpec>()
+            .get(&self.application)
+            .await?;
         let access = application.spec.hooks.and_then(|hooks| hooks.import);
         let access = access.ok_or_else(|| {
             Failure::failed(format!("{name} has no import API")).hint("declare spec.hooks.import")
         })?;
+
         let token = if let Some(file) = &self.token_file {
             dujiang_pki::read_token_file(file).map_err(Failure::file("read", file))?
         } else {
@@ -125,23 +124,26 @@ impl Import {
                 .map_err(|error| Failure::from(error).hint("pass --token-file"))?
                 .access_token
         };
+
         let mut environment = Environment::fetch(client, data, Some(name)).await?;
         environment.credentials.token = Some(Secret(token.clone()));
+
         let http = environment
             .credentials
             .http_client()?
             .timeout(REQUEST_TIMEOUT)
             .build()
-            .map_err(|e| Failure::because("cannot create an HTTP client", &e))?;
+            .map_err(|error| Failure::because("cannot create an HTTP client", &error))?;
         let gateways = Endpoints::new(
             http,
             environment
                 .gateways
                 .iter()
-                .map(|it| it.url.clone())
+                .map(|gateway| gateway.url.clone())
                 .collect(),
             Some(token),
         );
+
         Target::new(
             gateways,
             environment
@@ -159,25 +161,26 @@ impl Import {
         let is_legacy = |spec: &ExternalSystemSpec| {
             spec.backend
                 .iter()
-                .flat_map(|it| &it.legacy_of)
-                .any(|it| it.as_str() == self.application)
+                .flat_map(|backend| &backend.legacy_of)
+                .any(|application| application.as_str() == self.application)
         };
         let systems = client.resources::<ExternalSystemSpec>().list(None).await?;
+
         if self.token_file.is_some() || systems.iter().any(|system| is_legacy(&system.spec)) {
             return Err(Failure::failed(format!("{reason}, so this needs a rehearsal platform")).hint(
                 "use a platform that issues its own tokens, and where the application has no legacy backend",
             ));
         }
+
         Ok(())
     }
 
     async fn discard(&self, client: &Client, data: &Path) -> Result<ImportState, Failure> {
         use ImportState::{Discarded, Draining, Held, Live, Loading, Returned, Sealed};
         self.require_own(client).await?;
-        let (target, progress) = (
-            self.connect(client, data).await?,
-            crate::progress::Progress::new(),
-        );
+
+        let target = self.connect(client, data).await?;
+        let progress = crate::progress::Progress::new();
         let units = target.partial_status().await.map_err(failed)?;
         let is_rehearsed = units
             .iter()
@@ -185,6 +188,7 @@ impl Import {
         if is_rehearsed {
             self.require_rehearsal(client, "the import is live").await?;
         }
+
         progress.update("closing the accounts");
         for (from, to) in [(Live, Draining), (Draining, Sealed)] {
             let is_reached =
@@ -202,6 +206,7 @@ impl Import {
                 }
             }
         }
+
         let state = if is_rehearsed { Returned } else { Discarded };
         target.set_state(state).await.map_err(failed)?;
         target.unload().await.map_err(failed)?;
@@ -241,7 +246,8 @@ impl Job {
     }
 
     async fn load(&self, client: &Client, data: &Path, dry_run: bool) -> Result<bool, Failure> {
-        let (extract, target) = (self.extract()?, self.import.connect(client, data).await?);
+        let extract = self.extract()?;
+        let target = self.import.connect(client, data).await?;
         let mut rejects = FindingsFile::create(&self.out, "rejects.jsonl", |file| file)?;
         if !dry_run {
             self.import.require_own(client).await?;
@@ -254,13 +260,16 @@ impl Job {
                 self.import.name
             );
         }
+
         let result = load(&extract, &target, dry_run, &mut rejects).await;
         rejects.progress.clear();
+
         let result = result.map_err(failed)?;
-        let is_clean = result.iter().all(|it| it.rejected.is_empty());
+        let is_clean = result.iter().all(|summary| summary.rejected.is_empty());
         if self.output == Format::Json {
             return output::json(&result).map(|()| is_clean);
         }
+
         report::print_load(&result, if dry_run { "VALID" } else { "LOADED" })?;
         if !is_clean {
             output::line(format_args!(
@@ -268,15 +277,14 @@ impl Job {
                 rejects.path.display()
             ))?;
         }
+
         Ok(is_clean)
     }
 
     async fn reconcile(&self, client: &Client, data: &Path) -> Result<bool, Failure> {
-        let (started_at, extract, target) = (
-            Timestamp::now(),
-            self.extract()?,
-            self.import.connect(client, data).await?,
-        );
+        let started_at = Timestamp::now();
+        let extract = self.extract()?;
+        let target = self.import.connect(client, data).await?;
         let is_takeover = target
             .status()
             .await
@@ -286,6 +294,7 @@ impl Job {
         if is_takeover {
             self.import.require_own(client).await?;
         }
+
         let mut breaks = FindingsFile::create(&self.out, "breaks.csv", csv::Writer::from_writer)?;
         let result = reconcile(
             &extract,
@@ -298,11 +307,13 @@ impl Job {
             &mut breaks,
         )
         .await;
+
         breaks.progress.clear();
         let result = result.map_err(failed)?;
         if self.output == Format::Table {
             report::print_reconciliation(&result, &breaks.first)?;
         }
+
         let subject = format!(
             "reconciliation of the import {} in {}",
             self.import.name, self.import.application
@@ -315,6 +326,7 @@ impl Job {
             &self.out,
         )
         .await?;
+
         if self.output == Format::Json {
             output::json(
                 &json!({"reconciliation": result, "breaks": breaks.path, "report": page}),
@@ -326,6 +338,7 @@ impl Job {
                 breaks.path.display()
             ))?;
         }
+
         Ok(result.unexplained == 0)
     }
 
@@ -334,8 +347,11 @@ impl Job {
             .require_rehearsal(client, "a parallel run posts transactions")
             .await?;
         self.import.require_own(client).await?;
-        let (extract, target) = (self.extract()?, self.import.connect(client, data).await?);
+
+        let extract = self.extract()?;
+        let target = self.import.connect(client, data).await?;
         let units = target.status().await.map_err(failed)?;
+
         // The units would refuse too, but only once the import is held, when `load` can no longer correct it.
         if units.iter().any(|unit| !unit.is_reconciled) {
             return Err(Failure::failed(format!(
@@ -344,9 +360,11 @@ impl Job {
             ))
             .hint("run `dujiang mainframe reconcile` with the extract that is loaded"));
         }
+
         if units.iter().any(|unit| unit.state == ImportState::Loading) {
             target.set_state(ImportState::Held).await.map_err(failed)?;
         }
+
         target.set_state(ImportState::Live).await.map_err(failed)?;
         let mut breaks = FindingsFile::create(&self.out, "breaks.csv", csv::Writer::from_writer)?;
         let day =
@@ -362,16 +380,19 @@ impl Job {
             &mut breaks,
         )
         .await;
+
         breaks.progress.clear();
-        let (result, path) = (result.map_err(failed)?, self.out.join("differences.csv"));
+        let result = result.map_err(failed)?;
+        let path = self.out.join("differences.csv");
         let written = csv::Writer::from_path(&path).and_then(|mut file| {
             result
                 .differences
                 .iter()
-                .try_for_each(|it| file.serialize(it))?;
+                .try_for_each(|difference| file.serialize(difference))?;
             Ok(file.flush()?)
         });
         written.map_err(Failure::file("write", &path))?;
+
         if self.output == Format::Json {
             output::json(&result)?;
         } else {
@@ -382,6 +403,7 @@ impl Job {
                 breaks.path.display()
             ))?;
         }
+
         Ok(result.causes.is_empty())
     }
 }
@@ -397,6 +419,7 @@ fn print_replay(result: &ReplayReport) -> Result<(), Failure> {
             )
         ))?;
     }
+
     let mut table = Table::new(&["CAUSE", "TRANSACTIONS", "CLOSING BREAKS"]);
     for (name, cause) in &result.causes {
         table.row(
@@ -408,6 +431,7 @@ fn print_replay(result: &ReplayReport) -> Result<(), Failure> {
             .map(Into::into),
         );
     }
+
     if result.causes.is_empty() {
         output::line("no differences")
     } else {
@@ -416,7 +440,8 @@ fn print_replay(result: &ReplayReport) -> Result<(), Failure> {
 }
 
 pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
-    let (client, data) = (&context.client()?, context.data());
+    let client = &context.client()?;
+    let data = context.data();
     let is_clean = context.block_on(async {
         match command {
             Command::Load { job, dry_run } => job.load(client, data, *dry_run).await,
@@ -432,6 +457,7 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             }
         }
     })?;
+
     if is_clean {
         Ok(())
     } else {

@@ -5,8 +5,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use dujiang_client::Client;
-use dujiang_install::Failure;
 use dujiang_evidence::{Digest, FORMAT, Kind, Outcome, Report, SignatureAlgorithm};
+use dujiang_install::Failure;
 use dujiang_migration::{Break, Error, LoadReport, Observer, Reconciliation, Rejection};
 use jiff::Timestamp;
 
@@ -67,6 +67,7 @@ impl Observer<Break> for FindingsFile<csv::Writer<File>> {
         if self.first.len() < BREAKS_SHOWN {
             self.first.push(found);
         }
+
         Ok(())
     }
 
@@ -89,12 +90,15 @@ pub(super) fn print_load(report: &LoadReport, heading: &str) -> Result<(), Failu
             .map(Into::into),
         );
     }
+
     table.print()?;
-    let mut reasons = report.iter().flat_map(|it| {
-        it.rejected
+    let mut reasons = report.iter().flat_map(|summary| {
+        summary
+            .rejected
             .iter()
-            .map(|(reason, count)| (count, &it.kind, reason))
+            .map(|(reason, count)| (count, &summary.kind, reason))
     });
+
     reasons.try_for_each(|(count, kind, reason)| {
         output::line(format_args!("{count} × {kind}: {reason}"))
     })
@@ -110,6 +114,7 @@ pub(super) fn print_breaks(breaks: &[Break]) -> Result<(), Failure> {
         "DIFFERENCE",
         "EXPLANATION",
     ]);
+
     for Break {
         kind,
         key,
@@ -131,6 +136,7 @@ pub(super) fn print_breaks(breaks: &[Break]) -> Result<(), Failure> {
         ];
         table.row(cells.map(|text| text.replace(char::is_control, "?").into()));
     }
+
     if breaks.is_empty() {
         Ok(())
     } else {
@@ -148,6 +154,7 @@ pub(super) fn print_reconciliation(
             read - found
         ))?;
     }
+
     let mut table = Table::new(&["TYPE", "AMOUNT", "GROUP", "SOURCE", "TARGET", "DIFFERENCE"]);
     for it in result.totals.iter().cloned() {
         table.row(
@@ -162,6 +169,7 @@ pub(super) fn print_reconciliation(
             .map(Into::into),
         );
     }
+
     table.print()?;
     result
         .residuals
@@ -191,6 +199,7 @@ pub(super) async fn sign(
             path.file_name().unwrap_or_default().display()
         ))
     };
+
     let now = Timestamp::now();
     let report = Report {
         format: FORMAT.to_owned(),
@@ -222,6 +231,7 @@ pub(super) async fn sign(
         versions: BTreeMap::from([("dujiang".to_owned(), env!("CARGO_PKG_VERSION").to_owned())]),
         previous: None,
     };
+
     dujiang_drill::export_report(
         dir,
         "reconciliation",

@@ -92,6 +92,7 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
                     .body(&document)
                     .json(),
             )?;
+
             if *output == Format::Json {
                 output::json(&stored)
             } else {
@@ -101,7 +102,9 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Start(Request { name, options })
         | Command::FallBack(Request { name, options }) => {
             let metadata = context.call(waves.get(name))?.metadata;
-            let (wave, uid, generation) = (name.clone(), metadata.uid, metadata.generation);
+            let wave = name.clone();
+            let uid = metadata.uid;
+            let generation = metadata.generation;
             let spec = match command {
                 Command::Start(_) => OperationSpec::new(&MigrateWave {
                     wave,
@@ -114,28 +117,34 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
                     generation,
                 }),
             };
+
             operations::start(&spec, options, context)
         }
         Command::Status { name, output } => {
-            let (status, mut operation) = (context.call(waves.get(name))?.status, None);
+            let status = context.call(waves.get(name))?.status;
+            let mut operation = None;
             if !status.operation.is_empty() {
                 operation = context.call(
                     client.get_opt::<Operation>(&format!("/v1/operations/{}", status.operation)),
                 )?;
             }
-            let result = operation.as_ref().and_then(|it| {
-                serde_json::from_value::<WaveProgress>(it.status.result.clone()?).ok()
+
+            let result = operation.as_ref().and_then(|operation| {
+                serde_json::from_value::<WaveProgress>(operation.status.result.clone()?).ok()
             });
             if *output == Format::Json {
                 return output::json(&json!({"status": status, "progress": result}));
             }
+
             output::line(format_args!(
                 "{name} is {}",
                 json!(status.phase).as_str().unwrap_or_default()
             ))?;
+
             let (Some(operation), result) = (operation, result.unwrap_or_default()) else {
                 return Ok(());
             };
+
             let step = operation
                 .status
                 .step
@@ -153,6 +162,7 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             if result.reconciliation.counts.is_empty() {
                 return report::print_breaks(&result.breaks);
             }
+
             report::print_reconciliation(&result.reconciliation, &result.breaks)
         }
     }

@@ -2,9 +2,9 @@
 
 use dujiang_api::UnitId;
 use dujiang_api::unit::UnitSpec;
-use dujiang_install::Failure;
 use dujiang_drill::environment::Environment;
 use dujiang_drill::losses::LossReport;
+use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::output;
@@ -49,18 +49,20 @@ pub(super) fn run(
         let resource = client.resources::<UnitSpec>().get(unit.as_str()).await?;
         LossReport::read(&client, &environment, unit, &resource.status.unverified).await
     })?;
+
     for reason in &report.unknown {
         match format {
             Format::Table => output::line(format_args!("unknown: {reason}"))?,
             Format::Json | Format::Csv => eprintln!("unknown: {reason}"),
         }
     }
+
     match format {
         Format::Json => output::json(&report),
         Format::Csv => output::bytes(
             &report
                 .to_csv()
-                .map_err(|e| Failure::because("cannot encode CSV", &e))?,
+                .map_err(|error| Failure::because("cannot encode CSV", &error))?,
         ),
         Format::Table if report.lost.is_empty() && report.unknown.is_empty() => {
             output::line(format_args!("no data loss in {unit}"))
@@ -77,6 +79,7 @@ pub(super) fn run(
             for row in rows {
                 table.row(row.into_iter().map(Into::into));
             }
+
             table.print()
         }
     }

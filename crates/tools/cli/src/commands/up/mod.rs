@@ -65,6 +65,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if let Some(file) = &args.secret {
         DataDir::import_secret(context.data(), file)?;
     }
+
     let options = Options {
         manifest: args.manifest.clone(),
         data: context.data().to_owned(),
@@ -77,6 +78,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Output::Pipe.send(&Message::Exited(result));
         return Ok(());
     }
+
     let terminal = Output::Terminal(Progress::new(), args.output);
     let started = if args.detach {
         detach(&options, &args.deploy, &terminal)
@@ -84,6 +86,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         context.block_on(supervise(&options, &args.deploy, &terminal))
     };
     drop(terminal);
+
     if !started? {
         show_running(args, context)?;
     } else if !args.detach && args.output == Format::Table {
@@ -92,6 +95,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             options.data.display()
         ))?;
     }
+
     Ok(())
 }
 
@@ -101,12 +105,14 @@ async fn supervise(
     projects: &[PathBuf],
     output: &Output,
 ) -> Result<bool, Failure> {
-    let (started, shutdown) = (Instant::now(), shutdown_signal()?);
-    let mut hangup =
-        signal(SignalKind::hangup()).map_err(|e| Failure::because("cannot handle SIGHUP", &e))?;
+    let started = Instant::now();
+    let shutdown = shutdown_signal()?;
+    let mut hangup = signal(SignalKind::hangup())
+        .map_err(|error| Failure::because("cannot handle SIGHUP", &error))?;
     let Some(supervisor) = Supervisor::new(options).await? else {
         return Ok(false);
     };
+
     let result = tokio::select! {
         Err(failure) = Box::pin(serve(&supervisor, projects, started, output)) => {
             tracing::error!(%failure, "startup failed");
@@ -116,6 +122,7 @@ async fn supervise(
         _ = hangup.recv() => Ok(()),
     };
     output.progress(STOPPING);
+
     result.and(supervisor.stop().await).map(|()| true)
 }
 
@@ -145,6 +152,7 @@ async fn serve(
                             },
                         ));
                     }
+
                     Message::Ready(Box::new(summary))
                 }
                 Err(reason) => Message::NotReady(reason),
@@ -152,6 +160,7 @@ async fn serve(
         );
         output.show_status(&supervisor.client).await
     };
+
     tokio::select! {
         never = report => Ok(never),
         never = supervisor.maintain() => Ok(never),
@@ -168,6 +177,7 @@ async fn summarize(
     let elapsed_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     let serving_ms = elapsed_ms();
     tracing::info!(serving_ms, "the platform is ready");
+
     let smoke_test = dujiang_drill::smoke_test(&manifest.applications, data.path()).await;
     let smoke_test =
         smoke_test.inspect_err(|error| tracing::error!(%error, "the smoke test failed"));
@@ -175,6 +185,7 @@ async fn summarize(
     let first_user = first_user::create(client, manifest.access.production).await;
     let first_user =
         first_user.inspect_err(|error| tracing::error!(%error, "cannot create the first user"));
+
     Summary {
         platform: manifest.platform.to_string(),
         data_centers: manifest.data_centers.len(),
@@ -209,6 +220,7 @@ fn detach(options: &Options, projects: &[PathBuf], terminal: &Output) -> Result<
         for project in projects {
             command.arg("--deploy").arg(std::path::absolute(project)?);
         }
+
         command
             .current_dir("/")
             .stdin(Stdio::null())
@@ -216,12 +228,14 @@ fn detach(options: &Options, projects: &[PathBuf], terminal: &Output) -> Result<
             .stderr(Stdio::null())
             .spawn()
     };
+
     let pipe = spawn()
-        .map_err(|e| Failure::because("cannot start the supervisor", &e))?
+        .map_err(|error| Failure::because("cannot start the supervisor", &error))?
         .stdout;
     let lines = pipe
         .into_iter()
         .flat_map(|pipe| BufReader::new(pipe).lines().map_while(Result::ok));
+
     for message in lines.filter_map(|line| serde_json::from_str(&line).ok()) {
         terminal.send(&message);
         match message {
@@ -238,6 +252,7 @@ fn detach(options: &Options, projects: &[PathBuf], terminal: &Output) -> Result<
             Message::Exited(result) => return result,
         }
     }
+
     Err(
         Failure::failed("the supervisor exited during startup").hint(format!(
             "see {}",
@@ -262,12 +277,14 @@ fn show_running(args: &Args, context: &Context) -> Result<(), Failure> {
                 .hint("try again shortly"),
         );
     };
+
     eprintln!("{platform} is already running in {data} (supervisor process {supervisor})");
     if version != VERSION {
         eprintln!(
             "it runs version {version}; to switch to {VERSION}, run `dujiang down` and `dujiang up`"
         );
     }
+
     let applied = std::fs::read(context.data().join(MANIFEST_FILE)).ok();
     if let Some(file) = args
         .manifest
@@ -279,20 +296,23 @@ fn show_running(args: &Args, context: &Context) -> Result<(), Failure> {
             file.display()
         );
     }
+
     let client = dujiang_client::Client::new(&control, &context.operator()?)?;
     let status = context.block_on(async {
         let progress = Progress::new();
         let ready = readiness::wait(
             &client,
             readiness::SERVING_TIMEOUT,
-            |m| progress.update(m),
+            |message| progress.update(message),
             readiness::starting,
         );
+
         ready.await.map_err(|reason| {
             Failure::failed(format!("the platform is not ready: {reason}"))
                 .hint("see `dujiang status` and `dujiang logs`")
         })
     })?;
+
     eprintln!("{}", first_user::PASSWORD_HINT);
     match args.output {
         Format::Json => output::json(&status),

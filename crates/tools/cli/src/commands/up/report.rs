@@ -76,6 +76,7 @@ impl Output {
         if let Message::Progress(text) = message {
             return progress.update(text);
         }
+
         progress.clear();
         match message {
             Message::Note(line) => drop(writeln!(io::stderr(), "{line}")),
@@ -93,6 +94,7 @@ impl Output {
         if !matches!(self, Self::Terminal(_, Format::Table)) {
             return std::future::pending().await;
         }
+
         let style = ProgressStyle::with_template("{msg}").expect("valid template");
         let screen =
             ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout()).with_style(style);
@@ -112,6 +114,7 @@ impl Output {
                     let lines = units.map(|(name, s)| {
                         format!("{name} {} in {} (epoch {})", s.phase, s.home, s.epoch)
                     });
+
                     if std::mem::replace(&mut previous, lines.collect()) != previous {
                         let _ = previous.iter().try_for_each(output::line);
                     }
@@ -124,11 +127,9 @@ impl Output {
 
 impl Summary {
     fn render(&self, paint: Paint) -> String {
-        let (name, ready, time) = (
-            paint.bold(&self.platform),
-            paint.green("is ready"),
-            seconds(self.serving_ms),
-        );
+        let name = paint.bold(&self.platform);
+        let ready = paint.green("is ready");
+        let time = seconds(self.serving_ms);
         let mut lines = vec![format!(
             "{name} {ready}: {} data centers, {} units ({time})",
             self.data_centers, self.units
@@ -137,6 +138,7 @@ impl Summary {
         if !self.console.is_empty() {
             add("console", &paint.cyan(self.console.join(" ")));
         }
+
         if let Some(FirstUser {
             name,
             one_time_password,
@@ -152,18 +154,21 @@ impl Summary {
         } else if !self.console.is_empty() {
             add("sign in", PASSWORD_HINT);
         }
+
         for (index, (dc, url)) in self.gateways.iter().enumerate() {
             add(
                 if index == 0 { "gateways" } else { "" },
                 &format!("{}  {dc}", paint.cyan(url)),
             );
         }
+
         add(
             "API",
             &format!("{}  (/openapi.json)", paint.cyan(&self.control)),
         );
         add("data", &self.data.to_string_lossy());
         add("logs", "dujiang logs -f");
+
         // A smoke test returns a summary line, optionally followed by an example command.
         let success = self
             .smoke_test
@@ -177,6 +182,7 @@ impl Summary {
         {
             add("smoke test", result.trim_end());
         }
+
         lines.join("\n")
     }
 }

@@ -71,6 +71,7 @@ async fn by_udp(port: u16, bytes: &[u8]) -> Option<Message> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     socket.connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
     socket.send(bytes).await.ok()?;
+
     let mut buffer = vec![0; 4_096];
     let received = timeout(Duration::from_millis(300), socket.recv(&mut buffer))
         .await
@@ -90,6 +91,7 @@ async fn by_tcp(stream: &mut TcpStream, bytes: &[u8]) -> Message {
         )
         .await
         .unwrap();
+
     let mut buffer = vec![0; usize::from(stream.read_u16().await.unwrap())];
     stream.read_exact(&mut buffer).await.unwrap();
     Message::from_vec(&buffer).unwrap()
@@ -136,6 +138,7 @@ async fn serves_udp_and_tcp_and_tracks_health() {
             let Ok((mut stream, _)) = acceptor.accept(stream).await else {
                 continue;
             };
+
             let mut request = [0; 1024];
             let _ = stream.read(&mut request).await;
             let _ = stream
@@ -236,6 +239,7 @@ async fn truncates_over_rate_limit() {
     };
     tokio::spawn(run(server));
     wait_for(port, &["10.0.0.2"]).await;
+
     let flood = async {
         loop {
             let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -243,6 +247,7 @@ async fn truncates_over_rate_limit() {
             for _ in 0..200 {
                 socket.send(&question("www.shop.example.")).await.unwrap();
             }
+
             let mut buffer = vec![0; 4_096];
             while let Ok(Ok(length)) =
                 timeout(Duration::from_millis(50), socket.recv(&mut buffer)).await
@@ -255,9 +260,11 @@ async fn truncates_over_rate_limit() {
             }
         }
     };
+
     timeout(DEADLINE, flood)
         .await
         .expect("a truncated response");
+
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
         .await
         .unwrap();

@@ -32,6 +32,7 @@ fn dns_table() -> DnsTable {
             },
         )
     };
+
     let ranges = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
     DnsTable {
         spec: DnsSpec {
@@ -55,7 +56,8 @@ fn dns_table() -> DnsTable {
 }
 
 fn resolve_from(client_ip: &str, bytes: &[u8]) -> Option<(Message, u16)> {
-    let (dns_table, here) = (dns_table(), host("a"));
+    let dns_table = dns_table();
+    let here = host("a");
     let context = QueryContext {
         dns_table: &dns_table,
         unreachable: &BTreeSet::new(),
@@ -63,6 +65,7 @@ fn resolve_from(client_ip: &str, bytes: &[u8]) -> Option<(Message, u16)> {
         client_ip: client_ip.parse().unwrap(),
         random: 0,
     };
+
     respond(bytes, &context)
 }
 
@@ -82,11 +85,12 @@ fn summary(message: &Message) -> String {
     let records = |records: &[Record]| {
         records
             .iter()
-            .map(|r| format!("{} {}", r.record_type(), r.data))
+            .map(|record| format!("{} {}", record.record_type(), record.data))
             .collect::<Vec<_>>()
             .join(", ")
     };
     let code = message.metadata.response_code;
+
     format!(
         "{code:?} [{}] [{}]",
         records(&message.answers),
@@ -117,6 +121,7 @@ fn resolves_zone_names() {
         ("shop.example.", RecordType::AXFR, "Refused [] []".to_owned()),
         ("shop.example.", RecordType::IXFR, "Refused [] []".to_owned()),
     ];
+
     for (name, kind, expected) in cases {
         let response = resolve(&question(name, *kind));
         assert_eq!(summary(&response), *expected, "{name} {kind}");
@@ -132,6 +137,7 @@ fn resolves_zone_names() {
             Name::from_str(name).unwrap().to_string()
         );
     }
+
     let mut chaos = question("www.shop.example.", RecordType::A);
     chaos.queries[0].set_query_class(DNSClass::CH);
     assert_eq!(summary(&resolve(&chaos)), "Refused [] []");
@@ -144,6 +150,7 @@ fn ignores_non_queries_and_rejects_malformed() {
     for length in 0..HEADER_BYTES {
         assert!(resolve_from("192.0.2.1", &bytes[..length]).is_none());
     }
+
     for length in HEADER_BYTES..bytes.len() {
         let (response, _) = resolve_from("192.0.2.1", &bytes[..length]).unwrap();
         assert_eq!(
@@ -152,15 +159,18 @@ fn ignores_non_queries_and_rejects_malformed() {
             "cut off at {length}"
         );
     }
+
     let mut reply = good.clone();
     reply.metadata.message_type = MessageType::Response;
     assert!(resolve_from("192.0.2.1", &reply.to_vec().unwrap()).is_none());
+
     let mut update = good.clone();
     update.metadata.op_code = OpCode::Update;
     assert_ne!(
         resolve(&update).metadata.response_code,
         ResponseCode::NoError
     );
+
     let mut two = good;
     two.add_query(Query::query(
         Name::from_str("shop.example.").unwrap(),
@@ -176,6 +186,7 @@ fn with_edns(version: u8, options: Vec<EdnsOption>) -> Message {
     for option in options {
         edns.options_mut().insert(option);
     }
+
     message.set_edns(edns);
     message
 }
@@ -188,18 +199,22 @@ fn supports_edns_and_nsid() {
             .is_none(),
         "EDNS only on request"
     );
+
     let nsid = EdnsOption::NSID(NSIDPayload::new(Vec::new()).unwrap());
     let bytes = with_edns(0, vec![nsid]).to_vec().unwrap();
     let (response, bytes_max) = resolve_from("192.0.2.1", &bytes).unwrap();
     assert_eq!(bytes_max, UDP_BYTES_MAX);
+
     let edns = response.edns.as_ref().unwrap();
     let Some(EdnsOption::NSID(payload)) = edns.option(EdnsCode::NSID) else {
         panic!("{edns:?}")
     };
+
     assert_eq!(payload.as_ref(), b"a");
     // The response survives an encoding round trip.
     let read = Message::from_vec(&response.to_vec().unwrap()).unwrap();
     assert_eq!(summary(&read), "NoError [A 10.0.1.1] []");
+
     let newer = resolve(&with_edns(1, Vec::new()));
     assert_eq!(newer.metadata.response_code, ResponseCode::BADVERS);
     assert!(newer.answers.is_empty());

@@ -60,6 +60,7 @@ impl FakeControl {
         });
         let acceptor = Acceptor::new(identity, AllowedPeers::roles(&[Role::Gateway])).unwrap();
         let task = tokio::spawn(serve(listener, acceptor, state.clone()));
+
         Self {
             address,
             state,
@@ -98,12 +99,14 @@ async fn serve(listener: TcpListener, acceptor: Acceptor, state: Arc<State>) {
     let mut connections = JoinSet::new(); // aborted with this task
     loop {
         let (stream, _) = listener.accept().await.unwrap();
-        let (state, acceptor) = (state.clone(), acceptor.clone());
+        let state = state.clone();
+        let acceptor = acceptor.clone();
         connections.spawn(async move {
             let Ok((stream, _)) = acceptor.accept(stream).await else {
                 state.failed_handshakes.fetch_add(1, Ordering::Relaxed);
                 return;
             };
+
             let service = service_fn(move |request| handle(request, state.clone()));
             let _ = http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
@@ -134,6 +137,7 @@ async fn handle(
                 {
                     break;
                 }
+
                 if table.changed().await.is_err() {
                     break;
                 }
@@ -141,6 +145,7 @@ async fn handle(
         });
         return Ok(Response::new(Either::Right(Stream(stream))));
     }
+
     let mut response = Response::new(Either::Left(Full::default()));
     if path == "/v1/gateways/a/report" {
         let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -149,6 +154,7 @@ async fn handle(
     } else {
         *response.status_mut() = http::StatusCode::NOT_FOUND;
     }
+
     Ok(response)
 }
 

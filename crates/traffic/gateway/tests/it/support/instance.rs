@@ -118,6 +118,7 @@ impl Instance {
             connections: AtomicUsize::new(0),
             aborted: AtomicUsize::new(0),
         });
+
         let address = listener.local_addr().unwrap();
         let task = tokio::spawn(serve(listener, acceptor, state.clone()));
         Self {
@@ -166,7 +167,8 @@ async fn serve(listener: TcpListener, acceptor: Acceptor, state: Arc<State>) {
     let mut connections = JoinSet::new(); // aborted with this task
     loop {
         let (stream, _) = listener.accept().await.unwrap();
-        let (acceptor, state) = (acceptor.clone(), state.clone());
+        let acceptor = acceptor.clone();
+        let state = state.clone();
         connections.spawn(async move {
             if let Ok((stream, _)) = acceptor.accept(stream).await {
                 connection(stream, state).await;
@@ -176,7 +178,8 @@ async fn serve(listener: TcpListener, acceptor: Acceptor, state: Arc<State>) {
 }
 
 async fn connection(mut stream: TlsStream<TcpStream>, state: Arc<State>) {
-    let (mut rest, mut first) = (Vec::new(), true);
+    let mut rest = Vec::new();
+    let mut first = true;
     loop {
         let Some((head, body)) = request(&mut stream, &mut rest).await else {
             if !rest.is_empty() {
@@ -184,6 +187,7 @@ async fn connection(mut stream: TlsStream<TcpStream>, state: Arc<State>) {
             }
             return;
         };
+
         if head.starts_with("GET /readyz ") {
             let status = if state.ready.load(Ordering::Relaxed) {
                 "200 OK"
@@ -195,9 +199,11 @@ async fn connection(mut stream: TlsStream<TcpStream>, state: Arc<State>) {
                 .await;
             continue;
         }
+
         if std::mem::take(&mut first) {
             state.connections.fetch_add(1, Ordering::Relaxed);
         }
+
         let received = ReceivedRequest { head, body };
         let count = {
             let mut all = state.requests.lock().unwrap();
@@ -226,6 +232,7 @@ async fn connection(mut stream: TlsStream<TcpStream>, state: Arc<State>) {
                 )
             }
         };
+
         if stream.write_all(&bytes).await.is_err() || stream.flush().await.is_err() || close {
             let _ = stream.shutdown().await;
             return;
@@ -247,7 +254,7 @@ async fn request(
     rest: &mut Vec<u8>,
 ) -> Option<(String, Vec<u8>)> {
     let end = loop {
-        if let Some(at) = rest.windows(4).position(|w| w == b"\r\n\r\n") {
+        if let Some(at) = rest.windows(4).position(|window| window == b"\r\n\r\n") {
             break at + 4;
         }
         fill(stream, rest).await?;
@@ -260,17 +267,20 @@ async fn request(
                 .then(|| value.trim().to_owned())
         })
     };
-    let (length, coding) = (header("content-length"), header("transfer-encoding"));
+
+    let length = header("content-length");
+    let coding = header("transfer-encoding");
     assert!(
         length.is_none() || coding.is_none(),
         "two framings reached the instance: {head}"
     );
+
     if coding.is_some() {
         let mut body = Vec::new();
         let mut at = end;
         loop {
             let line_end = loop {
-                if let Some(found) = rest[at..].windows(2).position(|w| w == b"\r\n") {
+                if let Some(found) = rest[at..].windows(2).position(|window| window == b"\r\n") {
                     break at + found;
                 }
                 fill(stream, rest).await?;
@@ -281,6 +291,7 @@ async fn request(
             while rest.len() < data_end + 2 {
                 fill(stream, rest).await?;
             }
+
             body.extend_from_slice(&rest[line_end + 2..data_end]);
             at = data_end + 2;
             if size == 0 {
@@ -289,10 +300,12 @@ async fn request(
             }
         }
     }
+
     let length = length.map_or(0, |length| length.parse().unwrap());
     while rest.len() < end + length {
         fill(stream, rest).await?;
     }
+
     let body = rest[end..end + length].to_vec();
     rest.drain(..end + length);
     Some((head, body))

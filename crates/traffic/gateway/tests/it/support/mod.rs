@@ -58,6 +58,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         aliases: false,
         deduplicates: true,
     };
+
     let segment = |prefix: &str, form| RouteRule {
         prefix: prefix.to_owned(),
         key: KeySource::Segment { form },
@@ -83,6 +84,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         },
         header("/", "x-customer"),
     ];
+
     let route = |name: &str, slots: &str| UnitRoute {
         unit: unit(name),
         application: AppId::new("shop").unwrap(),
@@ -92,6 +94,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         slots: vec![slots.parse().unwrap()],
         database: None,
     };
+
     let here = BTreeMap::from([(host("a"), instances.to_vec())]);
     RoutingTable {
         version: Revision(version),
@@ -115,7 +118,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
 /// A customer of `unit-1` (`true`) or `unit-2`.
 pub(crate) fn customer(of_unit_1: bool) -> String {
     (0..100)
-        .map(|n| format!("c{n}"))
+        .map(|index| format!("c{index}"))
         .find(|key| (slot_of(key.as_bytes()).get() < 8192) == of_unit_1)
         .unwrap()
 }
@@ -154,6 +157,7 @@ impl Fixture {
         options.control = vec![control.url()];
         options.threads = 2;
         change(&mut options);
+
         let gateway = Gateway::start(options.clone()).unwrap();
         let fixture = Self {
             gateway: Some(gateway),
@@ -162,6 +166,7 @@ impl Fixture {
             _dir: dir,
         };
         fixture.wait_for_version(table.version).await;
+
         fixture
     }
 
@@ -198,6 +203,7 @@ impl Fixture {
             .await
             .unwrap();
         let text = text.text().await.unwrap();
+
         let lines = text.lines().filter(|line| {
             line.strip_prefix(name)
                 .is_some_and(|rest| rest.starts_with(['{', ' ']))
@@ -284,6 +290,7 @@ impl RawClient {
         .unwrap();
         let stream = TcpStream::connect(address).await.unwrap();
         let stream = connector.connect(address.ip(), stream).await.unwrap();
+
         Self {
             stream: Box::new(stream),
             rest: Vec::new(),
@@ -313,11 +320,16 @@ impl RawClient {
 
     async fn read_response(&mut self, head_only: bool) -> Option<RawResponse> {
         let end = loop {
-            if let Some(at) = self.rest.windows(4).position(|w| w == b"\r\n\r\n") {
+            if let Some(at) = self
+                .rest
+                .windows(4)
+                .position(|window| window == b"\r\n\r\n")
+            {
                 break at + 4;
             }
             self.fill().await?;
         };
+
         let head = String::from_utf8(self.rest.drain(..end).collect()).unwrap();
         let status = head[9..12].parse().unwrap();
         let mut response = RawResponse {
@@ -328,6 +340,7 @@ impl RawClient {
         if head_only || status == 204 || status == 304 || status < 200 {
             return Some(response);
         }
+
         if response.header("transfer-encoding") == Some("chunked") {
             loop {
                 let line = self.line().await?;
@@ -339,6 +352,7 @@ impl RawClient {
                 }
             }
         }
+
         let length = response
             .header("content-length")
             .expect("a length")
@@ -350,7 +364,7 @@ impl RawClient {
 
     async fn line(&mut self) -> Option<String> {
         loop {
-            if let Some(at) = self.rest.windows(2).position(|w| w == b"\r\n") {
+            if let Some(at) = self.rest.windows(2).position(|window| window == b"\r\n") {
                 let line = self.rest.drain(..at + 2).collect::<Vec<_>>();
                 return Some(String::from_utf8(line[..at].to_vec()).unwrap());
             }

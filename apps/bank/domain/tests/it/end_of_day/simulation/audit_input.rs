@@ -28,6 +28,7 @@ pub(crate) fn build(world: &World) -> AuditInput {
             balance_minor,
         });
     }
+
     for time in world.time.values() {
         accounts.push(time_deposit_account(world, time));
         let balance_minor = world.balance_now(&time.account_ref);
@@ -36,6 +37,7 @@ pub(crate) fn build(world: &World) -> AuditInput {
             balance_minor,
         });
     }
+
     for loan in world.loans.values() {
         accounts.push(loan_account(world, loan));
         let balance_minor = world.balance_now(&loan.row.account_ref);
@@ -44,6 +46,7 @@ pub(crate) fn build(world: &World) -> AuditInput {
             balance_minor,
         });
     }
+
     let entries = world.entries.iter().map(|booked| Entry {
         number: booked.number,
         posting: booked.posting.clone(),
@@ -58,6 +61,7 @@ pub(crate) fn build(world: &World) -> AuditInput {
         payment: None,
         refund_of: None,
     });
+
     let trial = world
         .trial()
         .lines()
@@ -68,6 +72,7 @@ pub(crate) fn build(world: &World) -> AuditInput {
             debits_minor: turnover.debits,
             credits_minor: turnover.credits,
         });
+
     let closings = world.closings.iter().map(|(day, last_entry)| Closing {
         day: *day,
         last_entry: *last_entry,
@@ -127,6 +132,7 @@ fn rates(world: &World) -> Vec<PostedRate> {
             rate: since.value.to_string(),
         })
     };
+
     names.into_iter().flat_map(each).collect()
 }
 
@@ -176,6 +182,7 @@ fn deposit_terms(terms: &InterestTerms) -> DepositTerms {
             })
             .collect(),
     };
+
     let (settles_in, settles_on) = match terms.settlement {
         Settlement::Monthly { day } => ((1..=12).collect(), day),
         Settlement::Quarterly { day } => (vec![3, 6, 9, 12], day),
@@ -231,10 +238,12 @@ fn time_deposit_account(world: &World, time: &TimeAccount) -> Account {
                 renews: *renews,
                 convention: moves,
             };
+
             (Some(term), None, Some(posted("tax")))
         }
         Holding::Notice { .. } => (None, Some(NOTICE), None),
     };
+
     Account {
         account: time.account_ref.account.to_string(),
         entity: booking_entity(&time.account_ref.entity),
@@ -295,6 +304,7 @@ fn loan_account(world: &World, loan: &world::Loan) -> Account {
         prepayments: loan.early.clone(),
         written_off: None,
     };
+
     Account {
         account: loan.row.account_ref.account.to_string(),
         entity: booking_entity(&loan.row.account_ref.entity),

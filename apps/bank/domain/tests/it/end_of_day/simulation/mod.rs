@@ -50,11 +50,13 @@ fn run(scenario: &Scenario, chaos: Option<u64>, defect: Option<InjectedBug>) -> 
 fn check_audit(world: &World) -> Result<(), TestCaseError> {
     let report = dujiang_bank_auditor::audit(&audit_input::build(world));
     prop_assert!(report.is_clean(), "{:#?}", report.findings);
+
     let coverage = report.coverage;
     prop_assert!(
         coverage.settlements > 0 && coverage.loans > 0 && coverage.time_deposits == 4,
         "{coverage:?}"
     );
+
     Ok(())
 }
 
@@ -95,6 +97,7 @@ fn detects_injected_bugs() {
         let found = (0..6).any(|seed| !clean(seed, Some(defect)).unwrap_or(false));
         assert!(found, "{defect:?} goes unnoticed");
     }
+
     assert!(
         (0..2).all(|seed| clean(seed, None).unwrap_or(false)),
         "there is nothing to find without a defect"

@@ -73,7 +73,10 @@ pub(crate) fn kinds() -> [ProductKind; 2] {
         product.kind
     };
     let posted = |name: &str| format!(r#"{{"posted": {{"name": "{name}"}}}}"#);
-    let (current, corporate, tax) = (posted("current"), posted("corporate"), posted("tax"));
+    let current = posted("current");
+    let corporate = posted("corporate");
+    let tax = posted("tax");
+
     [
         product(&format!(
             r#"{{"type": "fixed_term", "months": [1, 3], "rates": [{{"from_months": 1, "rate": {corporate}}}],
@@ -142,6 +145,7 @@ impl World {
                     let ProductKind::FixedTerm { rates, count, .. } = &self.kinds[0] else {
                         unreachable!()
                     };
+
                     let rate = rate_of_term(rates, months, day, &self.posted).unwrap();
                     let deposit = FixedDeposit {
                         principal,
@@ -151,6 +155,7 @@ impl World {
                         count: *count,
                         ends: None,
                     };
+
                     Holding::FixedTerm {
                         deposit,
                         renews: *renews,
@@ -166,9 +171,11 @@ impl World {
                         notice: None,
                     }
                 };
+
                 let [debit, credit] = self.event(Event::Transfer, from, Some(account_ref), *minor);
                 let lines = self.transfer_lines((from, debit), (account_ref, credit));
                 self.post_customer(lines, day, day);
+
                 let time = TimeAccount {
                     account_ref: account_ref.clone(),
                     opened: day,
@@ -199,7 +206,8 @@ impl World {
         let (_, holding) = time.holdings.range(..=day).next_back()?;
         let holding = holding.clone()?;
         let kind = &self.kinds[usize::from(matches!(holding, Holding::Notice { .. }))];
-        let (account_ref, paid_to) = (time.account_ref.clone(), time.paid_to.clone());
+        let account_ref = time.account_ref.clone();
+        let paid_to = time.paid_to.clone();
         Some(TimeDeposit {
             account_ref,
             holding,
@@ -213,8 +221,10 @@ impl World {
         let Some(mut deposit) = self.time_deposit(account, day) else {
             return;
         };
+
         deposit.holding = deposit.holding.on(day);
         let balance = deposit.holding.principal().minor;
+
         // Withdraw in full rather than leave less than the minimum balance.
         let leaves_too_little =
             matches!(deposit.holding, Holding::Notice { .. }) && balance - minor < NOTICE.1;
@@ -227,6 +237,7 @@ impl World {
             chart: &self.chart,
             mapping: &self.mapping,
         };
+
         let result = deposit.withdraw(minor, day, &self.posted, ledger).unwrap();
         self.save_holding(account, day, result.remaining, result.postings);
     }
@@ -235,6 +246,7 @@ impl World {
         let Some(mut before) = self.time_deposit(account, day) else {
             return;
         };
+
         before.holding = before.holding.on(day);
         let Holding::Notice {
             mut deposit,
@@ -243,8 +255,10 @@ impl World {
         else {
             return;
         };
+
         let minor = minor.min(deposit.principal.minor);
         deposit.lapsed.extend(notice);
+
         let now = notice.is_none().then_some(Notice {
             given: day,
             withdraws,
@@ -254,6 +268,7 @@ impl World {
             deposit,
             notice: now,
         };
+
         let ledger = PostingRules {
             chart: &self.chart,
             mapping: &self.mapping,
@@ -263,6 +278,7 @@ impl World {
             .unwrap();
         let after_entry = self.entries.len() as u64;
         let notices = &mut self.time.get_mut(&account).unwrap().notices;
+
         if notice.is_none() {
             notices.push(NoticeRecord {
                 given: day,
@@ -276,6 +292,7 @@ impl World {
                 after_entry,
             });
         }
+
         self.save_holding(account, day, Some(holding), postings);
     }
 
@@ -308,6 +325,7 @@ impl World {
         let Some(loan) = self.loans.get(&account) else {
             return;
         };
+
         let source = loan.row.repaid_from.clone().unwrap();
         let mut state = loan.row.state.clone();
         let minor = minor
@@ -318,6 +336,7 @@ impl World {
         } else {
             PrepaymentEffect::SmallerInstalments
         };
+
         let terms = PrepaymentTerms {
             fee: Rate::ZERO,
             free_after_months: None,
@@ -327,11 +346,13 @@ impl World {
         if minor <= 0 {
             return;
         }
+
         let terms = (&terms, loan.drawn);
         let Ok(result) = state.prepay(&loan.row.agreement, terms, day, Some(minor), &self.posted)
         else {
             return;
         };
+
         let paid = |kind, minor| AmountDue {
             due: day,
             kind,
@@ -341,6 +362,7 @@ impl World {
             paid(DebtComponent::Interest, result.interest_minor),
             paid(DebtComponent::Principal, result.principal_minor),
         ];
+
         let ledger = PostingRules {
             chart: &self.chart,
             mapping: &self.mapping,
@@ -372,6 +394,7 @@ impl World {
             .keys()
             .filter(within)
             .filter_map(|account| self.time_deposit(*account, day));
+
         let ledger = PostingRules {
             chart: &self.chart,
             mapping: &self.mapping,

@@ -116,6 +116,7 @@ fn products(random: &mut Random) -> Vec<InterestTerms> {
         tax: None,
         overdraft: Some(posted("corporate", "15%")),
     };
+
     let tier = |from_minor, spread| BalanceTier {
         from_minor,
         rate: posted("corporate", spread),
@@ -128,6 +129,7 @@ fn products(random: &mut Random) -> Vec<InterestTerms> {
         remainder: Remainder::Carried,
         ..personal.clone()
     };
+
     let monthly = InterestTerms {
         rate: RateRule::WholeBalance(tiers),
         day_count: DayCount::Act365F,
@@ -146,6 +148,7 @@ fn products(random: &mut Random) -> Vec<InterestTerms> {
         settlement: Settlement::AtEnd,
         ..personal.clone()
     };
+
     vec![personal, corporate, monthly, term]
 }
 
@@ -170,6 +173,7 @@ fn rates(random: &mut Random, begins: Date, days: i32) -> PostedRates {
             day += i32::try_from(7 + random.below(50)).unwrap().days();
         }
     }
+
     posted
 }
 
@@ -182,12 +186,16 @@ fn holidays(random: &mut Random, begins: Date) -> Timeline<BusinessDays> {
             days.closed.extend((0..4).map(|day| first + day.days()));
             days.open.insert(first + 5.days());
         }
+
         days.open.retain(|day| !days.closed.contains(day));
         assert_eq!(days.check(), Ok(()));
+
         days
     };
+
     let second = begins + 50.days();
-    let (first, then) = (calendar(begins), calendar(second));
+    let first = calendar(begins);
+    let then = calendar(second);
     Timeline::new(vec![
         DatedValue {
             from: Date::MIN,
@@ -211,6 +219,7 @@ fn agreement(random: &mut Random) -> LoanAgreement {
         PeriodCount::WholeMonths,
         PeriodCount::Days(DayCount::Act360),
     ];
+
     let conventions = [
         None,
         Some(BusinessDayConvention::Following),
@@ -264,8 +273,10 @@ impl Scenario {
             serial += 1;
             test_account(serial, 1 + random.below(2), class)
         };
+
         // Transacting accounts and repayment accounts.
-        let (mut customers, mut opened) = (Vec::new(), Vec::new());
+        let mut customers = Vec::new();
+        let mut opened = Vec::new();
         for n in 0..8 {
             let product = n % 4;
             let account_ref = next(&mut random, CLASSES[product]);
@@ -277,6 +288,7 @@ impl Scenario {
                 paid_to,
             });
         }
+
         let mut loans = Vec::new();
         let mut sources: Vec<AccountRef> = Vec::new();
         for n in 0..4 {
@@ -292,6 +304,7 @@ impl Scenario {
                 account_ref
             };
             sources.push(source.clone());
+
             let class = ["personal-loan", "farmer-loan", "company-loan"][random.index(3)];
             let minor = 100_000 + random.minor(5_000_000);
             let lend = Booking::Lend {
@@ -300,6 +313,7 @@ impl Scenario {
                 minor,
                 into: source.account,
             };
+
             // Borrowers spend the proceeds, so repayments need new deposits. One borrower defaults.
             let spent = if n == 2 {
                 minor
@@ -315,6 +329,7 @@ impl Scenario {
                 },
             ]);
         }
+
         sources.remove(2);
         let mut days: Vec<Day> = (0..count)
             .map(|_| Day::random(&mut random, &customers, &sources))
@@ -331,12 +346,14 @@ impl Scenario {
             };
             bookings.insert(0, booking);
         }
+
         // Close some accounts, but not the payout account.
         for account in
             [&customers[1], &customers[4], &customers[6]].map(|account_ref| account_ref.account)
         {
             let day = random.index(days.len());
-            let (day, late) = (&mut days[day], random.chance(50));
+            let day = &mut days[day];
+            let late = random.chance(50);
             let bookings = if late {
                 &mut day.after_cut_off
             } else {
@@ -344,6 +361,7 @@ impl Scenario {
             };
             bookings.push(Booking::Close { account });
         }
+
         let mut loan_accounts = Vec::new();
         for loan in loans {
             let day = 1 + random.index(30);
@@ -352,13 +370,15 @@ impl Scenario {
             }
             days[day].before_cut_off.extend(loan);
         }
+
         // Fund two fixed-term and two notice deposits from the first account, then add instructions.
         let mut time = Vec::new();
         for n in 0..4 {
             let account_ref = next(&mut random, if n < 2 { "personal-term" } else { "notice" });
             let months = (n < 2).then(|| if random.chance(50) { 1 } else { 3 });
             let minor = NOTICE.1 + random.minor(50_000_000);
-            let (from, renews) = (customers[0].clone(), random.chance(50));
+            let from = customers[0].clone();
+            let renews = random.chance(50);
             let target = Order::Place {
                 account_ref: account_ref.clone(),
                 from,
@@ -366,11 +386,13 @@ impl Scenario {
                 months,
                 renews,
             };
+
             days[1 + random.index(20)]
                 .before_cut_off
                 .push(Booking::Order(target));
             time.push(account_ref);
         }
+
         for day in &mut days {
             for (bookings, closing) in [
                 (&mut day.before_cut_off, false),
@@ -386,6 +408,7 @@ impl Scenario {
                 }
             }
         }
+
         Self {
             begins,
             posted,
@@ -404,6 +427,7 @@ impl Day {
         let after_cut_off = (0..random.below(3))
             .map(|_| Booking::random(random, customers))
             .collect();
+
         for source in sources {
             if random.chance(4) {
                 let minor = random.minor(1_500_000);
@@ -414,6 +438,7 @@ impl Day {
                 });
             }
         }
+
         Self {
             before_cut_off,
             after_cut_off,

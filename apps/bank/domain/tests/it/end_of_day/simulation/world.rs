@@ -196,6 +196,7 @@ impl World {
                 let Some(deposit) = self.open_deposit(*account) else {
                     return;
                 };
+
                 let event = if *minor > 0 {
                     Event::CashDeposit
                 } else {
@@ -208,6 +209,7 @@ impl World {
                     entry,
                 });
                 lines[own].account = Some(*account);
+
                 let value_on = day
                     .checked_add(value_days.days())
                     .unwrap()
@@ -232,6 +234,7 @@ impl World {
                         Some(&other.account_ref),
                         *minor,
                     );
+
                     let lines = self
                         .transfer_lines((&one.account_ref, debit), (&other.account_ref, credit));
                     self.post_customer(lines, day, day);
@@ -251,6 +254,7 @@ impl World {
                 if let Some(floating) = &mut agreement.floating {
                     floating.drawn = day;
                 }
+
                 let [debit, credit] =
                     self.event(Event::LoanDisbursed, account_ref, Some(&source), *minor);
                 let lines = self.transfer_lines((account_ref, debit), (&source, credit));
@@ -287,6 +291,7 @@ impl World {
         let Some(deposit) = self.open_deposit(account) else {
             return;
         };
+
         let account_ref = deposit.account_ref.clone();
         let principal = self.principal(&account_ref);
         if deposit.opened >= on
@@ -296,6 +301,7 @@ impl World {
         {
             return;
         }
+
         // Process the previous day now if needed; the batch then skips this account.
         let before = on.yesterday().unwrap();
         let ledger = PostingRules {
@@ -309,6 +315,7 @@ impl World {
             ledger,
         )
         .unwrap();
+
         self.save(due);
         let ledger = PostingRules {
             chart: &self.chart,
@@ -317,6 +324,7 @@ impl World {
         let row = self.row(&self.deposits[&account], on);
         let closed = deposits::close(on, &row, &self.posted, ledger).unwrap();
         self.save(closed);
+
         let left = self.balance_now(&account_ref);
         if left != 0 {
             let event = if left > 0 {
@@ -332,6 +340,7 @@ impl World {
             lines[usize::from(left < 0)].account = Some(account);
             self.post_customer(lines.to_vec(), on, on);
         }
+
         self.deposits.get_mut(&account).unwrap().closed = Some(on);
     }
 
@@ -358,6 +367,7 @@ impl World {
                 posting.lines.len() <= 16,
                 "a posting has at most sixteen entries"
             );
+
             self.post(
                 &posting.key.to_string(),
                 kind,
@@ -410,6 +420,7 @@ impl World {
                 entry: at(&other.entity, credit),
             },
         ];
+
         if one.entity != other.entity {
             for (entity, side) in [(&one.entity, Side::Credit), (&other.entity, Side::Debit)] {
                 lines.push(Line {
@@ -423,6 +434,7 @@ impl World {
                 });
             }
         }
+
         lines
     }
 
@@ -474,10 +486,12 @@ impl World {
                     .or_default()
                     .push(self.entries.len());
             }
+
             self.of_day
                 .entry(booked_on)
                 .or_default()
                 .push(self.entries.len());
+
             let number = self.entries.len() as u64 + 1;
             self.entries.push(StoredEntry {
                 number,
@@ -532,6 +546,7 @@ impl World {
         let inject_faults = random.is_some();
         let random = random.unwrap_or(&mut calm);
         let mut late: Vec<PendingSlice> = Vec::new();
+
         loop {
             if inject_faults
                 && random.chance(30)
@@ -539,6 +554,7 @@ impl World {
             {
                 self.book(booking);
             }
+
             match self.day.phase() {
                 Phase::Open => break,
                 Phase::Due(step) => {
@@ -550,18 +566,21 @@ impl World {
                     let Some(slice) = self.day.next_slice(range) else {
                         continue;
                     };
+
                     let limit = if inject_faults {
                         1 + random.index(3)
                     } else {
                         5
                     };
                     let work = self.compute(slice, limit);
+
                     match if inject_faults { random.below(10) } else { 9 } {
                         // Simulate a crash before commit, or a slow worker that is overtaken.
                         0..2 => self.lost += 1,
                         2..4 => late.push(work),
                         _ => self.write(work),
                     }
+
                     if !late.is_empty() && random.chance(40) {
                         let work = late.swap_remove(random.index(late.len()));
                         self.write(work);
@@ -573,13 +592,16 @@ impl World {
                     self.closed
                         .merge(&TrialBalance::of(&self.chart, entries).unwrap());
                     assert_eq!(self.day.close(&self.closed), Ok(day));
+
                     let before = self.closings.last().map_or(0, |closing| closing.1);
                     let last = of_day.last().map_or(0, |at| self.entries[*at].number);
                     self.closings.push((day, before.max(last)));
                 }
             }
+
             self.restart();
         }
+
         for work in late {
             self.write(work);
         }
@@ -598,6 +620,7 @@ impl World {
         let Some(random) = random else {
             return Vec::new();
         };
+
         let all: Vec<_> = match step {
             Step::Loans => self.loans.keys().copied().collect(),
             Step::Deposits => self.deposits.keys().copied().collect(),
@@ -640,6 +663,7 @@ impl World {
                     .iter()
                     .filter_map(|row| row.repaid_from.as_ref())
                     .collect();
+
                 let mut available = sources
                     .iter()
                     .map(|account_ref| {
@@ -650,6 +674,7 @@ impl World {
                     .iter()
                     .map(|account_ref| (account_ref.account, self.version(account_ref.account)))
                     .collect();
+
                 let reference = LoanParameters {
                     risk: &self.risk,
                     holidays: self.holidays_after(slice.day),
@@ -658,6 +683,7 @@ impl World {
                 let result =
                     close_day(slice.day, &rows, &mut available, reference, ledger).unwrap();
                 let accounts: Vec<_> = rows.iter().map(|row| row.account_ref.account).collect();
+
                 (
                     accounts,
                     result.postings,
@@ -680,6 +706,7 @@ impl World {
                     .iter()
                     .map(|deposit| self.row(deposit, slice.day))
                     .collect();
+
                 let result = accrue(slice.day, &rows, (&self.posted, &self.risk), ledger).unwrap();
                 let accounts: Vec<_> = chosen
                     .iter()
@@ -689,6 +716,7 @@ impl World {
                     .iter()
                     .map(|deposit| (deposit.account_ref.account, deposit.version))
                     .collect();
+
                 let through = if accounts.len() == limit {
                     accounts.last().copied()
                 } else {
@@ -701,6 +729,7 @@ impl World {
                     read,
                     matured: time.matured,
                 };
+
                 (accounts, postings, computed)
             }
             // No-ops: overdrafts are unlimited, and the run is too short for dormancy.
@@ -713,6 +742,7 @@ impl World {
                 },
             ),
         };
+
         let reached = match accounts.last() {
             Some(last) if accounts.len() == limit => SliceExtent::Account(*last),
             _ => SliceExtent::End,
@@ -748,6 +778,7 @@ impl World {
             .account_entries(deposit.account_ref.account, code)
             .any(|booked| booked.booked_on == day && booked.value_on < day);
         let history = backdated && self.defect != Some(InjectedBug::HistoryForgotten);
+
         DepositRow {
             account_ref: deposit.account_ref.clone(),
             currency: Currency::CNY,
@@ -775,6 +806,7 @@ impl World {
         let own = self
             .account_entries(account_ref.account, code)
             .filter(|booked| booked.booked_on <= day && !own_interest(booked));
+
         own.map(|booked| Movement {
             value_date: booked.value_on,
             minor: credit(&booked.line.entry),
@@ -797,6 +829,7 @@ impl World {
             self.lost += 1;
             return;
         }
+
         let mut day = self.day.clone();
         match day.advance(work.slice, work.reached) {
             Ok(()) => {}
@@ -807,10 +840,12 @@ impl World {
             Err(DayError::Stale) => day = self.day.clone(),
             Err(error) => panic!("{error}"),
         }
+
         self.day = day;
         if self.defect == Some(InjectedBug::Torn) && self.entries.len().is_multiple_of(17) {
             return;
         }
+
         match work.computed {
             StateChanges::Deposits {
                 states, matured, ..
@@ -836,6 +871,7 @@ impl World {
                 }
             }
         }
+
         self.save_postings(work.postings);
     }
 
@@ -857,6 +893,7 @@ impl World {
                 .values()
                 .map(|time| format!("{:?} {:?}", time.account_ref, time.holdings)),
         );
+
         let mut sums: BTreeMap<_, i64> = BTreeMap::new();
         for booked in &self.entries {
             let entry = &booked.line.entry;
@@ -873,8 +910,10 @@ impl World {
                 booked.value_on,
                 entry.code,
             );
+
             *sums.entry((key, entry.entity.clone())).or_default() += credit(entry);
         }
+
         dump.extend(
             sums.iter()
                 .filter(|(_, sum)| **sum != 0)
