@@ -10,6 +10,9 @@ const TIMEOUT_MS = 60_000;
 
 const FAILURE_SCREENSHOT = 'failure.png';
 
+/** The headless shell renders pages as the whole browser does, with half of its CPU time. */
+const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium-headless-shell';
+
 /** Disables Chromium's own network traffic. */
 const CHROMIUM_FLAGS = [
   '--disable-background-networking',
@@ -33,8 +36,8 @@ const axe = await readFile(createRequire(import.meta.url).resolve('axe-core/axe.
 export async function launch(url, dir) {
   await mkdir(dir, { recursive: true });
   await rm(join(dir, FAILURE_SCREENSHOT), { force: true });
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: CHROMIUM_FLAGS });
-  const context = await browser.newContext({ baseURL: url, locale: 'en-GB', reducedMotion: 'reduce' });
+  const browser = await chromium.launch({ executablePath: CHROMIUM, args: CHROMIUM_FLAGS });
+  const context = await browser.newContext({ baseURL: url, viewport: VIEWS.light, locale: 'en-GB', reducedMotion: 'reduce' });
   context.setDefaultTimeout(TIMEOUT_MS);
   const page = await context.newPage();
   /** Failed requests are excluded, because the tests provoke them. */

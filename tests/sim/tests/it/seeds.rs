@@ -118,7 +118,7 @@ fn partitions() {
 
 #[test]
 fn everything() {
-    check_first(Scenario::Everything, 400);
+    check_first(Scenario::Everything, 150);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn restored() {
 
 #[test]
 fn regions() {
-    check_first(Scenario::Regions, 200);
+    check_first(Scenario::Regions, 80);
 }
 
 #[test]

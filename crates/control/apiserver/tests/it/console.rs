@@ -12,8 +12,9 @@ use crate::join::join;
 use crate::server::TestServer;
 use crate::workflows::Reserve;
 
-/// Runs a browser script and returns its output. The screenshot directory is appended to `args`.
-async fn run_script(script: &str, args: &[&str]) -> String {
+/// Runs a browser script in the comma-separated `views`, and returns its output.
+/// The screenshot directory is appended to `args`.
+async fn run_script(script: &str, views: &str, args: &[&str]) -> String {
     let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../console");
     assert!(
         console.join("dist/index.html").exists(),
@@ -26,6 +27,7 @@ async fn run_script(script: &str, args: &[&str]) -> String {
         .arg(format!("browser/{script}.mjs"))
         .args(args)
         .arg(&screenshots)
+        .env("CONSOLE_VIEWS", views)
         .current_dir(&console);
 
     let process = process
@@ -42,21 +44,39 @@ async fn run_script(script: &str, args: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manages_users_with_approval() {
+    manage_users("light").await;
+}
+
+async fn manage_users(views: &str) {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
     let secret = create_user(&server, "admin", &["administrator"]).await;
-    run_script("users", &[&format!("http://{console}"), "admin", &secret]).await;
+    run_script(
+        "users",
+        views,
+        &[&format!("http://{console}"), "admin", &secret],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn adds_data_center_and_unit() {
+    add_data_center_and_unit("light").await;
+}
+
+async fn add_data_center_and_unit(views: &str) {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
     create_user(&server, "wang", &["member"]).await;
     signed_in(&server, console, "admin", &["administrator"]).await;
     signed_in(&server, console, "li", &["approver"]).await;
 
-    let command = run_script("resources", &[&format!("http://{console}"), PASSWORD]).await;
+    let command = run_script(
+        "resources",
+        views,
+        &[&format!("http://{console}"), PASSWORD],
+    )
+    .await;
     let (_, join_command) = command.split_once(" && ").unwrap();
     let control = server.url("");
     assert_eq!(
@@ -77,6 +97,10 @@ async fn adds_data_center_and_unit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn supports_custom_kind_and_workflow() {
+    use_custom_kind_and_workflow("light").await;
+}
+
+async fn use_custom_kind_and_workflow(views: &str) {
     let mut server = TestServer::with_platform().await;
     server.extend = |extensions| {
         extensions.kinds.register::<QueueSpec>();
@@ -88,5 +112,18 @@ async fn supports_custom_kind_and_workflow() {
     let console = server.open_console().await;
     signed_in(&server, console, "wang", &["operator"]).await;
     signed_in(&server, console, "admin", &["administrator", "operator"]).await;
-    run_script("discovery", &[&format!("http://{console}"), PASSWORD]).await;
+    run_script(
+        "discovery",
+        views,
+        &[&format!("http://{console}"), PASSWORD],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: repeats the browser scripts in two more views"]
+async fn forms_work_in_dark_and_on_phone() {
+    Box::pin(manage_users("dark,phone")).await;
+    Box::pin(add_data_center_and_unit("dark,phone")).await;
+    Box::pin(use_custom_kind_and_workflow("dark,phone")).await;
 }

@@ -139,9 +139,17 @@ async fn applications_cannot_pose_as_gateways() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_only_to_local_applications() {
+    let foreign = TestCa::default();
+
     // Concurrently, because the gateway holds each request until its deadline.
-    let cases = ["dc/a/gateway", "dc/b/application/shop", "dc/a/agent"].map(async |subject| {
-        let impostor = Instance::start_as(&authority().identity(subject)).await;
+    let cases = [
+        (authority(), "dc/a/gateway"),
+        (authority(), "dc/b/application/shop"),
+        (authority(), "dc/a/agent"),
+        (&foreign, "dc/a/application/shop"),
+    ];
+    let cases = cases.map(async |(ca, subject)| {
+        let impostor = Instance::start_as(&ca.identity(subject)).await;
         let fixture = Fixture::start(table(1, &[impostor.address])).await;
         let response = RawClient::connect(fixture.clients())
             .await
@@ -152,26 +160,17 @@ async fn forwards_only_to_local_applications() {
             impostor.requests().is_empty(),
             "{subject} was sent a request"
         );
+
+        let address = fixture.gateway().addresses().admin;
+        let ready = admin_client()
+            .get(format!("https://{address}/readyz"))
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(ready.status(), 200);
     });
 
     futures_util::future::join_all(cases).await;
-    let other = TestCa::default();
-    let impostor = Instance::start_as(&other.identity("dc/a/application/shop")).await;
-    let fixture = Fixture::start(table(1, &[impostor.address])).await;
-    let response = RawClient::connect(fixture.clients())
-        .await
-        .request(&get("/pay", &customer(true)))
-        .await;
-    assert_eq!(response.status, 503);
-    assert!(impostor.requests().is_empty());
-
-    let address = fixture.gateway().addresses().admin;
-    let ready = admin_client()
-        .get(format!("https://{address}/readyz"))
-        .send()
-        .await
-        .unwrap();
-    assert_eq!(ready.status(), 200);
 }
 
 /// A server with a foreign certificate that trusts our CA, so only the client can abort the handshake.
