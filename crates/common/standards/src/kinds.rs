@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_api::platform::Empty;
 use dujiang_api::validation::join;
 use dujiang_api::{
-    AccessClass, FieldErrors, Kind, Object, Reference, Registry, ResourceSet, tenancy,
+    AccessClass, FieldErrors, Kind, Object, Reference, Registry, ResourceSet, ScopeLevel, tenancy,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -255,6 +255,7 @@ impl Kind for TenantStandardSpec {
         Self::PLURAL,
         StandardSpec::PLURAL,
     ];
+    const LEVEL: ScopeLevel = ScopeLevel::Any;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
     const DELETABLE_IF_CORRUPT: bool = true;
 
@@ -338,6 +339,7 @@ impl Kind for WaiverSpec {
         ("Approver", "/status/approved_by"),
     ];
     const RELATED: &'static [&'static str] = &[StandardSpec::PLURAL, TenantStandardSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
     const DELETABLE_IF_CORRUPT: bool = true;
 

@@ -9,7 +9,7 @@ use dujiang_access::policy::Object;
 use dujiang_access::{Action, Grant};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
-use dujiang_api::{AccessClass, Code, Document, DynKind, Kind, Scope, tenancy};
+use dujiang_api::{AccessClass, AuthzAttributes, Code, Document, DynKind, Kind, tenancy};
 use dujiang_pki::SpiffeId;
 use serde::de::DeserializeOwned;
 
@@ -25,14 +25,14 @@ const TENANT_LABEL: &str = "tenant";
 /// The attributes of the object that a request acts on.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AuthzResource {
-    scope: Scope,
+    scope: AuthzAttributes,
     labels: BTreeMap<String, String>,
 }
 
 impl AuthzResource {
     pub(crate) fn of(kind: &DynKind, document: &Document) -> Self {
         Self {
-            scope: (kind.scope)(document),
+            scope: (kind.attributes)(document),
             labels: document.metadata.labels.clone(),
         }
     }
@@ -233,7 +233,7 @@ impl AuthzRequest {
         };
 
         let resource = resource.resolve(app).await?;
-        let Scope {
+        let AuthzAttributes {
             data_centers,
             application,
             ..
@@ -292,7 +292,7 @@ pub async fn authorize(
     action: Action,
     kind: &str,
     name: &str,
-    scope: &Scope,
+    scope: &AuthzAttributes,
 ) -> ApiResult<()> {
     let request = AuthzRequest {
         caller: caller.clone(),
@@ -337,7 +337,7 @@ impl UnauthorizedBody {
     pub async fn authorize<T: DeserializeOwned>(
         self,
         app: &App,
-        scope: impl FnOnce(&T) -> ApiResult<Scope>,
+        scope: impl FnOnce(&T) -> ApiResult<AuthzAttributes>,
     ) -> ApiResult<T> {
         let body = self.body.parse()?;
         let resource = AuthzResource {
@@ -351,7 +351,7 @@ impl UnauthorizedBody {
     pub async fn authorize_only_in<T: DeserializeOwned>(
         self,
         app: &App,
-        scope: impl FnOnce(&T) -> ApiResult<Scope>,
+        scope: impl FnOnce(&T) -> ApiResult<AuthzAttributes>,
     ) -> ApiResult<T> {
         let body = self.body.parse()?;
         let scope = scope(&body)?;

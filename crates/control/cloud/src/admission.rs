@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Kind as _, Registry, Scope, tenancy};
+use dujiang_api::{AuthzAttributes, Kind as _, Registry, tenancy};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, approval_required, authz};
@@ -59,7 +59,7 @@ impl AdmissionStep for CloudAdmission {
                     let from = new.spec["from"].as_str().unwrap_or_default();
                     let name = format!("{}-rule", tenancy::environment(from).unwrap_or(from));
                     let action = Action::ResourcesWrite;
-                    let scope = Scope::default();
+                    let scope = AuthzAttributes::default();
                     authz::authorize(
                         app,
                         request.caller,

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use dujiang_access::Action;
 use dujiang_api::readiness::{PreflightCheck, PreflightRequest, PreflightStatus, Readiness};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, Kind as _, Scope};
+use dujiang_api::{AuthzAttributes, Code, Kind as _};
 use dujiang_apiserver::authz::UnauthorizedBody;
 use dujiang_apiserver::caller::Operator;
 use dujiang_apiserver::error::{ApiError, ApiResult, not_leader};
@@ -61,10 +61,10 @@ async fn create_preflight_check(
 ) -> ApiResult<(StatusCode, Json<Option<PreflightStatus>>)> {
     let scope = |request: &PreflightRequest| {
         let target = Some(UnitSpec::key(request.unit.as_str()));
-        Ok(Scope {
+        Ok(AuthzAttributes {
             target,
             data_centers: [request.dc.clone()].into(),
-            ..Scope::default()
+            ..AuthzAttributes::default()
         })
     };
     let PreflightRequest {

@@ -4,7 +4,7 @@ use dujiang_api::access_class::AccessClass;
 use dujiang_api::kind::Reference;
 use dujiang_api::operation::Target;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{AppId, FieldErrors, Kind, Object, ResourceSet, params};
+use dujiang_api::{AppId, FieldErrors, Kind, Object, ResourceSet, ScopeLevel, params};
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{Break, LoadReport, Mapping, Reconciliation};
 use jiff::Timestamp;
@@ -71,6 +71,7 @@ impl Kind for WaveSpec {
         ApplicationSpec::PLURAL,
         ExternalSystemSpec::PLURAL,
     ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, _: Timestamp) -> WaveStatus {

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use crate::scope::ScopeLevel;
+
 /// Response of `GET /v1/api-resources`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Discovery {
@@ -34,6 +36,9 @@ pub struct KindInfo {
     pub short_names: Vec<String>,
     /// What the kind represents.
     pub description: String,
+    /// The level of the scopes that own its resources.
+    #[serde(default)]
+    pub level: ScopeLevel,
     /// Whether it supports `PUT`.
     pub writable: bool,
     /// Whether deleting a resource destroys data.

@@ -14,6 +14,7 @@ use utoipa::{PartialSchema, ToSchema};
 use crate::access_class::AccessClass;
 use crate::ids::{AppId, DcId};
 use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
+use crate::scope::{Scope, ScopeLevel};
 use crate::validation::FieldErrors;
 
 /// A resource of kind `K`.
@@ -34,6 +35,8 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + 'static {
     const SHORT_NAMES: &'static [&'static str] = &[];
     /// Plurals of the kinds that validation reads, or that references and owners name. A write loads only these.
     const RELATED: &'static [&'static str] = &[];
+    /// The level of the scopes that own its resources.
+    const LEVEL: ScopeLevel = ScopeLevel::Platform;
     /// The built-in roles that can read and write it.
     const ACCESS: AccessClass = AccessClass::Restricted;
     /// Spec fields that only the holder of an operator certificate can change.
@@ -71,8 +74,8 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + 'static {
     }
 
     /// The attributes for authorization, in addition to the labels.
-    fn scope(_resource: &Object<Self>) -> Scope {
-        Scope::default()
+    fn attributes(_resource: &Object<Self>) -> AuthzAttributes {
+        AuthzAttributes::default()
     }
 
     /// The store key of a resource, such as `units/unit-1`.
@@ -105,7 +108,7 @@ impl Reference {
 
 /// The attributes of a resource or request that authorization depends on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Scope {
+pub struct AuthzAttributes {
     /// The affected data centers; empty for a global object.
     pub data_centers: BTreeSet<DcId>,
     /// The application from which the `tenant` label is inherited.
@@ -117,10 +120,11 @@ pub struct Scope {
 }
 
 impl<K: Kind> Resource<K, K::Status> {
-    /// Creates a resource that is not stored yet.
+    /// Creates a resource that is not stored yet, in the built-in scope of its level. See [`Self::in_scope`].
     pub fn new(name: impl Into<String>, spec: K, status: K::Status) -> Self {
         let metadata = ObjectMeta {
             name: name.into(),
+            scope: Scope::built_in().truncate(K::LEVEL),
             generation: 1,
             ..ObjectMeta::default()
         };
@@ -135,7 +139,7 @@ impl<K: Kind> Resource<K, K::Status> {
 
     /// The store key.
     pub fn key(&self) -> String {
-        K::key(&self.metadata.name)
+        K::key(self.id())
     }
 
     /// Erases the type.

@@ -40,6 +40,7 @@ pub mod registry;
 pub mod report;
 pub mod resource;
 pub mod rpo;
+pub mod scope;
 pub mod selector;
 pub mod settings;
 pub mod status;
@@ -56,8 +57,9 @@ pub use ids::{
     AppId, DcId, Epoch, HostId, OperationId, PlatformId, RegionId, Revision, Slot, SlotRange,
     UnitId,
 };
-pub use kind::{Kind, Object, Reference, ResourceSet, Scope};
+pub use kind::{AuthzAttributes, Kind, Object, Reference, ResourceSet};
 pub use position::{Lsn, Position};
 pub use registry::{DynKind, Registry};
 pub use resource::{Condition, ConditionStatus, Document, ObjectMeta, Resource};
+pub use scope::{Scope, ScopeLevel};
 pub use validation::{FieldError, FieldErrors};

@@ -5,7 +5,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::platform::{ApplicationSpec, Empty};
-use crate::{AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
+use crate::{
+    AccessClass, AppId, AuthzAttributes, FieldErrors, Kind, Object, Reference, ResourceSet,
+    ScopeLevel,
+};
 
 /// Leaves room for JSON escapes within one value of the store.
 pub const SQL_BYTES_MAX: usize = 384 * 1024;
@@ -63,6 +66,7 @@ impl Kind for MigrationSetSpec {
     const COLUMNS: &'static [(&'static str, &'static str)] =
         &[("Generation", "/metadata/generation")];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, _now: Timestamp) -> Empty {
@@ -106,10 +110,10 @@ impl Kind for MigrationSetSpec {
         )]
     }
 
-    fn scope(resource: &Object<Self>) -> Scope {
-        Scope {
+    fn attributes(resource: &Object<Self>) -> AuthzAttributes {
+        AuthzAttributes {
             application: AppId::new(resource.name()).ok(),
-            ..Scope::default()
+            ..AuthzAttributes::default()
         }
     }
 }

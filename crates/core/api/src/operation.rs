@@ -11,10 +11,11 @@ use utoipa::ToSchema;
 use crate::access_class::AccessClass;
 use crate::host::HostSpec;
 use crate::ids::{DcId, Epoch, HostId, Revision, UnitId};
-use crate::kind::{Kind, Reference, Scope};
+use crate::kind::{AuthzAttributes, Kind, Reference};
 use crate::platform::DataCenterSpec;
 use crate::resource::Resource;
 use crate::rpo::PotentialDataLoss;
+use crate::scope::ScopeLevel;
 use crate::unit::UnitSpec;
 
 /// One run of a workflow.
@@ -60,12 +61,12 @@ impl Target {
     }
 
     /// The authorization scope of an operation on this target.
-    pub fn scope(&self) -> Scope {
+    pub fn attributes(&self) -> AuthzAttributes {
         let target = Some(format!("{}/{}", self.kind, self.name));
-        Scope {
+        AuthzAttributes {
             target,
             data_centers: self.dc.iter().cloned().collect(),
-            ..Scope::default()
+            ..AuthzAttributes::default()
         }
     }
 }
@@ -139,6 +140,7 @@ impl Kind for OperationSpec {
         ("Requester", "/spec/requested_by"),
     ];
     const RELATED: &'static [&'static str] = &[UnitSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Any;
     const ACCESS: AccessClass = AccessClass::Platform;
     const WRITABLE: bool = false;
     const DELETABLE_IF_CORRUPT: bool = true;
@@ -167,10 +169,10 @@ impl Kind for OperationSpec {
         ))
     }
 
-    fn scope(operation: &Operation) -> Scope {
-        Scope {
+    fn attributes(operation: &Operation) -> AuthzAttributes {
+        AuthzAttributes {
             requested_by: Some(operation.spec.requested_by.clone()),
-            ..operation.spec.target.scope()
+            ..operation.spec.target.attributes()
         }
     }
 }

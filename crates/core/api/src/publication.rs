@@ -6,9 +6,10 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::platform::{ApplicationSpec, Empty};
-use crate::settings::scope_of;
+use crate::settings::attributes_of;
 use crate::{
-    AccessClass, AppId, FieldErrors, Kind, Object, Reference, Resource, ResourceSet, Scope,
+    AccessClass, AppId, AuthzAttributes, FieldErrors, Kind, Object, Reference, Resource,
+    ResourceSet, ScopeLevel,
 };
 
 const OPENAPI_BYTES_MAX: usize = 192 << 10;
@@ -125,6 +126,7 @@ impl Kind for ApiSpec {
         ("Sunset", "/spec/sunset"),
     ];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, Self::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
 
     fn initial_status(&self, _: Timestamp) -> Empty {
@@ -196,8 +198,8 @@ impl Kind for ApiSpec {
         )]
     }
 
-    fn scope(api: &Object<Self>) -> Scope {
-        scope_of(api.spec.application.as_str())
+    fn attributes(api: &Object<Self>) -> AuthzAttributes {
+        attributes_of(api.spec.application.as_str())
     }
 }
 
@@ -212,6 +214,7 @@ impl Kind for SubscriptionSpec {
         ("Requests per second", "/spec/requests_per_second"),
     ];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, ApiSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
 
     fn initial_status(&self, _: Timestamp) -> Empty {
@@ -282,12 +285,12 @@ impl Kind for SubscriptionSpec {
             .collect()
     }
 
-    fn scope(subscription: &Object<Self>) -> Scope {
+    fn attributes(subscription: &Object<Self>) -> AuthzAttributes {
         subscription
             .spec
             .application
             .as_ref()
-            .map(|application| scope_of(application.as_str()))
+            .map(|application| attributes_of(application.as_str()))
             .unwrap_or_default()
     }
 }

@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 use crate::access_class::AccessClass;
 use crate::discovery::{Column, Discovery, KindInfo};
 use crate::ids::check_name;
-use crate::kind::{Kind, Object, Reference, ResourceSet, Schemas, Scope, collect_schemas};
+use crate::kind::{
+    AuthzAttributes, Kind, Object, Reference, ResourceSet, Schemas, collect_schemas,
+};
 use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
 use crate::validation::{FieldError, FieldErrors, decode, join, suggestion};
 
@@ -46,8 +48,8 @@ pub struct DynKind {
     pub privileged_fields: &'static [&'static str],
     /// Appends the kind's OpenAPI schemas.
     pub schemas: fn(&mut Schemas),
-    /// See [`Kind::scope`]. A corrupt resource is global.
-    pub scope: fn(&Document) -> Scope,
+    /// See [`Kind::attributes`]. A corrupt resource is global.
+    pub attributes: fn(&Document) -> AuthzAttributes,
     create: fn(&Value, Timestamp) -> Result<Document, FieldError>,
     validate:
         fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
@@ -70,6 +72,7 @@ impl DynKind {
                     .as_str()
                     .unwrap_or_default()
                     .to_owned(),
+                level: K::LEVEL,
                 writable: K::WRITABLE,
                 holds_data: K::HOLDS_DATA,
                 columns: K::COLUMNS.iter().map(column).collect(),
@@ -78,10 +81,10 @@ impl DynKind {
             related: K::RELATED,
             privileged_fields: K::PRIVILEGED_FIELDS,
             schemas: collect_schemas::<Object<K>>,
-            scope: |document| {
+            attributes: |document| {
                 document
                     .typed()
-                    .map(|resource| K::scope(&resource))
+                    .map(|resource| K::attributes(&resource))
                     .unwrap_or_default()
             },
             create: |spec, now| {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::ids::Revision;
+use crate::scope::{SCOPE_KINDS, Scope};
 
 /// The `apiVersion` of every resource.
 pub const API_VERSION: &str = "dujiang/v1";
@@ -33,9 +34,46 @@ pub struct Resource<S, T> {
 pub type Document = Resource<Value, Value>;
 
 impl<S, T> Resource<S, T> {
-    /// The resource's name.
+    /// The name that users read and type. It is unique only within the scope, so look resources up by [`Self::id`].
     pub fn name(&self) -> &str {
         &self.metadata.name
+    }
+
+    /// The DNS label that identifies it among all resources of its kind.
+    pub fn id(&self) -> &str {
+        self.metadata.id()
+    }
+
+    /// The scope that owns it.
+    pub fn scope(&self) -> &Scope {
+        &self.metadata.scope
+    }
+
+    /// The scope that a tenant, project or environment defines; for any other resource, the scope that owns it.
+    pub fn inner_scope(&self) -> Scope {
+        let defines_scope = SCOPE_KINDS.iter().any(|(kind, _)| self.kind == *kind);
+        if defines_scope && let Ok(inner) = self.scope().child(self.name()) {
+            return inner;
+        }
+
+        self.scope().clone()
+    }
+
+    /// `SCOPE/NAME`, or only the name in a built-in scope. For messages that are read outside its scope.
+    pub fn path(&self) -> String {
+        if self.scope().is_built_in() {
+            self.name().to_owned()
+        } else {
+            self.scope().path_of(self.name())
+        }
+    }
+
+    /// Moves a resource that is not stored yet into a scope, and sets its id.
+    #[must_use]
+    pub fn in_scope(mut self, scope: &Scope) -> Self {
+        self.metadata.id = scope.id_of(self.name());
+        self.metadata.scope = scope.clone();
+        self
     }
 
     /// Sets the revision.
@@ -46,12 +84,18 @@ impl<S, T> Resource<S, T> {
     }
 }
 
-/// Metadata common to all resources. Clients set `name`, `labels`, `owners` and `finalizers`; the server sets the rest.
+/// Metadata common to all resources. Clients set `name`, `scope`, `labels`, `owners` and `finalizers`; the server sets the rest.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ObjectMeta {
-    /// A DNS label, unique within the kind.
+    /// A DNS label without `--`, unique within the kind and the scope.
     pub name: String,
+    /// The tenant, project or environment that owns it; absent for the platform. Cannot change.
+    #[serde(skip_serializing_if = "Scope::is_platform")]
+    pub scope: Scope,
+    /// A DNS label, unique within the kind, by which hosts, gateways and engines know it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub id: String,
     /// Distinguishes this resource from earlier ones with the same name.
     pub uid: String,
     /// Starts at 1 and increases with every change of the spec.
@@ -75,6 +119,17 @@ pub struct ObjectMeta {
     /// Pending cleanups. A deletion completes when the last one is removed.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub finalizers: BTreeSet<String>,
+}
+
+impl ObjectMeta {
+    /// The id, which defaults to the name.
+    pub fn id(&self) -> &str {
+        if self.id.is_empty() {
+            &self.name
+        } else {
+            &self.id
+        }
+    }
 }
 
 /// Identifies the owner of a resource.

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::platform::{ApplicationSpec, Empty};
-use crate::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
+use crate::{
+    AccessClass, AuthzAttributes, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel,
+};
 
 /// Marks a value that the API server has encrypted.
 pub const ENCRYPTED_PREFIX: &str = "encrypted:";
@@ -93,10 +95,10 @@ pub fn validate(field: &str, values: &BTreeMap<String, String>, errors: &mut Fie
 }
 
 /// The scope of a resource that belongs to an application.
-pub(crate) fn scope_of(application: &str) -> Scope {
-    Scope {
+pub(crate) fn attributes_of(application: &str) -> AuthzAttributes {
+    AuthzAttributes {
         target: Some(ApplicationSpec::key(application)),
-        ..Scope::default()
+        ..AuthzAttributes::default()
     }
 }
 
@@ -110,6 +112,7 @@ impl Kind for ConfigSpec {
         ("Changed by", "/status/history/0/by"),
     ];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
 
     fn initial_status(&self, _: Timestamp) -> ConfigStatus {
@@ -132,8 +135,8 @@ impl Kind for ConfigSpec {
         )]
     }
 
-    fn scope(config: &Object<Self>) -> Scope {
-        scope_of(config.name())
+    fn attributes(config: &Object<Self>) -> AuthzAttributes {
+        attributes_of(config.name())
     }
 }
 
@@ -144,6 +147,7 @@ impl Kind for SecretSpec {
     const PLURAL: &'static str = "secrets";
     const COLUMNS: &'static [(&'static str, &'static str)] = &[("Version", "/metadata/generation")];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
     const HOLDS_DATA: bool = true;
 
@@ -167,7 +171,7 @@ impl Kind for SecretSpec {
         )]
     }
 
-    fn scope(secret: &Object<Self>) -> Scope {
-        scope_of(secret.name())
+    fn attributes(secret: &Object<Self>) -> AuthzAttributes {
+        attributes_of(secret.name())
     }
 }

@@ -7,7 +7,8 @@ use dujiang_api::ids::check_name;
 use dujiang_api::platform::Empty;
 use dujiang_api::validation::{check_url, join};
 use dujiang_api::{
-    AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, UnitId, settings,
+    AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, UnitId,
+    settings,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -230,6 +231,7 @@ impl Kind for PipelineSpec {
         ("Error", "/status/poll_error"),
     ];
     const RELATED: &'static [&'static str] = &[Self::PLURAL, "environments"];
+    const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
 
     fn initial_status(&self, _: Timestamp) -> PipelineStatus {
@@ -414,6 +416,7 @@ impl Kind for PipelineSecretSpec {
     const PLURAL: &'static str = "pipelinesecrets";
     const COLUMNS: &'static [(&'static str, &'static str)] = &[("Version", "/metadata/generation")];
     const RELATED: &'static [&'static str] = &[PipelineSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
     const HOLDS_DATA: bool = true;
 

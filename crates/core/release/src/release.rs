@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::instances::ReleaseRef;
 use dujiang_api::platform::Empty;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -142,6 +142,7 @@ impl Kind for ReleaseSpec {
         ("Tests", "/spec/tests/passed"),
         ("Findings", "/spec/findings"),
     ];
+    const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Platform;
     const WRITABLE: bool = false;
 

@@ -11,7 +11,7 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenResponse};
 use dujiang_api::operation::Join;
 use dujiang_api::protocol::{Certificate, JoinReply, JoinRequest};
-use dujiang_api::{Code, Kind as _, Revision, Scope};
+use dujiang_api::{AuthzAttributes, Code, Kind as _, Revision};
 use dujiang_pki::{Peer, Role, SpiffeId};
 use dujiang_store::Txn;
 use jiff::Timestamp;
@@ -44,9 +44,9 @@ pub(super) async fn create(
     body: UnauthorizedBody,
 ) -> ApiResult<Response> {
     let scope = |body: &JoinTokenRequest| {
-        Ok(Scope {
+        Ok(AuthzAttributes {
             target: Some(HostSpec::key(body.host.as_str())),
-            ..Scope::default()
+            ..AuthzAttributes::default()
         })
     };
     let body = body.authorize(&app, scope).await?;

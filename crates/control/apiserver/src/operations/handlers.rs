@@ -65,7 +65,7 @@ async fn create_operation(
             .decode(&request.params)
     };
     let request: OperationSpec = body
-        .authorize(&app, |request| Ok(decode(request)?.target.scope()))
+        .authorize(&app, |request| Ok(decode(request)?.target.attributes()))
         .await?;
     let spec = decode(&request)?.by(&requester);
 

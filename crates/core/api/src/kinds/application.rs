@@ -18,7 +18,7 @@ use crate::publication::{ApiSpec, check_hostname};
 use crate::telemetry::Slo;
 use crate::unit::UnitSpec;
 use crate::validation::{join, suggestion};
-use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet};
+use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet, ScopeLevel};
 
 /// A template is passed in one environment variable, which Linux limits to 128 KiB.
 const TEMPLATE_BYTES_MAX: usize = 96 << 10;
@@ -50,6 +50,7 @@ impl Kind for ApplicationSpec {
         UnitSpec::PLURAL,
         ApiSpec::PLURAL,
     ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
     // These run code as the platform's user, who can read the CA key, or determine which tokens are issued and accepted.
     const PRIVILEGED_FIELDS: &'static [&'static str] = &["sdk", "auth", "hooks", "reports", "dns"];

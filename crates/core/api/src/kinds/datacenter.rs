@@ -9,7 +9,7 @@ use crate::platform::{ApplicationSpec, DataCenter, DataCenterSpec, DataCenterSta
 use crate::telemetry::{HEARTBEAT, TelemetrySpec};
 use crate::unit::UnitSpec;
 use crate::validation::{check_url, join, suggestion};
-use crate::{AccessClass, DcId, FieldErrors, Kind, ResourceSet, Scope};
+use crate::{AccessClass, AuthzAttributes, DcId, FieldErrors, Kind, ResourceSet};
 
 const GATEWAY_THREADS_MAX: u64 = 64;
 const SEVERITIES: [&str; 3] = ["critical", "warning", HEARTBEAT];
@@ -147,10 +147,10 @@ impl Kind for DataCenterSpec {
         );
     }
 
-    fn scope(resource: &DataCenter) -> Scope {
-        Scope {
+    fn attributes(resource: &DataCenter) -> AuthzAttributes {
+        AuthzAttributes {
             data_centers: DcId::new(resource.name()).into_iter().collect(),
-            ..Scope::default()
+            ..AuthzAttributes::default()
         }
     }
 }

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 
 use crate::host::{Host, HostPhase, HostSpec, HostStatus};
 use crate::platform::DataCenterSpec;
-use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet, Scope};
+use crate::{AccessClass, AuthzAttributes, FieldErrors, Kind, Reference, ResourceSet};
 
 /// Bounds an agent's report, and stays below the number of allocated ports.
 const DATABASES_MAX: u64 = 1_000;
@@ -101,10 +101,10 @@ impl Kind for HostSpec {
         ))
     }
 
-    fn scope(host: &Host) -> Scope {
-        Scope {
+    fn attributes(host: &Host) -> AuthzAttributes {
+        AuthzAttributes {
             data_centers: [host.spec.dc.clone()].into(),
-            ..Scope::default()
+            ..AuthzAttributes::default()
         }
     }
 }

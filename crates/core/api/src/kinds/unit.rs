@@ -12,8 +12,8 @@ use crate::unit::{
 };
 use crate::validation::{join, suggestion};
 use crate::{
-    AccessClass, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet, Scope, Slot, SlotRange,
-    parameters,
+    AccessClass, AuthzAttributes, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet,
+    ScopeLevel, Slot, SlotRange, parameters,
 };
 
 /// Each replica costs the primary a WAL sender and a base backup.
@@ -42,6 +42,7 @@ impl Kind for UnitSpec {
         BackupRepositorySpec::PLURAL,
         Self::PLURAL,
     ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, now: Timestamp) -> UnitStatus {
@@ -152,12 +153,12 @@ impl Kind for UnitSpec {
         ))
     }
 
-    fn scope(unit: &Unit) -> Scope {
+    fn attributes(unit: &Unit) -> AuthzAttributes {
         let application = Some(unit.spec.application.clone());
-        Scope {
+        AuthzAttributes {
             data_centers: [unit.status.home.clone()].into(),
             application,
-            ..Scope::default()
+            ..AuthzAttributes::default()
         }
     }
 }

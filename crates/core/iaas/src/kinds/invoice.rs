@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use dujiang_api::platform::Empty;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, tenancy};
+use dujiang_api::{
+    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, tenancy,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -189,6 +191,7 @@ impl Kind for InvoiceSpec {
         ("Currency", "/spec/currency"),
     ];
     const RELATED: &'static [&'static str] = &[TenantSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Tenant;
     const ACCESS: AccessClass = AccessClass::TenantAccount;
     const WRITABLE: bool = false;
 
@@ -242,6 +245,7 @@ impl Kind for AdjustmentSpec {
         ("Reason", "/spec/reason"),
     ];
     const RELATED: &'static [&'static str] = &[InvoiceSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Tenant;
     const ACCESS: AccessClass = AccessClass::TenantAccount;
 
     fn initial_status(&self, _: Timestamp) -> AdjustmentStatus {

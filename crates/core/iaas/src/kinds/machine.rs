@@ -1,6 +1,8 @@
 //! Machines: system containers and virtual machines.
 
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, tenancy};
+use dujiang_api::{
+    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, tenancy,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -80,6 +82,7 @@ impl Kind for MachineSpec {
         ("Zone", "/metadata/labels/zone"),
     ];
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL, FlavorSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
     const HOLDS_DATA: bool = true;
 

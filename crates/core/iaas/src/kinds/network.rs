@@ -7,7 +7,9 @@ use std::net::Ipv4Addr;
 use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{AccessClass, Condition, DcId, FieldErrors, Kind, Object, ResourceSet};
+use dujiang_api::{
+    AccessClass, Condition, DcId, FieldErrors, Kind, Object, ResourceSet, ScopeLevel,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -38,6 +40,7 @@ impl Kind for NetworkSpec {
         ("Pool", "/status/pool"),
     ];
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
 
     fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
@@ -96,6 +99,7 @@ impl Kind for ExternalSystemSpec {
         ApplicationSpec::PLURAL,
     ];
     // Only the platform's administrators can vouch for who owns an address.
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantAccount;
 
     fn initial_status(&self, _: Timestamp) -> ExternalSystemStatus {
@@ -177,6 +181,7 @@ impl Kind for FlowRuleSpec {
         ("Ports", "/spec/ports"),
     ];
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
 
     fn initial_status(&self, _: Timestamp) -> FlowRuleStatus {

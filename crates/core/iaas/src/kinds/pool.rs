@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use dujiang_api::platform::{DataCenterSpec, Network};
 use dujiang_api::validation::check_url;
 use dujiang_api::{
-    AccessClass, Condition, DcId, FieldErrors, Kind, Object, Reference, ResourceSet, Scope,
+    AccessClass, AuthzAttributes, Condition, DcId, FieldErrors, Kind, Object, Reference,
+    ResourceSet,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -196,10 +197,10 @@ impl Kind for PoolSpec {
         vec![Reference::to::<ZoneSpec>("spec.zone", &pool.spec.zone), dc]
     }
 
-    fn scope(pool: &Object<Self>) -> Scope {
-        Scope {
+    fn attributes(pool: &Object<Self>) -> AuthzAttributes {
+        AuthzAttributes {
             data_centers: [pool.spec.data_center.clone()].into(),
-            ..Scope::default()
+            ..AuthzAttributes::default()
         }
     }
 }

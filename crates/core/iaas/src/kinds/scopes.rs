@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, tenancy};
+use dujiang_api::{
+    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, tenancy,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -130,6 +132,7 @@ impl Kind for ProjectSpec {
         ("CPU quota", "/spec/quota/cpu"),
     ];
     const RELATED: &'static [&'static str] = &[TenantSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Tenant;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
 
     fn initial_status(&self, _: Timestamp) -> ScopeStatus {
@@ -183,6 +186,7 @@ impl Kind for EnvironmentSpec {
         ("Deleted", "/metadata/deleted_at"),
     ];
     const RELATED: &'static [&'static str] = &[ProjectSpec::PLURAL, ZoneSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
     const HOLDS_DATA: bool = true;
 

@@ -1,6 +1,6 @@
 //! Volumes, and snapshots of machines and volumes.
 
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet};
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -54,6 +54,7 @@ impl Kind for VolumeSpec {
         ("Path", "/spec/attachment/path"),
     ];
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL, MachineSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
     const HOLDS_DATA: bool = true;
 
@@ -153,6 +154,7 @@ impl Kind for SnapshotSpec {
         MachineSpec::PLURAL,
         VolumeSpec::PLURAL,
     ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
     const HOLDS_DATA: bool = true;
 
