@@ -10,6 +10,7 @@ use dujiang_access::Action;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{Code, Document, DynKind, Kind, Object};
+use dujiang_cache::Transaction;
 use dujiang_store::Txn;
 use dujiang_unit::controller::mark_stale;
 use jiff::Timestamp;
@@ -136,8 +137,15 @@ impl Chain {
     }
 }
 
-/// Runs all steps. The caller holds the write lock until it has committed.
+/// Runs all steps. The caller commits in the same transaction, which guards everything that they have read.
 pub(crate) async fn admit(app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    if Transaction::current().is_none() {
+        return Err(ApiError::new(
+            Code::Internal,
+            "admission must run in a transaction",
+        ));
+    }
+
     for step in &*app.extension::<Chain>().0 {
         step.admit(app, request).await?;
     }
@@ -162,7 +170,7 @@ pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> Ap
     .await
 }
 
-/// Admits and stores a resource on behalf of a controller, which holds the write lock.
+/// Admits and stores a resource on behalf of a controller, within its transaction.
 pub async fn create(app: &App, plural: &str, name: &str, input: &Value) -> ApiResult<()> {
     if app.entry(plural, name).await?.is_some() {
         return Err(ApiError::new(
@@ -189,7 +197,7 @@ pub async fn prepare(app: &App, plural: &str, name: &str, input: &Value) -> ApiR
     prepare_write(app, plural, name, Some(input)).await
 }
 
-/// Admits and commits a deletion on behalf of a controller, which holds the write lock. Fails with 409 if the resource has dependents.
+/// Admits and commits a deletion on behalf of a controller, within its transaction. Fails with 409 if the resource has dependents.
 pub async fn delete(app: &App, plural: &str, name: &str) -> ApiResult<()> {
     app.commit(prepare_write(app, plural, name, None).await?)
         .await

@@ -28,10 +28,8 @@ fn resource<K: Kind>(name: &str, spec: Value) -> Object<K> {
 }
 
 pub(crate) fn cache() -> ResourceCache {
-    let mut cache = ResourceCache {
-        revision: Revision(10),
-        ..ResourceCache::default()
-    };
+    let mut cache = ResourceCache::default();
+    cache.revision = Revision(10);
     for (name, network) in [
         ("a", "127.0.11.0/24"),
         ("b", "127.0.12.0/24"),

@@ -10,7 +10,6 @@ mod audit;
 mod authn;
 pub mod authz;
 pub mod body;
-pub mod cache;
 pub mod caller;
 pub mod cell;
 pub mod codec;
@@ -48,6 +47,7 @@ pub mod unit_state;
 mod user_changes;
 pub mod visibility;
 
+pub use dujiang_cache as cache;
 pub use error::Error;
 pub use extensions::Extensions;
 pub use handlers::issue_application_token;

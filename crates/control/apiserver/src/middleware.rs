@@ -73,8 +73,8 @@ fn method_label(method: &Method) -> &'static str {
     }
 }
 
-/// Runs the handler to completion even if the client disconnects, so that a write never releases its lock
-/// early. Responds with an error on timeout or panic.
+/// Runs the handler to completion even if the client disconnects, so that no write is abandoned with an unknown
+/// outcome. Responds with an error on timeout or panic.
 ///
 /// Connections are served on the lease thread. Only the reports of agents, which renew leases, are also handled there.
 pub(crate) async fn run_to_completion(

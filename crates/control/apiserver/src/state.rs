@@ -14,6 +14,7 @@ use dujiang_api::status::StoreView;
 use dujiang_api::{
     Code, Document, DynKind, HostId, Kind, Object, Registry, ResourceSet, Revision, UnitId, tenancy,
 };
+use dujiang_cache::{Cache, TransactionalStore};
 use dujiang_pki::{AllowedPeers, CertificateAuthority, Identity, Role, TokenIssuer, http_client};
 use dujiang_routing::RoutingTable;
 use dujiang_service::lock;
@@ -96,8 +97,8 @@ pub struct ServerState {
     pub trust: Trust,
     /// Wakes the unit controller.
     pub wake: Notify,
-    /// Held from validation to commit, so that two conflicting writes cannot both pass. Only the leader writes.
-    pub write_lock: tokio::sync::Mutex<()>,
+    /// The indexed cache of all resources.
+    pub cache: Cache,
     /// Process metrics.
     pub metrics: Metrics,
     /// Leader election.
@@ -107,7 +108,6 @@ pub struct ServerState {
     pub(crate) address: SocketAddr,
     /// The runtime of everything that must stay off the lease thread.
     pub(crate) workers: Handle,
-    pub(crate) cache: watch::Sender<Arc<ResourceCache>>,
     pub(crate) table: watch::Sender<Arc<RoutingTable>>,
     pub(crate) streams: Arc<Semaphore>,
     pub(crate) machine_streams: Arc<Semaphore>,
@@ -143,19 +143,23 @@ impl ServerState {
         kinds: Registry,
         extensions: Extensions,
     ) -> Result<App, Error> {
-        let cache = ResourceCache::of(&store.list("").await?);
         let started = Instant::now();
         let leader = Leader::new(election_store, name, started);
         let audit_log = Arc::new(AuditLog::new(Arc::clone(&store)));
         let election = Arc::clone(&leader);
         let fenced = Arc::new(Fenced::new(store, move || election.fencing_token()));
+
+        let election = Arc::clone(&leader);
+        let term = Box::new(move || election.term());
+        let cache = Cache::load(fenced.clone(), kinds.clone(), term).await?;
+        let audited = Arc::new(Layered(Audited {
+            store: fenced,
+            audit_log: Arc::clone(&audit_log),
+        }));
         let client = |role| http_client(&trust.identity, AllowedPeers::roles(&[role]));
 
         Ok(Arc::new(Self {
-            resources: Resources::new(Arc::new(Layered(Audited {
-                store: fenced,
-                audit_log: Arc::clone(&audit_log),
-            }))),
+            resources: Resources::new(Arc::new(TransactionalStore::new(audited, cache.clone()))),
             peers: client(Role::Control)?
                 .timeout(FORWARD_TIMEOUT)
                 .build()
@@ -175,15 +179,14 @@ impl ServerState {
             report_wake: Notify::new(),
             oidc: OidcClient::new(trust.oidc_file.clone(), trust.identity.clone()),
             policies: PolicyLoader::new(trust.access_file.clone()),
-            table: watch::Sender::new(Arc::new(routing_table(&cache))),
-            cache: watch::Sender::new(Arc::new(cache)),
+            table: watch::Sender::new(Arc::new(routing_table(&cache.snapshot()))),
+            cache,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             closing: watch::Sender::new(false),
             size: watch::Sender::new(None),
             status_json: watch::Sender::new(Arc::from("")),
             status_wake: Notify::new(),
             wake: Notify::new(),
-            write_lock: tokio::sync::Mutex::new(()),
             metrics: Metrics::default(),
             hasher: Hasher::default(),
             limits: Limits::default(),
@@ -290,7 +293,7 @@ impl ServerState {
         )?)
     }
 
-    /// Commits a transaction, or fails with 412 if one of its checks fails.
+    /// Commits a transaction, or fails with 412 if one of its checks fails. The cache then has the write.
     pub async fn commit(&self, txn: Txn) -> ApiResult<Revision> {
         match self
             .store()
@@ -298,7 +301,11 @@ impl ServerState {
             .await
             .map_err(|error| ApiError::of_write(&error))?
         {
-            TxnOutcome::Committed(revision) => Ok(revision),
+            TxnOutcome::Committed(revision) => {
+                // The write is durable even if the watch lags, and transactions wait for it themselves.
+                let _ = self.cache.reach(revision).await;
+                Ok(revision)
+            }
             TxnOutcome::Conflict { key, .. } => Err(ApiError::new(
                 Code::RevisionConflict,
                 format!("{key} was modified concurrently; try again"),
@@ -325,17 +332,18 @@ impl ServerState {
 
     /// The cached resources. They may be stale, so writes based on them must check revisions.
     pub fn cache(&self) -> Arc<ResourceCache> {
-        self.cache.borrow().clone()
+        self.cache.snapshot()
     }
 
     /// The timeouts of the platform's timing profile. A unit's own are those of the profile in its status.
     pub fn timing(&self) -> Timing {
-        Timing::of(self.cache.borrow().timing())
+        Timing::of(self.cache().timing())
     }
 
     /// All hosts, starting with the reporting ones in this server's data center.
     pub fn hosts_nearest_first(&self) -> Vec<Host> {
-        let mut all = Vec::from_iter(self.cache().hosts.clone());
+        let cache = self.cache();
+        let mut all = Vec::from_iter(&cache.hosts);
         all.sort_by_key(|(name, host)| {
             (
                 !self.is_reporting(name),
@@ -343,7 +351,7 @@ impl ServerState {
             )
         });
 
-        all.into_iter().map(|(_, host)| host).collect()
+        all.into_iter().map(|(_, host)| host.clone()).collect()
     }
 
     /// Whether the latest report of a host's agent is fresh.
@@ -409,14 +417,11 @@ impl ServerState {
             .collect();
     }
 
-    /// Replaces the cache and updates the routing table.
-    pub(crate) fn publish(&self, cache: ResourceCache) {
-        self.table.send_if_modified(|table| {
-            next_table(table, &cache)
-                .map(|next| *table = Arc::new(next))
-                .is_some()
-        });
-        self.cache.send_replace(Arc::new(cache));
-        self.wake.notify_one();
+    /// Updates the routing table for a snapshot that is about to be published.
+    pub(crate) fn update_routes(&self, cache: &ResourceCache) {
+        let current = Arc::clone(&self.table.borrow());
+        if let Some(next) = next_table(&current, cache) {
+            self.table.send_replace(Arc::new(next));
+        }
     }
 }

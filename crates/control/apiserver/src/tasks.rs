@@ -1,20 +1,14 @@
 //! Background loops of every server: cache synchronization, leader election, policy reload and audit summaries.
 
-use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use jiff::Timestamp;
 use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
 use crate::error::chain;
-use crate::leader;
 use crate::state::App;
 
-const RELIST_DELAY: Duration = Duration::from_millis(200);
-/// The process exits after a store outage this long, because redb must be reopened after a failed write. It exceeds an etcd election.
-const STORE_OUTAGE_MAX: Duration = Duration::from_secs(10);
 /// A leader resigns if its controllers cannot run for this long. Its heartbeats would otherwise prevent every failover.
 const WORKER_STALL_MAX: Duration = Duration::from_secs(10);
 const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,39 +17,18 @@ const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the cache and the routing table current. Returns only after a lasting store failure.
 pub(crate) async fn sync_cache(app: App) -> dujiang_store::Error {
-    loop {
-        let Err(error) = watch_store(&app).await;
-        tracing::warn!(error = chain(&error), "store watch failed; relisting");
-
-        let failed_at = Instant::now();
-        loop {
-            sleep(RELIST_DELAY).await;
-            match app.store().list("").await {
-                Ok(listing) => break app.publish(ResourceCache::of(&listing)),
-                Err(error) if failed_at.elapsed() > STORE_OUTAGE_MAX => return error,
-                Err(_) => {}
-            }
+    let update_routes = |_: &ResourceCache, new: &ResourceCache| app.update_routes(new);
+    let wake_controller = async {
+        let mut snapshots = app.cache.watch();
+        while snapshots.changed().await.is_ok() {
+            app.wake.notify_one();
         }
-    }
-}
+        dujiang_store::Error::Closed
+    };
 
-async fn watch_store(app: &App) -> dujiang_store::Result<Infallible> {
-    let mut watch = app.store().watch("", app.cache().revision).await?;
-    loop {
-        let batch = watch.next().await?;
-        if !batch
-            .events
-            .iter()
-            .all(|event| event.key().starts_with(leader::PREFIX))
-        {
-            let mut cache = ResourceCache::clone(&app.cache());
-            cache.apply(&batch);
-            // Copying the cache costs more than applying a batch, so one copy serves all that have arrived.
-            while let Some(batch) = watch.next().now_or_never() {
-                cache.apply(&batch?);
-            }
-            app.publish(cache);
-        }
+    tokio::select! {
+        error = app.cache.follow(&update_routes) => error,
+        error = wake_controller => error,
     }
 }
 

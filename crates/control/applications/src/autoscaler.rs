@@ -8,6 +8,7 @@ use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::workload::AutoscaleSpec;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::{App, proxy};
+use dujiang_cache::transaction;
 use dujiang_iaas::{Inventory, admission};
 use jiff::Timestamp;
 
@@ -115,7 +116,10 @@ async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
 
 /// Stores the count that is nearest to `needed` within the quota. Returns whether that is a change.
 async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> {
-    let _lock = app.write_lock.lock().await;
+    transaction(|| try_scale(app, cached, needed)).await
+}
+
+async fn try_scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> {
     let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
     let Some(mut application) =
         stored.filter(|stored| stored.metadata.generation == cached.metadata.generation)

@@ -10,6 +10,7 @@ use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Condition, ConditionStatus, DcId, Kind as _};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::{App, admission};
+use dujiang_cache::transaction;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -63,7 +64,6 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
                 continue;
             }
 
-            let _lock = app.write_lock.lock().await;
             let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
             if let Some(stored) =
                 stored.filter(|stored| stored.metadata.revision == cached.metadata.revision)
@@ -73,7 +73,10 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
                     .first()
                     .map(|condition| condition.reason.as_str());
                 tracing::info!(application = stored.name(), reason, "rollout changed");
-                app.save(Application { status, ..stored }).await?;
+                match app.save(Application { status, ..stored }).await {
+                    Err(error) if error.0.code == dujiang_api::Code::RevisionConflict => {}
+                    result => drop(result?),
+                }
             }
         }
     }
@@ -83,7 +86,7 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
     let name = application.name();
     let replicas = &application.spec.data_centers;
-    let _lock = app.write_lock.lock().await;
+    transaction(|| async {
     if app
         .resources
         .list::<UnitSpec>()
@@ -96,6 +99,8 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
 
     let spec = json!({"application": name, "home": replicas.first(), "replicas": replicas, "slots": ["0-16383"], "durability": "synchronous"});
     admission::create(app, UnitSpec::PLURAL, name, &json!({"spec": spec})).await
+    })
+    .await
 }
 
 /// The reporting hosts by data center, each with the application's instances.

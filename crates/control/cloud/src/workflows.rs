@@ -240,9 +240,11 @@ async fn admit_member_change(
         })
     };
 
-    match ctx.active.iter().find(|other| {
-        other.spec.target.kind == PoolSpec::PLURAL && is_same_cluster(&other.spec.target.name)
-    }) {
+    let active = ctx.active(|other| other.spec.target.kind == PoolSpec::PLURAL);
+    match active
+        .iter()
+        .find(|other| is_same_cluster(&other.spec.target.name))
+    {
         Some(other) => Err(rejected(format!(
             "{} is in progress on this cluster; wait for it",
             other.name()

@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use tokio::task::spawn_blocking;
 
 /// Lists the built-in standards that have been published once, so that a deleted one stays deleted.
-pub(crate) const SEEDED_KEY: &str = "standards-seeded";
+pub(crate) const SEEDED_KEY: &str = dujiang_cache::SEEDED_STANDARDS_KEY;
 /// The team of whatever has no owner and no tenant.
 const PLATFORM_TEAM: &str = "platform";
 const QUOTED_FINDINGS_MAX: usize = 5;

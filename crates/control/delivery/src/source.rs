@@ -6,12 +6,13 @@ use std::time::Duration;
 use axum::http::{Method, header};
 use dujiang_api::error::chain;
 use dujiang_api::host::Host;
-use dujiang_api::operation::OperationSpec;
+use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::protocol::Secret;
 use dujiang_api::{Code, HostId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_apiserver::{App, proxy};
+use dujiang_cache::transaction;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::{anonymous_http_client, plain_http_client};
 use dujiang_release::build::Repository;
@@ -142,14 +143,11 @@ pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String>
 
 /// Fails if the pipeline has too many unfinished runs.
 pub(crate) fn check_queue(app: &App, pipeline: &str) -> ApiResult<()> {
-    let queued = app
-        .cache()
-        .operations
-        .values()
-        .filter(|operation| {
-            operation.spec.is::<RunPipeline>() && operation.spec.target.name == pipeline
-        })
-        .count();
+    let target = pipeline.to_owned();
+    let is_run = move |operation: &Operation| {
+        operation.spec.is::<RunPipeline>() && operation.spec.target.name == target
+    };
+    let queued = app.cache.reader().unfinished(is_run).len();
     if queued < QUEUED_RUNS_MAX {
         Ok(())
     } else {
@@ -165,33 +163,35 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
     let head = resolve(app, &seen)
         .await
         .and_then(|commit| check_queue(app, name).map(|()| commit));
-    let _lock = app.write_lock.lock().await;
-    let mut pipeline = app.require::<PipelineSpec>(name).await?;
-    let mut txn = Txn::new();
-    let mut run = None;
-    let before = pipeline.status.clone();
-    pipeline.status.poll_error = head.as_ref().err().map(|error| error.0.detail.clone());
+    transaction(|| async {
+        let mut pipeline = app.require::<PipelineSpec>(name).await?;
+        let mut txn = Txn::new();
+        let mut run = None;
+        let before = pipeline.status.clone();
+        pipeline.status.poll_error = head.as_ref().err().map(|error| error.0.detail.clone());
 
-    if let Some(commit) = head.as_ref().ok().filter(|commit| {
-        before.commit.as_ref() != Some(commit) && pipeline.spec.source == seen.spec.source
-    }) {
-        pipeline.status.commit = Some(commit.clone());
-        let spec = OperationSpec::new(&RunPipeline {
-            pipeline: name.to_owned(),
-            commit: Some(commit.clone()),
-        });
-        txn.save(run.insert(controller_operation(
-            spec,
-            &format!("build the new commit {commit:.12}"),
-        )))?;
-    }
+        if let Some(commit) = head.as_ref().ok().filter(|commit| {
+            before.commit.as_ref() != Some(commit) && pipeline.spec.source == seen.spec.source
+        }) {
+            pipeline.status.commit = Some(commit.clone());
+            let spec = OperationSpec::new(&RunPipeline {
+                pipeline: name.to_owned(),
+                commit: Some(commit.clone()),
+            });
+            txn.save(run.insert(controller_operation(
+                spec,
+                &format!("build the new commit {commit:.12}"),
+            )))?;
+        }
 
-    if pipeline.status != before {
-        txn.save(&pipeline)?;
-        app.commit(txn).await?;
-    }
+        if pipeline.status != before {
+            txn.save(&pipeline)?;
+            app.commit(txn).await?;
+        }
 
-    head.map(|_| run.map(|run| run.metadata.name))
+        head.clone().map(|_| run.map(|run| run.metadata.name))
+    })
+    .await
 }
 
 /// Posts a commit status in the format of Gitea and GitHub. `state` is `pending`, `success` or `failure`.

@@ -12,6 +12,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::proxy;
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
+use dujiang_cache::transaction;
 use futures_util::future::join_all;
 use serde_json::json;
 use utoipa_axum::routes;
@@ -32,32 +33,34 @@ async fn inject(
     Path(name): Path<String>,
 ) -> ApiResult<StatusCode> {
     let rejected = |detail: String| ApiError::new(Code::Rejected, detail);
-    let lock = app.write_lock.lock().await;
-    let mut operation = app.require::<OperationSpec>(&name).await?;
-    let is_running =
-        operation.status.state == OperationState::Running && operation.status.abort.is_none();
-    let drill = operation
-        .spec
-        .parse::<Drill>()
-        .filter(|drill| is_running && drill.moves.is_none());
+    let (fault, hosts) = transaction(|| async {
+        let mut operation = app.require::<OperationSpec>(&name).await?;
+        let is_running =
+            operation.status.state == OperationState::Running && operation.status.abort.is_none();
+        let drill = operation
+            .spec
+            .parse::<Drill>()
+            .filter(|drill| is_running && drill.moves.is_none());
 
-    let drill =
-        drill.ok_or_else(|| rejected(format!("{name} is not a running drill with a fault")))?;
-    if operation
-        .metadata
-        .labels
-        .insert(INJECTED.to_owned(), "true".to_owned())
-        .is_some()
-    {
-        return Err(rejected(format!(
-            "the fault of {name} was already injected"
-        )));
-    }
+        let drill =
+            drill.ok_or_else(|| rejected(format!("{name} is not a running drill with a fault")))?;
+        if operation
+            .metadata
+            .labels
+            .insert(INJECTED.to_owned(), "true".to_owned())
+            .is_some()
+        {
+            return Err(rejected(format!(
+                "the fault of {name} was already injected"
+            )));
+        }
 
-    let (fault, hosts) = targets(&app, &name, &drill)
-        .ok_or_else(|| rejected(format!("{} has no host", drill.object)))?;
-    app.save(operation).await?;
-    drop(lock);
+        let (fault, hosts) = targets(&app, &name, &drill)
+            .ok_or_else(|| rejected(format!("{} has no host", drill.object)))?;
+        app.save(operation).await?;
+        ApiResult::Ok((fault, hosts))
+    })
+    .await?;
 
     let fault = json!(fault);
     let requests = hosts

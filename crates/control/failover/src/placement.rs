@@ -13,6 +13,7 @@ use dujiang_apiserver::cache::ResourceCache;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cache::transaction;
 use dujiang_unit::controller::UNKNOWN_EPOCH;
 use dujiang_unit::placement::Scheduler;
 use jiff::Timestamp;
@@ -71,7 +72,7 @@ fn units_to_place(app: &App) -> Vec<UnitId> {
 }
 
 async fn place_stored(app: &App, units: &[UnitId]) -> ApiResult<()> {
-    let _lock = app.write_lock.lock().await;
+    transaction(|| async {
     let mut scheduler = stored_scheduler(app).await?;
     for id in units {
         let _unit_lock = app.unit(id).lock().await;
@@ -86,6 +87,8 @@ async fn place_stored(app: &App, units: &[UnitId]) -> ApiResult<()> {
     }
 
     Ok(())
+    })
+    .await
 }
 
 /// A scheduler for forecasts.
@@ -104,14 +107,15 @@ pub(crate) fn cached_scheduler(app: &App, cache: &ResourceCache) -> Scheduler {
     )
 }
 
-/// A scheduler for decisions. The caller holds the write lock, so no host is cordoned or deleted meanwhile.
+/// A scheduler for decisions. The caller's transaction conflicts if a host is cordoned or filled meanwhile.
 async fn stored_scheduler(app: &App) -> ApiResult<Scheduler> {
-    let data_centers = app.resources.list::<DataCenterSpec>().await?;
-    let hosts = app.resources.list::<HostSpec>().await?;
-    let units = app.resources.list::<UnitSpec>().await?;
-    Ok(Scheduler::new(&data_centers, &hosts, &units, |host| {
-        app.is_reporting(host)
-    }))
+    let reader = app.cache.read().await?;
+    Ok(Scheduler::new(
+        reader.list::<DataCenterSpec>(),
+        reader.list::<HostSpec>(),
+        reader.list::<UnitSpec>(),
+        |host| app.is_reporting(host),
+    ))
 }
 
 fn unplaced(unit: &Unit) -> impl Iterator<Item = &DcId> {

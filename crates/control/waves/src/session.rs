@@ -64,10 +64,10 @@ pub(crate) async fn require_wave(
 
 /// Allows one wave at a time, because transfers between two held waves would wait for each other.
 pub(crate) fn require_no_other(ctx: &Context) -> ApiResult<()> {
-    let other = ctx.active.iter().find(|operation| {
-        operation.spec.target.kind == WaveSpec::PLURAL
-            && operation.status.state != OperationState::Awaiting
-    });
+    let waves = ctx.active(|other| other.spec.target.kind == WaveSpec::PLURAL);
+    let other = waves
+        .iter()
+        .find(|other| other.status.state != OperationState::Awaiting);
     other.map_or(Ok(()), |other| {
         Err(rejected(format!(
             "{} is running; wait for it",

@@ -21,9 +21,9 @@ use crate::validation::FieldErrors;
 pub type Object<K> = Resource<K, <K as Kind>::Status>;
 
 /// A type of resource, implemented by its spec. The spec must deny unknown fields, and its doc comment describes the kind.
-pub trait Kind: Serialize + DeserializeOwned + ToSchema + 'static {
+pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static {
     /// The status that controllers write.
-    type Status: Serialize + DeserializeOwned + ToSchema;
+    type Status: Serialize + DeserializeOwned + ToSchema + Send + Sync;
 
     /// The `kind` field, such as `DataCenter`.
     const KIND: &'static str;

@@ -11,6 +11,7 @@ pub mod bindings;
 pub mod canary;
 pub mod config;
 pub mod database_access;
+mod decoded;
 pub mod discovery;
 pub mod dns;
 pub mod drill;
@@ -52,6 +53,7 @@ pub mod validation;
 pub mod workload;
 
 pub use access_class::AccessClass;
+pub use decoded::Decoded;
 pub use error::{Code, ErrorCode, Problem};
 pub use ids::{
     AppId, DcId, Epoch, HostId, OperationId, PlatformId, RegionId, Revision, Slot, SlotRange,

@@ -244,6 +244,23 @@ impl Registry {
         }
     }
 
+    /// The store keys of the resources that `document` refers to or is owned by.
+    pub fn dependencies(&self, kind: &DynKind, document: &Document) -> Vec<String> {
+        let key = |kind: &str, id: &str| Some(self.find(kind)?.key(id));
+        let references = (kind.references)(document);
+        let owners = &document.metadata.owners;
+
+        references
+            .iter()
+            .filter_map(|reference| key(reference.kind, &reference.name))
+            .chain(
+                owners
+                    .iter()
+                    .filter_map(|owner| key(&owner.kind, &owner.name)),
+            )
+            .collect()
+    }
+
     /// The kinds whose resources can depend on those of `kind`.
     pub fn dependent_kinds(&self, kind: &DynKind) -> Vec<&DynKind> {
         self.iter()

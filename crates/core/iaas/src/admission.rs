@@ -1,6 +1,6 @@
 //! The admission rules that span resources: catalog, placement, quota and approval.
 //!
-//! The API server calls [`admit`] and [`admit_deletion`] under its write lock, so two requests cannot both take the last
+//! The API server calls [`admit`] and [`admit_deletion`] in a serializable transaction, so two requests cannot both take the last
 //! unit of a quota, an address or a host.
 
 use dujiang_api::platform::ApplicationSpec;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// Key prefix of users.
-pub(crate) const PREFIX: &str = "users/";
+pub(crate) const PREFIX: &str = dujiang_cache::USERS_PREFIX;
 /// Key prefix of login failures. Unknown names are counted too, which prevents user enumeration.
 const FAILURES: &str = "login-failures/unknown-device/";
 /// Failures on known devices are counted separately, so that an attacker cannot lock a user out.

@@ -12,6 +12,7 @@ use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenRes
 use dujiang_api::operation::Join;
 use dujiang_api::protocol::{Certificate, JoinReply, JoinRequest};
 use dujiang_api::{AuthzAttributes, Code, Kind as _, Revision};
+use dujiang_cache::transaction;
 use dujiang_pki::{Peer, Role, SpiffeId};
 use dujiang_store::Txn;
 use jiff::Timestamp;
@@ -57,7 +58,10 @@ pub(super) async fn create(
         )));
     }
 
-    let _lock = app.write_lock.lock().await;
+    transaction(|| issue_token(&app, &caller, &body)).await
+}
+
+async fn issue_token(app: &App, caller: &Caller, body: &JoinTokenRequest) -> ApiResult<Response> {
     let host = app.require::<HostSpec>(body.host.as_str()).await?.spec;
     if host.control && !caller.has_certificate() {
         let detail =
@@ -66,7 +70,7 @@ pub(super) async fn create(
     }
 
     let now = Timestamp::now();
-    prune(&app, now).await?;
+    prune(app, now).await?;
 
     let id = format!("t-{}", &Uuid::new_v4().simple().to_string()[..ID_LEN]);
     let lifetime = Duration::from_secs(body.ttl_s.into());
@@ -78,11 +82,11 @@ pub(super) async fn create(
     let expires_at = now + lifetime;
     let mut approval = None;
 
-    if approval_required(&app, &caller.name).await? {
+    if approval_required(app, &caller.name).await? {
         approval = Some(
             operations::submit(
-                &app,
-                &caller,
+                app,
+                caller,
                 &Join {
                     host: body.host.clone(),
                     token: id.clone(),
@@ -95,11 +99,11 @@ pub(super) async fn create(
     let pending_approval = approval
         .as_ref()
         .map(|submitted| submitted.response.operation.name().to_owned());
-    let control = servers(&app, &host);
-    let created_by = caller.name;
+    let control = servers(app, &host);
+    let created_by = caller.name.clone();
     let token = JoinToken {
         id,
-        host: body.host,
+        host: body.host.clone(),
         created_by,
         created_at: now,
         expires_at,
@@ -110,7 +114,7 @@ pub(super) async fn create(
     let txn = join_tokens::save(&token, Revision(0))?;
     if let Some(mut submitted) = approval {
         submitted.txn = txn;
-        submitted.commit(&app).await?;
+        submitted.commit(app).await?;
     } else {
         app.commit(txn).await?;
     }

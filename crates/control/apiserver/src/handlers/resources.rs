@@ -10,6 +10,7 @@ use dujiang_api::operation::{Apply, Delete, OperationResponse, OperationSpec};
 use dujiang_api::resource::ResourceList;
 use dujiang_api::selector::Selector;
 use dujiang_api::{Code, Document, DynKind, Kind};
+use dujiang_cache::transaction;
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::IntoParams;
@@ -25,8 +26,6 @@ use crate::{codec, deletion, operations};
 
 /// Maximum page size, which keeps a page below a few MiB.
 const PAGE_MAX: usize = 500;
-/// Attempts of a write that races with a controller's status updates.
-const WRITE_ATTEMPTS: usize = 8;
 /// Bound the size of a response head.
 const WARNINGS_MAX: usize = 10;
 const WARNING_CHARS_MAX: usize = 400;
@@ -260,8 +259,7 @@ async fn write(
     dry_run: bool,
 ) -> ApiResult<Response> {
     let precondition = Precondition::of(headers)?;
-    let _lock = app.write_lock.lock().await;
-    for _ in 0..WRITE_ATTEMPTS {
+    transaction(|| async {
         let mut request = AdmissionRequest::load(app, caller, kind, name, input).await?;
         precondition.check(request.old.as_ref().map(|old| old.metadata.revision))?;
         admission::admit(app, &mut request).await?;
@@ -298,10 +296,7 @@ async fn write(
         let old = request.old.clone();
         let (mut new, txn) = request.into_txn()?;
         if !dry_run && (old.as_ref() != Some(&new) || deletion::is_complete(&new)) {
-            match app.commit(txn).await {
-                Err(error) if error.0.code == Code::RevisionConflict => continue,
-                result => new.metadata.revision = result?,
-            }
+            new.metadata.revision = app.commit(txn).await?;
         }
 
         let response = match old {
@@ -311,13 +306,9 @@ async fn write(
             }
             Some(_) => resource_response(StatusCode::OK, &new),
         };
-        return Ok((warnings, response).into_response());
-    }
-
-    Err(ApiError::new(
-        Code::RevisionConflict,
-        format!("{} keeps changing; try again", kind.key(name)),
-    ))
+        Ok((warnings, response).into_response())
+    })
+    .await
 }
 
 /// Encodes warnings as Kubernetes does (RFC 7234, section 5.5).

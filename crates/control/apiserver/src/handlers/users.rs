@@ -8,6 +8,7 @@ use dujiang_access::api::{User, UserList, UserRequest};
 use dujiang_api::Code;
 use dujiang_api::ids::check_name;
 use dujiang_api::operation::{ChangeUser, OperationResponse, UserChange};
+use dujiang_cache::transaction;
 use jiff::Timestamp;
 
 use crate::authn::factors;
@@ -102,45 +103,47 @@ pub(super) async fn put(
     }
 
     let precondition = Precondition::of(&headers)?;
-    let _lock = app.write_lock.lock().await;
-    let old = users::get(&**app.store(), &name).await?;
-    if let Err(conflict) = precondition.check(old.as_ref().map(|old| old.revision)) {
-        let is_changed = old.is_some() && conflict.0.code == Code::RevisionConflict;
-        return Err(if is_changed {
-            conflict_error(&app, &name).await?
+    transaction(|| async {
+        let old = users::get(&**app.store(), &name).await?;
+        if let Err(conflict) = precondition.check(old.as_ref().map(|old| old.revision)) {
+            let is_changed = old.is_some() && conflict.0.code == Code::RevisionConflict;
+            return Err(if is_changed {
+                conflict_error(&app, &name).await?
+            } else {
+                conflict
+            });
+        }
+
+        if old.as_ref().is_some_and(|old| old.value.service != service) {
+            return Err(ApiError::invalid(
+                "service: is immutable; create another user",
+            ));
+        }
+
+        // Disabling a user is urgent and needs no approval.
+        let only_disables =
+            |old: &users::User| disabled && old.display == display && old.roles == roles;
+        let immediate = old.as_ref().is_some_and(|old| only_disables(&old.value));
+        let new = old.is_none();
+        let was = old.as_ref().map(|old| access_of(&old.value));
+        let roles = roles.iter().map(ToString::to_string).collect();
+        let change = UserChange::Set {
+            new,
+            display: display.clone(),
+            roles,
+            disabled,
+            service,
+            was,
+        };
+
+        let status = if new {
+            StatusCode::CREATED
         } else {
-            conflict
-        });
-    }
-
-    if old.as_ref().is_some_and(|old| old.value.service != service) {
-        return Err(ApiError::invalid(
-            "service: is immutable; create another user",
-        ));
-    }
-
-    // Disabling a user is urgent and needs no approval.
-    let only_disables =
-        |old: &users::User| disabled && old.display == display && old.roles == roles;
-    let immediate = old.as_ref().is_some_and(|old| only_disables(&old.value));
-    let new = old.is_none();
-    let was = old.as_ref().map(|old| access_of(&old.value));
-    let roles = roles.iter().map(ToString::to_string).collect();
-    let change = UserChange::Set {
-        new,
-        display,
-        roles,
-        disabled,
-        service,
-        was,
-    };
-
-    let status = if new {
-        StatusCode::CREATED
-    } else {
-        StatusCode::OK
-    };
-    apply_or_submit(&app, &caller, name, change, immediate, status).await
+            StatusCode::OK
+        };
+        apply_or_submit(&app, &caller, name.clone(), change, immediate, status).await
+    })
+    .await
 }
 
 /// Resets a user's credentials to a one-time password, and clears sessions, tokens and lockouts.
@@ -152,15 +155,17 @@ pub(super) async fn reset(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    let _lock = app.write_lock.lock().await;
-    apply_or_submit(
-        &app,
-        &caller,
-        name,
-        UserChange::Reset,
-        false,
-        StatusCode::OK,
-    )
+    transaction(|| async {
+        apply_or_submit(
+            &app,
+            &caller,
+            name.clone(),
+            UserChange::Reset,
+            false,
+            StatusCode::OK,
+        )
+        .await
+    })
     .await
 }
 
@@ -173,15 +178,17 @@ pub(super) async fn delete(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
-    let _lock = app.write_lock.lock().await;
-    apply_or_submit(
-        &app,
-        &caller,
-        name,
-        UserChange::Delete,
-        false,
-        StatusCode::NO_CONTENT,
-    )
+    transaction(|| async {
+        apply_or_submit(
+            &app,
+            &caller,
+            name.clone(),
+            UserChange::Delete,
+            false,
+            StatusCode::NO_CONTENT,
+        )
+        .await
+    })
     .await
 }
 

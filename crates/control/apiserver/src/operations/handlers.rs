@@ -9,6 +9,7 @@ use dujiang_api::operation::{
     Operation, OperationResponse, OperationSpec, OperationState, OperationStatus, WorkflowInfo,
 };
 use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
+use dujiang_cache::transaction;
 use dujiang_workflow::Rejection;
 use jiff::Timestamp;
 use utoipa_axum::routes;
@@ -78,39 +79,34 @@ async fn create_operation(
     }
 
     let key = idempotency_key(&headers)?;
-    let _lock = app.write_lock.lock().await;
-    let existing = submission::list(&app).await?;
-    let has_key = |other: &&Operation| {
-        other.spec.requested_by == requester
-            && other.metadata.labels.get(HEADER_IDEMPOTENCY_KEY) == key.as_ref()
-    };
-
-    if key.is_some()
-        && let Some(first) = existing.iter().find(has_key)
-    {
-        if first.spec != spec {
-            return Err(ApiError::new(
-                Code::IdempotencyKeyReused,
-                format!("the key was used for {}", first.name()),
-            ));
+    transaction(|| async {
+        let reader = app.cache.read().await?;
+        if let Some(key) = &key
+            && let Some(first) = reader.operation_with_key(&requester, key)
+        {
+            if first.spec != spec {
+                return Err(ApiError::new(
+                    Code::IdempotencyKeyReused,
+                    format!("the key was used for {}", first.name()),
+                ));
+            }
+            return Ok(([(HEADER_IDEMPOTENCY_REPLAYED, "true")], created(first)).into_response());
         }
-        return Ok(([(HEADER_IDEMPOTENCY_REPLAYED, "true")], created(first)).into_response());
-    }
 
-    let mut submitted = submission::admit(&app, &caller, spec, existing).await?;
-    submitted
-        .response
-        .operation
-        .metadata
-        .labels
-        .extend(key.map(|key| (HEADER_IDEMPOTENCY_KEY.to_owned(), key)));
+        let mut submitted = submission::admit(&app, &caller, spec.clone()).await?;
+        submitted.response.operation.metadata.labels.extend(
+            key.clone()
+                .map(|key| (HEADER_IDEMPOTENCY_KEY.to_owned(), key)),
+        );
 
-    let response = if query.dry_run {
-        submitted.response
-    } else {
-        submitted.commit(&app).await?
-    };
-    Ok(created(&response.operation))
+        let response = if query.dry_run {
+            submitted.response
+        } else {
+            submitted.commit(&app).await?
+        };
+        Ok(created(&response.operation))
+    })
+    .await
 }
 
 fn created(operation: &Operation) -> Response {
@@ -146,10 +142,12 @@ async fn approve(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> ApiResult<axum::Json<OperationResponse>> {
-    let _lock = app.write_lock.lock().await;
-    submission::approve(&app, &caller, app.require::<OperationSpec>(&name).await?)
-        .await
-        .map(axum::Json)
+    transaction(|| async {
+        submission::approve(&app, &caller, app.require::<OperationSpec>(&name).await?)
+            .await
+            .map(axum::Json)
+    })
+    .await
 }
 
 /// Rejects an operation that awaits approval. Its requester can use this to withdraw it.
@@ -245,7 +243,7 @@ async fn update_status(
             ));
         }
 
-        dujiang_workflow::merge(operation, status, Timestamp::now())?;
+        dujiang_workflow::merge(operation, status.clone(), Timestamp::now())?;
         if operation.status.events.len() > EVENTS_MAX && !operation.status.state.is_finished() {
             return Err(ApiError::new(
                 Code::Rejected,
@@ -279,19 +277,21 @@ fn interrupt(
 async fn update(
     app: &App,
     name: &str,
-    change: impl FnOnce(&mut Operation) -> ApiResult<()>,
+    change: impl Fn(&mut Operation) -> ApiResult<()>,
 ) -> ApiResult<Response> {
-    let _lock = app.write_lock.lock().await;
-    let mut operation = app.require::<OperationSpec>(name).await?;
-    let before = operation.status.clone();
-    change(&mut operation)?;
-    if operation.status != before {
-        let mut ctx = Context::new(app);
-        if before.state == OperationState::Awaiting {
-            ctx.txn = ctx.txn.delete(submission::share_key(&operation));
+    transaction(|| async {
+        let mut operation = app.require::<OperationSpec>(name).await?;
+        let before = operation.status.clone();
+        change(&mut operation)?;
+        if operation.status != before {
+            let mut ctx = Context::new(app);
+            if before.state == OperationState::Awaiting {
+                ctx.txn = ctx.txn.delete(submission::share_key(&operation));
+            }
+            ctx.commit(&mut operation).await?;
         }
-        ctx.commit(&mut operation).await?;
-    }
 
-    Ok(resource_response(StatusCode::OK, &operation))
+        Ok(resource_response(StatusCode::OK, &operation))
+    })
+    .await
 }

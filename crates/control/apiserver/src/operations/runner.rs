@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dujiang_api::Code;
 use dujiang_api::operation::Operation;
+use dujiang_cache::Transaction;
 use dujiang_workflow::{Driver, Progress, Step};
 use jiff::Timestamp;
 use tokio::task::{AbortHandle, JoinSet};
@@ -27,6 +28,8 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 pub struct ServerDriver {
     entry: Registration,
     ctx: Context,
+    /// Spans one attempt at a step and its commit. After a conflict, the step is repeated.
+    transaction: Transaction,
     undoing: bool,
 }
 
@@ -38,6 +41,7 @@ impl ServerDriver {
             Self {
                 entry: entry.clone(),
                 ctx: Context::new(app),
+                transaction: Transaction::new(),
                 undoing: false,
             },
             entry.steps.clone(),
@@ -46,6 +50,7 @@ impl ServerDriver {
 
     fn reset(&mut self, undoing: bool) {
         self.ctx = Context::new(&self.ctx.app);
+        self.transaction = Transaction::new();
         self.undoing = undoing;
     }
 }
@@ -67,7 +72,8 @@ impl Driver for ServerDriver {
         let before = operation.status.clone();
         let problem = match timeout(
             ATTEMPT_TIMEOUT,
-            self.entry.workflow.run(&mut self.ctx, step.id, operation),
+            self.transaction
+                .run(self.entry.workflow.run(&mut self.ctx, step.id, operation)),
         )
         .await
         {
@@ -76,9 +82,10 @@ impl Driver for ServerDriver {
             Err(_) => ApiError::new(Code::Internal, "the attempt timed out").0,
         };
 
+        let has_conflicted = self.transaction.has_conflicted();
         self.reset(false);
         operation.status = before;
-        if problem.status < 500 {
+        if problem.status < 500 && !has_conflicted {
             return Err(problem.detail);
         }
 
@@ -102,7 +109,7 @@ impl Driver for ServerDriver {
             .entry
             .workflow
             .undo(&mut self.ctx, step.id, &operation.spec.params);
-        timeout(ATTEMPT_TIMEOUT, attempt)
+        timeout(ATTEMPT_TIMEOUT, self.transaction.run(attempt))
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error| error.0.detail)
@@ -113,8 +120,13 @@ impl Driver for ServerDriver {
             // Discard the writes of the aborted step.
             self.reset(false);
         }
-        self.ctx
-            .commit(operation)
+
+        if self.ctx.txn.writes.is_empty() {
+            // Recording progress depends on nothing that the step has read.
+            self.transaction = Transaction::new();
+        }
+        self.transaction
+            .run(self.ctx.commit(operation))
             .await
             .map_err(|error| error.0.detail)
     }
@@ -129,7 +141,7 @@ pub(crate) async fn run(app: App) {
 async fn reconcile_all(app: &App) {
     let mut tasks = JoinSet::new();
     let mut running = BTreeMap::<_, AbortHandle>::new();
-    let mut changes = app.cache.subscribe();
+    let mut changes = app.cache.watch();
     loop {
         let _ = timeout(RETRY_INTERVAL, changes.changed()).await;
         while tasks.try_join_next().is_some() {}
@@ -170,11 +182,7 @@ async fn reconcile(app: App, mut operation: Operation) {
 
     drop(driver);
     // Wait for the cache to catch up, or the next task would repeat a completed step.
-    let _ = app
-        .cache
-        .subscribe()
-        .wait_for(|cache| cache.revision >= operation.metadata.revision)
-        .await;
+    let _ = app.cache.reach(operation.metadata.revision).await;
 }
 
 async fn prune_periodically(app: &App) {

@@ -73,28 +73,15 @@ impl Submitted {
     }
 }
 
-/// Admits an operation for a caller who is already authorized. The write lock must be held until it is committed.
+/// Admits an operation for a caller who is already authorized. It must be committed in the same transaction.
 pub async fn submit<P: Params>(app: &App, caller: &Caller, params: &P) -> ApiResult<Submitted> {
-    admit(
-        app,
-        caller,
-        OperationSpec::new(params).by(&caller.name),
-        list(app).await?,
-    )
-    .await
+    admit(app, caller, OperationSpec::new(params).by(&caller.name)).await
 }
 
-/// Validates a request against its workflow, the `existing` operations and the admission chain.
-pub(super) async fn admit(
-    app: &App,
-    caller: &Caller,
-    spec: OperationSpec,
-    mut existing: Vec<Operation>,
-) -> ApiResult<Submitted> {
+/// Validates a request against its workflow, the unfinished operations and the admission chain.
+pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> ApiResult<Submitted> {
     let mut ctx = Context::new(app);
     let now = Timestamp::now();
-    existing.retain_mut(is_active);
-    ctx.active = existing;
 
     let admission = lookup(app, &spec.kind)?
         .workflow
@@ -102,7 +89,7 @@ pub(super) async fn admit(
         .await?;
     if admission.approval_ttl.is_some() {
         require_person(caller)?;
-        check_approval_queue(app, &ctx.active, &spec)?;
+        check_approval_queue(&ctx, &spec)?;
     }
 
     let epoch = spec
@@ -142,9 +129,7 @@ pub(super) async fn approve(
     dujiang_workflow::approve(&mut operation, &caller.name, Timestamp::now())?;
 
     let mut ctx = Context::new(app);
-    ctx.active = list(app).await?;
-    ctx.active
-        .retain_mut(|other| other.status.state != OperationState::Awaiting && is_active(other));
+    ctx.is_approval = true;
     lookup(app, &operation.spec.kind)?
         .workflow
         .admit(&mut ctx, caller, &operation.spec.params)
@@ -230,37 +215,29 @@ pub(super) fn share_key(operation: &Operation) -> String {
     format!("password-shares/{}", operation.name())
 }
 
-fn is_active(operation: &mut Operation) -> bool {
-    dujiang_workflow::expire(&mut operation.status, Timestamp::now());
-    !operation.status.state.is_finished()
-}
-
-fn check_approval_queue(app: &App, active: &[Operation], spec: &OperationSpec) -> ApiResult<()> {
-    let tenant = |spec: &OperationSpec| {
+fn check_approval_queue(ctx: &Context, spec: &OperationSpec) -> ApiResult<()> {
+    let app = ctx.app.clone();
+    let tenant = move |spec: &OperationSpec| {
         let is_owned = app
             .kinds
             .get(&spec.target.kind)
             .is_some_and(|kind| kind.access.is_tenant_owned());
         is_owned.then(|| tenancy::tenant(&spec.target.name).to_owned())
     };
-    let awaiting = || {
-        active
-            .iter()
-            .filter(|other| other.status.state == OperationState::Awaiting)
-    };
+    let own = tenant(spec);
+    let awaiting = ctx.active(move |other| {
+        other.status.state == OperationState::Awaiting && tenant(&other.spec) == own
+    });
 
-    let detail = match awaiting()
+    let detail = match awaiting
+        .iter()
         .find(|other| other.spec.kind == spec.kind && other.spec.params == spec.params)
     {
         Some(other) => format!(
             "the identical request {} is already awaiting approval",
             other.name()
         ),
-        None if awaiting()
-            .filter(|other| tenant(&other.spec) == tenant(spec))
-            .count()
-            < AWAITING_MAX =>
-        {
+        None if awaiting.len() < AWAITING_MAX => {
             return Ok(());
         }
         None => {

@@ -9,13 +9,14 @@ use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::kind::{collect_schemas, json_schema};
 use dujiang_api::operation::{
-    Operation, OperationSpec, Params, StepInfo, Target, Verdict, WorkflowInfo,
+    Operation, OperationSpec, OperationState, Params, StepInfo, Target, Verdict, WorkflowInfo,
 };
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{UnitId, validation};
 use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
 use serde_json::Value;
 use utoipa::ToSchema as _;
 
@@ -40,7 +41,7 @@ pub trait Workflow: Send + Sync + 'static {
     /// Whether the server signs a report when an operation finishes.
     const EVIDENCE: bool = true;
 
-    /// Validates a request and decides whether it needs approval. Runs under the write lock, and again on approval.
+    /// Validates a request and decides whether it needs approval. Runs again after a conflict, and on approval.
     fn admit(
         ctx: &mut Context,
         caller: &Caller,
@@ -114,14 +115,14 @@ pub struct Context {
     pub app: App,
     /// Writes that commit atomically with the operation's progress.
     pub txn: Txn,
-    /// During admission, all other unfinished operations.
-    pub active: Vec<Operation>,
     /// A secret for the caller. On approval, the step first finds the requester's here.
     pub password_share: Option<String>,
     /// During an undo, the operation's UID.
     pub operation_uid: String,
     /// During an undo, the result that the operation's steps have recorded.
     pub operation_result: Option<Value>,
+    /// Set while an operation is admitted again for its approval.
+    pub(super) is_approval: bool,
     unit_lock: Option<WriteGuard>,
 }
 
@@ -130,12 +131,34 @@ impl Context {
         Self {
             app: app.clone(),
             txn: Txn::new(),
-            active: Vec::new(),
+            is_approval: false,
             password_share: None,
             operation_uid: String::new(),
             operation_result: None,
             unit_lock: None,
         }
+    }
+
+    /// The unfinished operations that `filter` selects by their metadata, spec or state. The commit conflicts if
+    /// another one appears meanwhile. On approval, those that still await theirs are omitted.
+    pub fn active(&self, filter: impl Fn(&Operation) -> bool + Send + 'static) -> Vec<Operation> {
+        let reader = self.app.cache.reader();
+        let mut active: Vec<Operation> = reader.unfinished(filter).into_iter().cloned().collect();
+
+        active.retain_mut(|operation| {
+            dujiang_workflow::expire(&mut operation.status, Timestamp::now());
+            match operation.status.state {
+                OperationState::Awaiting => !self.is_approval,
+                state => !state.is_finished(),
+            }
+        });
+        active
+    }
+
+    /// The [`Self::active`] operations that concern a unit.
+    pub fn active_on(&self, unit: &UnitId) -> Vec<Operation> {
+        let unit = Some(unit.clone());
+        self.active(move |other| other.spec.unit() == unit)
     }
 
     /// Reads a unit and blocks its controller until the step commits. At most one unit is locked at a time.

@@ -364,20 +364,13 @@ async fn reads_only_related_kinds() {
     };
     listed();
     server.put(PATH, &queue(1, &json!({}))).await;
-    assert_eq!(listed(), ["applications/"]);
+    assert_eq!(listed(), [""; 0]);
 
     server.put("/v1/applications/shop", &application()).await;
-    assert_eq!(
-        listed(),
-        ["datacenters/", "applications/", "units/", "apis/"]
-    );
+    assert_eq!(listed(), [""; 0]);
 
     Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues,units")).await;
     assert_eq!(listed(), ["queues/", "units/"]);
     assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 204);
-    assert_eq!(
-        listed(),
-        ["users/"],
-        "only the approval step lists anything"
-    );
+    assert_eq!(listed(), [""; 0]);
 }

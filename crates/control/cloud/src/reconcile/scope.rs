@@ -2,6 +2,7 @@
 
 use dujiang_api::{Kind, Object};
 use dujiang_apiserver::error::ApiResult;
+use dujiang_cache::Transaction;
 use dujiang_iaas::Inventory;
 use dujiang_iaas::inventory::within;
 use dujiang_iaas::kinds::{EnvironmentSpec, ScopeStatus};
@@ -36,16 +37,19 @@ pub(super) async fn reconcile_environment(
         return Ok(Outcome::Settled);
     }
 
-    // The lock orders this after a creation that was admitted just before the environment expired.
+    // The transaction conflicts with a creation that was admitted just before the environment expired.
     if ctx.inventory.contents(name).is_empty() {
-        let _lock = ctx.app.write_lock.lock().await;
-        let stored = ctx
-            .app
-            .documents(Inventory::KINDS, Some(dujiang_api::tenancy::tenant(name)))
-            .await?;
-        if Inventory::of(&stored).contents(name).is_empty() {
-            return ctx.remove(environment).await;
-        }
+        let remove_if_empty = async {
+            let stored = ctx
+                .app
+                .documents(Inventory::KINDS, Some(dujiang_api::tenancy::tenant(name)))
+                .await?;
+            if Inventory::of(&stored).contents(name).is_empty() {
+                return ctx.remove(environment).await;
+            }
+            Ok(Outcome::Waiting)
+        };
+        return Transaction::new().run(remove_if_empty).await;
     }
 
     if !ctx.is_expired(&environment.metadata) {

@@ -25,7 +25,7 @@ use super::steps::{APPROVAL_TTL, EXCLUSIVE, check_exclusive, check_unlinked, sto
 use crate::agents::{self, rejected};
 use crate::discard;
 
-/// Admission holds the API server's write lock.
+/// The requester waits for the answer.
 const ESTIMATE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the final report is attempted.
 const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);

@@ -160,11 +160,14 @@ pub(super) fn check_exclusive(
 ) -> ApiResult<()> {
     let conflicts = |other: &&Operation| {
         kinds.contains(&other.spec.kind.as_str())
-            && other.spec.target.name == id.as_str()
             && other.status.state != OperationState::Awaiting
             && own.is_none_or(|own| other.metadata.created_at < own.metadata.created_at)
     };
-    match app.cache().operations.values().find(conflicts) {
+
+    let target = id.clone();
+    let reader = app.cache.reader();
+    let unfinished = reader.unfinished(move |other| other.spec.target.name == target.as_str());
+    match unfinished.into_iter().find(conflicts) {
         Some(other) => Err(rejected(format!("{} is in progress on {id}", other.name()))),
         None => Ok(()),
     }

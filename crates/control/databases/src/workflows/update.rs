@@ -199,12 +199,7 @@ fn no_standby(unit: &Unit) -> String {
 async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
     let mut progress: UpdateProgress = stored(operation)?;
     let app = &ctx.app;
-    if app
-        .cache()
-        .operations
-        .values()
-        .any(|other| other.spec.unit().as_ref() == Some(id))
-    {
+    if !ctx.active_on(id).is_empty() {
         return Ok(Progress::Waiting);
     }
 

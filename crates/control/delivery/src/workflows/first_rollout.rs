@@ -46,7 +46,6 @@ pub(super) async fn remove(ctx: &Context, release: &str) -> ApiResult<()> {
         ));
     }
 
-    let _lock = ctx.app.write_lock.lock().await;
     match admission::delete(&ctx.app, ApplicationSpec::PLURAL, name).await {
         Err(error) if error.0.code == Code::Rejected => {
             tracing::info!(

@@ -91,7 +91,9 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
                 && operation.spec.is::<P>()
         };
 
-        if let Some(other) = ctx.active.iter().find(is_same) {
+        let target = params.target();
+        let active = ctx.active(move |other| other.spec.target == target);
+        if let Some(other) = active.iter().find(is_same) {
             return Err(rejected(format!(
                 "{} already rolls this release out",
                 other.name()

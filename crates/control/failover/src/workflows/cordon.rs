@@ -90,7 +90,8 @@ pub(super) async fn require_idle(ctx: &Context, host: &HostId) -> ApiResult<Host
             .is_some_and(|drain: DrainHost| drain.host == *host)
     };
 
-    if let Some(name) = ctx.active.iter().find(is_drain).map(Operation::name) {
+    let drains = ctx.active(|other| other.spec.is::<DrainHost>());
+    if let Some(name) = drains.iter().find(is_drain).map(Operation::name) {
         return Err(rejected(format!(
             "{host} is being drained; wait, or run `dujiang operation cancel {name}`"
         )));

@@ -48,12 +48,7 @@ pub(super) fn check_exclusive(
         OperationState::Awaiting => is_emergency(kind) == is_emergency(&other.spec.kind),
         _ => !unblocks.contains(&other.spec.kind.as_str()),
     };
-    match ctx
-        .active
-        .iter()
-        .filter(|other| other.spec.unit().as_ref() == Some(unit))
-        .find(conflicts)
-    {
+    match ctx.active_on(unit).iter().find(conflicts) {
         Some(other) => Err(rejected(format!(
             "{}: {} is in progress on {unit}",
             Rule::OneOperation,

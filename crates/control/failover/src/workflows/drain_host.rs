@@ -186,10 +186,7 @@ async fn evacuate(
     };
 
     operation.status.result = Some(json!({"unit": id}));
-    let is_busy = cache
-        .operations
-        .values()
-        .any(|other| other.spec.unit().as_ref() == Some(id));
+    let is_busy = !ctx.active_on(id).is_empty();
     let (event, reason) = match unit.status.placement.get(&dc) {
         None => ("waiting", format!("{id} needs a new host in {dc}")),
         Some(placement) if placement.host != *host => {

@@ -56,8 +56,11 @@ impl Workflow for DrillWorkflow {
         }
 
         // Concurrent drills would measure each other's faults.
-        let mut drills = ctx.active.iter().filter(|other| other.spec.is::<Drill>());
-        if let Some(other) = drills.find(|other| other.status.state != OperationState::Awaiting) {
+        let drills = ctx.active(|other| other.spec.is::<Drill>());
+        if let Some(other) = drills
+            .iter()
+            .find(|other| other.status.state != OperationState::Awaiting)
+        {
             return Err(rejected(format!(
                 "another drill is in progress; if it was interrupted, run `dujiang operation cancel {}`",
                 other.name()

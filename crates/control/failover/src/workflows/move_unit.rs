@@ -34,8 +34,9 @@ impl Workflow for MoveWorkflow {
             return Err(rejected(rejection));
         }
 
+        let drills = ctx.active(|other| other.spec.is::<Drill>());
         let preapproved =
-            caller.has_certificate() && ctx.active.iter().any(|other| is_move_drill(other, id));
+            caller.has_certificate() && drills.iter().any(|other| is_move_drill(other, id));
         let needs_approval = ctx.app.policies.spec().approve_moves && !preapproved;
         let summary = format!("move {id} from {} to {to}", unit.status.home);
         Ok(Admission::new(summary).approval(needs_approval.then_some(APPROVAL_TTL)))

@@ -1,0 +1,28 @@
+//! The control plane's indexed cache of all resources, and serializable transactions on top of it.
+//!
+//! One store watch feeds a [`Cache`], which publishes immutable [`ResourceCache`] snapshots. A write that depends on
+//! other records runs in a [`transaction`]: its reads are recorded, and it commits only if no other transaction has
+//! changed them. See ADR 0076.
+
+mod cache;
+mod conflicts;
+mod index;
+mod reader;
+mod record;
+mod shared_map;
+mod snapshot;
+mod store;
+mod subscription;
+mod transaction;
+
+pub use cache::Cache;
+pub use reader::Reader;
+pub use record::{Change, Record};
+pub use shared_map::SharedMap;
+pub use snapshot::{
+    Documents, Objects, RESTORE_KEY, REVOKED_HOSTS, ResourceCache, SEEDED_STANDARDS_KEY,
+    USERS_PREFIX,
+};
+pub use store::TransactionalStore;
+pub use subscription::Subscription;
+pub use transaction::{Transaction, transaction};

@@ -1,0 +1,407 @@
+//! An immutable snapshot of all resources, with its indexes and the typed views that leases, routing and failover use.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
+use dujiang_api::host::{Host, HostSpec};
+use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::platform::{
+    Application, ApplicationSpec, DataCenter, DataCenterSpec, TimingProfile,
+};
+use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
+use dujiang_api::status::Restored;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::{
+    AppId, DcId, Document, HostId, Kind, Object, OperationId, Registry, Revision, Scope, UnitId,
+};
+use dujiang_routing::table::BackendRoute;
+use dujiang_store::{Batch, Entry, Event, Listing, resources};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::index;
+use crate::record::{Change, Record};
+use crate::shared_map::SharedMap;
+
+/// Key of the [`Restored`] record. It is outside `control/`, so that backups include it.
+pub const RESTORE_KEY: &str = "restored";
+/// Key prefix, without its slash, of the records of removed hosts.
+pub const REVOKED_HOSTS: &str = "revoked-hosts";
+/// Key prefix of users.
+pub const USERS_PREFIX: &str = "users/";
+/// Key of the list of built-in standards that have been stored.
+pub const SEEDED_STANDARDS_KEY: &str = "standards-seeded";
+/// Key of the record whose revision every transaction checks.
+pub(crate) const BARRIER_KEY: &str = "control/barrier";
+/// Key prefixes of the cached records that are not resources.
+const RECORD_PREFIXES: &[&str] = &[
+    RESTORE_KEY,
+    REVOKED_HOSTS,
+    SEEDED_STANDARDS_KEY,
+    USERS_PREFIX,
+];
+/// Far more operations than can finish between two polls of the cache.
+const FINISHED_MAX: usize = 256;
+
+type Result = std::result::Result<(), Box<dyn std::error::Error>>;
+
+/// The resources that a query has found, ascending by id. Corrupt ones are omitted.
+pub type Objects<'a, K> = std::vec::IntoIter<&'a Object<K>>;
+/// The untyped form of [`Objects`], ascending by store key.
+pub type Documents<'a> = std::vec::IntoIter<&'a Document>;
+
+/// Whether all keys that start with `prefix` are cached.
+pub(crate) fn is_cached(kinds: &Registry, prefix: &str) -> bool {
+    prefix
+        .split_once('/')
+        .is_some_and(|(plural, _)| kinds.get(plural).is_some())
+        || RECORD_PREFIXES
+            .iter()
+            .any(|cached| prefix.starts_with(cached))
+}
+
+/// The cached records at one store revision. Successive snapshots share those that have not changed.
+#[derive(Debug, Clone, Default)]
+pub struct ResourceCache {
+    /// The store revision.
+    pub revision: Revision,
+    /// Data centers.
+    pub datacenters: SharedMap<DcId, DataCenter>,
+    /// Hosts.
+    pub hosts: SharedMap<HostId, Host>,
+    /// Removed hosts, whose certificates are rejected.
+    pub revoked_hosts: BTreeSet<HostId>,
+    /// Applications.
+    pub applications: SharedMap<AppId, Application>,
+    /// Units.
+    pub units: SharedMap<UnitId, Unit>,
+    /// APIs, without their OpenAPI documents.
+    pub apis: SharedMap<String, Object<ApiSpec>>,
+    /// Subscriptions.
+    pub subscriptions: SharedMap<String, Object<SubscriptionSpec>>,
+    /// External systems that are gateway backends.
+    pub backends: SharedMap<String, BackendRoute>,
+    /// Unfinished operations.
+    pub operations: SharedMap<OperationId, Operation>,
+    /// Recently finished operations, oldest first.
+    pub finished: VecDeque<OperationId>,
+    /// Decoding errors by key. These records are absent above, so that no controller acts on them.
+    pub unreadable: BTreeMap<String, String>,
+    /// The last restore of the store.
+    pub restored: Option<Restored>,
+    /// Names of disabled users.
+    pub disabled_users: BTreeSet<String>,
+    /// The revision of [`BARRIER_KEY`].
+    pub(crate) barrier: Revision,
+    by_key: SharedMap<String, Arc<Record>>,
+    by_index_key: SharedMap<String, Arc<Record>>,
+}
+
+impl ResourceCache {
+    /// Builds the cache from a listing of the whole store.
+    pub fn of(kinds: &Registry, listing: &Listing) -> Self {
+        let mut cache = Self::default();
+        cache.replace_all(kinds, listing);
+        cache
+    }
+
+    /// The record with a store key, even if it is corrupt.
+    pub fn record(&self, key: &str) -> Option<&Record> {
+        self.by_key.get(key).map(Arc::as_ref)
+    }
+
+    pub(crate) fn shared_record(&self, key: &str) -> Option<Arc<Record>> {
+        self.by_key.get(key).cloned()
+    }
+
+    /// The records whose key starts with `prefix`, ascending. Corrupt ones are included.
+    pub fn records<'a>(&'a self, prefix: &str) -> impl Iterator<Item = &'a Record> + use<'a> {
+        self.scan(prefix.to_owned(), "")
+    }
+
+    /// The records under a prefix of store keys or index keys, from the key `prefix + first` on.
+    fn scan<'a>(
+        &'a self,
+        prefix: String,
+        first: &str,
+    ) -> impl Iterator<Item = &'a Record> + use<'a> {
+        let map = if index::is_index_key(&prefix) {
+            &self.by_index_key
+        } else {
+            &self.by_key
+        };
+
+        map.iter_from(&format!("{prefix}{first}"))
+            .take_while(move |(key, _)| key.starts_with(&prefix))
+            .map(|(_, record)| &**record)
+    }
+
+    fn objects_under<K: Kind>(&self, prefix: &str) -> Objects<'_, K> {
+        let objects: Vec<_> = self
+            .records(prefix)
+            .filter_map(Record::object::<K>)
+            .collect();
+        objects.into_iter()
+    }
+
+    fn documents_under(&self, prefix: &str) -> Documents<'_> {
+        let documents: Vec<_> = self.records(prefix).filter_map(Record::document).collect();
+        documents.into_iter()
+    }
+
+    /// A resource of kind `K`, unless it is missing or corrupt.
+    pub fn get<K: Kind>(&self, id: &str) -> Option<&Object<K>> {
+        self.record(&K::key(id))?.object()
+    }
+
+    /// All resources of kind `K`.
+    pub fn list<K: Kind>(&self) -> Objects<'_, K> {
+        self.objects_under(&K::key(""))
+    }
+
+    /// The resources of kind `K` in the subtree of `scope`, which includes the resource that defines the scope.
+    pub fn list_in<K: Kind>(&self, scope: &Scope) -> Objects<'_, K> {
+        self.objects_under(&index::within(scope, K::PLURAL))
+    }
+
+    /// The untyped form of [`Self::list_in`].
+    pub fn documents_in(&self, plural: &str, scope: &Scope) -> Documents<'_> {
+        self.documents_under(&index::within(scope, plural))
+    }
+
+    /// A kind's records in the subtree of `scope` whose id is greater than `after`, ascending. Corrupt ones belong to
+    /// the platform.
+    pub fn records_after<'a>(
+        &'a self,
+        plural: &str,
+        scope: &Scope,
+        after: &str,
+    ) -> impl Iterator<Item = &'a Record> + use<'a> {
+        self.scan(index::within(scope, plural), &format!("{after}\0"))
+    }
+
+    /// The [`Self::dependents`] of kind `K`.
+    pub fn referring<K: Kind>(&self, target: &str) -> Objects<'_, K> {
+        self.objects_under(&(index::dependents(target) + &K::key("")))
+    }
+
+    /// A resource of any kind, unless it is missing or corrupt.
+    pub fn document(&self, plural: &str, id: &str) -> Option<&Document> {
+        self.record(&format!("{plural}/{id}"))?.document()
+    }
+
+    /// All resources of a kind.
+    pub fn documents(&self, plural: &str) -> Documents<'_> {
+        self.documents_under(&format!("{plural}/"))
+    }
+
+    /// The resources that refer to, or are owned by, the one with the store key `target`.
+    pub fn dependents(&self, target: &str) -> Documents<'_> {
+        self.documents_under(&index::dependents(target))
+    }
+
+    /// The records that differ from those of an earlier snapshot, ascending by key.
+    pub fn changes_since(&self, older: &Self) -> Vec<Change> {
+        let change = |key: &String| Change {
+            key: key.clone(),
+            old: older.shared_record(key),
+            new: self.shared_record(key),
+        };
+        self.by_key
+            .changed_keys(&older.by_key)
+            .into_iter()
+            .map(change)
+            .collect()
+    }
+
+    pub(crate) fn has_same_records(&self, other: &Self) -> bool {
+        self.by_key.is_same(&other.by_key)
+    }
+
+    /// The platform's timing profile.
+    pub fn timing(&self) -> TimingProfile {
+        TimingProfile::of(self.datacenters.values())
+    }
+
+    /// The control hosts.
+    pub fn control_hosts(&self) -> impl Iterator<Item = &HostSpec> {
+        self.hosts
+            .values()
+            .map(|host| &host.spec)
+            .filter(|host| host.control)
+    }
+
+    /// Applies the changes of one revision.
+    pub(crate) fn apply(&mut self, kinds: &Registry, batch: &Batch) {
+        for event in &batch.events {
+            match event {
+                Event::Put(entry) => self.update(kinds, &entry.key, Some(entry)),
+                Event::Delete { key } => self.update(kinds, key, None),
+            }
+        }
+        self.revision = batch.revision;
+    }
+
+    /// Applies the difference to a listing of the whole store.
+    pub(crate) fn replace_all(&mut self, kinds: &Registry, listing: &Listing) {
+        let listed: BTreeSet<&String> = listing.entries.iter().map(|entry| &entry.key).collect();
+        let before = self.by_key.clone();
+        for key in before.keys().filter(|key| !listed.contains(key)) {
+            self.update(kinds, key, None);
+        }
+
+        self.barrier = Revision(0);
+        for entry in &listing.entries {
+            if before
+                .get(&entry.key)
+                .is_none_or(|record| record.entry != *entry)
+            {
+                self.update(kinds, &entry.key, Some(entry));
+            }
+        }
+        self.revision = listing.revision;
+    }
+
+    fn update(&mut self, kinds: &Registry, key: &str, entry: Option<&Entry>) {
+        if key == BARRIER_KEY {
+            self.barrier = entry.map_or(Revision(0), |entry| entry.revision);
+        }
+        if !is_cached(kinds, key) {
+            return;
+        }
+
+        if let Some(old) = self.shared_record(key) {
+            self.by_key.remove(key);
+            for index_key in &old.index_keys {
+                self.by_index_key.remove(index_key);
+            }
+        }
+
+        if let Some(entry) = entry {
+            let record = Record::new(kinds, entry.clone());
+            for index_key in &record.index_keys {
+                self.by_index_key
+                    .insert(index_key.clone(), Arc::clone(&record));
+            }
+            self.by_key.insert(key.to_owned(), record);
+        }
+
+        self.unreadable.remove(key);
+        if let (Err(error), Some(_)) = (self.update_views(key, entry), entry) {
+            tracing::error!(key, %error, "ignoring a corrupt record");
+            self.unreadable.insert(key.to_owned(), error.to_string());
+        }
+    }
+
+    fn update_views(&mut self, key: &str, entry: Option<&Entry>) -> Result {
+        match key.split_once('/') {
+            Some((DataCenterSpec::PLURAL, name)) => {
+                replace(&mut self.datacenters, name.parse()?, entry)?
+            }
+            Some((HostSpec::PLURAL, name)) => replace(&mut self.hosts, name.parse()?, entry)?,
+            Some((REVOKED_HOSTS, name)) => drop(self.revoked_hosts.insert(name.parse()?)),
+            Some((ApplicationSpec::PLURAL, name)) => {
+                replace(&mut self.applications, name.parse()?, entry)?
+            }
+            Some((UnitSpec::PLURAL, name)) => replace(&mut self.units, name.parse()?, entry)?,
+            Some((ApiSpec::PLURAL, name)) => {
+                replace(&mut self.apis, name.to_owned(), entry)?;
+                if let Some(api) = self.apis.get_mut(&name.to_owned()) {
+                    api.spec.openapi = None;
+                }
+            }
+            Some((SubscriptionSpec::PLURAL, name)) => {
+                replace(&mut self.subscriptions, name.to_owned(), entry)?;
+            }
+            Some((EXTERNAL_SYSTEMS, name)) => {
+                self.backends.remove(name);
+                let system = entry
+                    .map(parse::<Document>)
+                    .transpose()?
+                    .filter(|document| document.metadata.deleted_at.is_none());
+                if let Some(ExternalSystem {
+                    address,
+                    backend:
+                        Some(BackendSpec {
+                            port,
+                            prefixes,
+                            legacy_of,
+                        }),
+                }) = system
+                    .map(|system| serde_json::from_value(system.spec))
+                    .transpose()?
+                {
+                    self.backends.insert(
+                        name.to_owned(),
+                        BackendRoute {
+                            address: (address, port).into(),
+                            prefixes,
+                            legacy_of,
+                        },
+                    );
+                }
+            }
+            Some((OperationSpec::PLURAL, name)) => {
+                let id: OperationId = name.parse()?;
+                replace(&mut self.operations, id.clone(), entry)?;
+                if self
+                    .operations
+                    .get(&id)
+                    .is_some_and(|operation| operation.status.state.is_finished())
+                {
+                    self.operations.remove(&id);
+                    self.finished.push_back(id);
+                    self.finished
+                        .drain(..self.finished.len().saturating_sub(FINISHED_MAX));
+                }
+            }
+            Some((_, name)) if key.starts_with(USERS_PREFIX) => {
+                if entry
+                    .map(parse::<User>)
+                    .transpose()?
+                    .is_some_and(|user| user.disabled)
+                {
+                    self.disabled_users.insert(name.to_owned());
+                } else {
+                    self.disabled_users.remove(name);
+                }
+            }
+            None if key == RESTORE_KEY => {
+                self.restored = entry.map(parse).transpose()?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// The part of an external system's spec that routing needs.
+#[derive(Deserialize)]
+struct ExternalSystem {
+    address: IpAddr,
+    backend: Option<BackendSpec>,
+}
+
+/// The part of a user's record that authentication needs.
+#[derive(Deserialize)]
+struct User {
+    disabled: bool,
+}
+
+fn parse<T: DeserializeOwned>(entry: &Entry) -> serde_json::Result<T> {
+    serde_json::from_slice(&entry.value)
+}
+
+fn replace<I: Ord, K: Kind>(
+    map: &mut SharedMap<I, Object<K>>,
+    id: I,
+    entry: Option<&Entry>,
+) -> Result {
+    map.remove(&id);
+    if let Some(entry) = entry {
+        map.insert(id, resources::decode(entry)?);
+    }
+    Ok(())
+}
