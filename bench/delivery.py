@@ -35,7 +35,7 @@ def commit(directory, version):
 
 def apply(bank, name, **spec):
     path = bank.data.with_name("pipeline.json")
-    path.write_text(json.dumps({"kind": "Pipeline", "metadata": {"name": name}, "spec": spec}))
+    path.write_text(json.dumps({"kind": "Pipeline", "metadata": {"name": name}, "spec": {"allow_uploads": True, **spec}}))
     bank.run("apply", "-f", str(path))
 
 
@@ -63,10 +63,13 @@ def bank_rollouts(bank):
     for file in source / "dujiang.yaml", bank.program.with_name("dujiang-bank"):
         shutil.copy(file, directory)
     apply(bank, "bank", stages=[{"name": "production", "application": "bank", "privileges": {"sdk": True}, "steps": [{"percent": 20, "duration_s": 5}]}])
+    # The uploader of a release cannot start its emergency rollout.
+    colleague = str(bank.data.with_name("colleague.pem"))
+    bank.run("operator", "create", "colleague", "--out", colleague)
     with payments(bank, failures):
         for number in range(IDENTICAL_ROLLOUTS):
             command = ["release", "promote", release(bank, directory, str(number)), "--to", "production", "--emergency", "benchmark run"]
-            status = json.loads(bank.run(*command, "-o", "json", reports=True))["status"]
+            status = json.loads(bank.run(*command, "--identity", colleague, "-o", "json", reports=True))["status"]
             print(f"  rollout {number + 1}: {status['events'][-1]['reason']}", file=sys.stderr)
             rollbacks += [status["events"][-1]["reason"]] * (status["state"] != "succeeded")
     return rollbacks, sum(failures)

@@ -94,10 +94,10 @@ export function cloudScenario(page, checkPage) {
       await dialog.getByLabel('Zone').selectOption('dmz');
       await button('Create environment').click();
       await heading('Apply environments/leshan-loans-web').waitFor();
-      await page.locator('pre:visible', { hasText: 'zone: dmz' }).waitFor();
+      await page.getByRole('row', { name: 'spec.zone – "dmz"' }).waitFor();
       await checkPage('apply-operation');
       await button('Withdraw').click();
-      await page.locator('.page-header').getByText('Failed').waitFor();
+      await page.locator('.page-header').getByText('Cancelled').waitFor();
     },
   });
 

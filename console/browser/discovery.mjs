@@ -105,7 +105,7 @@ await runSteps({
     await checkPage('generic-workflow');
     await button('Start operation').click();
     await heading('Reserve a').waitFor();
-    for (const [control, state] of Object.entries({ Pause: 'Paused', Resume: 'Running', 'Cancel operation': 'Failed' })) {
+    for (const [control, state] of Object.entries({ Pause: 'Paused', Resume: 'Running', 'Cancel operation': 'Cancelled' })) {
       await button(control).click();
       await page.locator('.page-header').getByText(state).waitFor();
       if (control === 'Pause') await checkPage('operation-paused');

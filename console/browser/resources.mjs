@@ -15,6 +15,23 @@ const dialog = page.getByRole('dialog');
 const field = (label) => dialog.getByLabel(label, { exact: true });
 const DC = 'chengdu-3';
 
+/** Approves the open request as `li`, who must see `change`, and returns as `admin` to the resource `name` in `list`. */
+async function approve(change, list, name) {
+  await page.locator('.page-header').getByText('Awaiting approval').waitFor();
+  await signOut('admin');
+  await signIn('li', password);
+  await navigate('Operations');
+  await button('Review…').click();
+  await dialog.getByRole('row', { name: change }).waitFor();
+  await checkPage(`approve-${name}`);
+  await button('Approve').click();
+  await dialog.waitFor({ state: 'hidden' });
+  await signOut('li');
+  await signIn('admin', password);
+  await navigate(list);
+  await link(name).click();
+}
+
 await runSteps({
   async 'creates a data center'() {
     await page.goto('/');
@@ -83,6 +100,7 @@ await runSteps({
     await dialog.getByText(`spec.data_centers: a, b, c → a, b, c, ${DC}`).waitFor();
     await checkPage('edit-application');
     await button('Save').click();
+    await approve(new RegExp(`spec.data_centers.*${DC}`), 'Applications', 'shop');
     await page
       .getByRole('row', { name: new RegExp(DC) })
       .first()
@@ -110,6 +128,7 @@ await runSteps({
     assert(await field(DC).isChecked());
     await checkPage('create-unit');
     await button('Save').click();
+    await approve('spec.home – "b"', 'Units', 'unit-1');
     await heading(/^unit-1$/).waitFor();
     await page.locator('.page-header').getByText('Initializing').waitFor();
     await navigate('Units');

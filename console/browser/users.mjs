@@ -64,7 +64,7 @@ const steps = {
     assert.equal(await page.getByRole('row', { name: /wang/ }).count(), 0);
     await navigate('Operations');
     await queued('zhao').getByRole('button', { name: 'Withdraw' }).click();
-    await page.getByRole('row', { name: /Create user zhao.*Failed/ }).waitFor();
+    await page.getByRole('row', { name: /Create user zhao.*Cancelled/ }).waitFor();
     await page.getByText('Create user wang (Operator)').waitFor();
     assert(await queued('wang').getByRole('button', { name: 'Review…' }).isDisabled());
     await signOut(administrator);
@@ -78,7 +78,7 @@ const steps = {
     await navigate('Operations');
     await queued('qian').getByRole('button', { name: 'Review…' }).click();
     await button('Reject').click();
-    await page.getByRole('row', { name: /Create user qian.*Failed/ }).waitFor();
+    await page.getByRole('row', { name: /Create user qian.*Rejected/ }).waitFor();
     await button('Review…').click();
     await page.getByRole('dialog').getByText('create user wang as operator').waitFor();
     await checkPage('approve-user');

@@ -81,7 +81,10 @@
   <Table label={text.releases} columns={[text.release, text.commit, { numeric: text.tests }, ...stages.map((it) => it.name)]} items={releases}>
     {#snippet row({ metadata: { name: release }, spec, status: { stages: records } })}
       <td><a href={pathTo('releases', release)}>{release}</a></td>
-      <td><code>{spec.provenance.commit.slice(0, 12)}</code></td>
+      <td>
+        <code>{spec.provenance.commit.slice(0, 12)}</code>
+        {#if spec.origin !== 'built'}<StatusLabel tone="warning">{text.unverified}</StatusLabel>{/if}
+      </td>
       <td class="number">{spec.tests.passed}</td>
       {#each stages as { name: stage }, index (stage)}
         {@const outcome = records[stage]?.outcome}

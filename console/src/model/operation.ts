@@ -11,7 +11,7 @@ export function affects({ spec }: Operation, plural: string, name: string): bool
   return plural === 'datacenters' && [spec.target?.dc, spec.params['from']].includes(name);
 }
 
-export const isFinished = ({ status }: Operation) => status.state === 'succeeded' || status.state === 'failed';
+export const isFinished = ({ status }: Operation) => ['succeeded', 'failed', 'rejected', 'cancelled'].includes(status.state);
 
 /** The state, refined by a rollback or pause in progress. */
 export function displayState(operation: Operation) {
@@ -32,6 +32,13 @@ export const startTime = ({ status }: Operation) => status.events[0]?.at ?? '';
 
 /** The server's summary of the request, which approvers review. */
 export const requestSummary = ({ spec, status }: Operation) => status.events[0]?.reason.replace(`requested by ${spec.requested_by}: `, '');
+
+/** One side of a changed field. Text of several lines keeps them, and invisible characters are escaped. */
+export function formatChangedValue(value: unknown): string {
+  if (value === undefined || value === null) return '–';
+  const text = typeof value === 'string' && value.includes('\n') ? value : JSON.stringify(value, null, 1);
+  return text.replace(/(?![\n\t])[\p{Cc}\p{Cf}]/gu, (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`);
+}
 
 /** Milliseconds from the first event to the last, or to `now` if the operation is in progress. */
 export function elapsedMs(operation: Operation, now: number): number {

@@ -15,7 +15,7 @@
   import EvidenceReport from '../components/operations/EvidenceReport.svelte';
   import OperationControls from '../components/operations/OperationControls.svelte';
   import OperationTable from '../components/operations/OperationTable.svelte';
-  import RequestedDocument from '../components/operations/RequestedDocument.svelte';
+  import RequestedChanges from '../components/operations/RequestedChanges.svelte';
   import Topology from '../components/topology/Topology.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Properties from '../components/ui/Properties.svelte';
@@ -60,7 +60,7 @@
       [t().fields.duration, t().duration(elapsedMs(operation, live.now))],
     ]}
   />
-  <RequestedDocument {operation} />
+  <RequestedChanges {operation} />
   <details>
     <summary>YAML</summary>
     <pre>{stringify(operation)}</pre>

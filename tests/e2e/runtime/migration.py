@@ -204,7 +204,7 @@ class Waves(MigrationCase):
         seen = None
         while True:
             status = wait_for("the next step", lambda: cluster.get("operation", operation)["status"], lambda it: (it.get("step") or {}).get("name", "") != seen)
-            if status["state"] in ("succeeded", "failed"):
+            if status["state"] in ("succeeded", "failed", "cancelled"):
                 return
             yield (seen := status["step"]["name"])
 

@@ -62,7 +62,7 @@ class Project(Client):
         stage = {"name": "dev", "application": self.name, "environment": DEV, "verify": ["/"], "analysis": ANALYSIS, **stage}
         stage.setdefault("hostnames", [self.hostname])
         cohorts = {"staff": {"header": "x-channel", "values": ["staff"]}}
-        cluster.apply("Pipeline", self.name, source=self.source, stages=[stage], cohorts=cohorts, allow_unisolated=os.geteuid() != 0)
+        cluster.apply("Pipeline", self.name, source=self.source, stages=[stage], cohorts=cohorts, allow_uploads=True, allow_unisolated=os.geteuid() != 0)
 
     def git(self, *args):
         return run("git", "-c", "user.name=li", "-c", "user.email=li@bank.example", *args, cwd=self.directory).strip()

@@ -1,4 +1,4 @@
-<!-- Four-eyes approval: shows an operation's summary and potential data loss, and approves or rejects it. -->
+<!-- Four-eyes approval: shows an operation's summary, changes and potential data loss, and approves or rejects it. -->
 <script lang="ts">
   import type { Operation } from '../../api/generated';
   import { Mutation } from '../../api/request.svelte';
@@ -10,7 +10,7 @@
   import Properties from '../ui/Properties.svelte';
   import Secret from '../ui/Secret.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
-  import RequestedDocument from './RequestedDocument.svelte';
+  import RequestedChanges from './RequestedChanges.svelte';
 
   let { operation, onclose }: { operation: Operation; onclose: () => void } = $props();
 
@@ -31,14 +31,14 @@
   {onsubmit}
   {onclose}
 >
-  <p lang="en">{requestSummary(operation)}</p>
+  {#each requestSummary(operation)?.split('; ') ?? [] as line, index (index)}<p lang="en">{line}</p>{/each}
   <Properties
     items={[
       [t().fields.requested_by, spec.requested_by],
       [t().approval.deadline, status.approval && formatTime(status.approval.expires_at)],
     ]}
   />
-  <RequestedDocument {operation} />
+  <RequestedChanges {operation} />
   {#if status.approval?.data_loss && spec.type !== 'suspend-sync'}
     {@const { lag, unreported_ms, reason, to } = status.approval.data_loss}
     <h3><StatusLabel tone="critical">{t().approval.dataLoss(to)}</StatusLabel></h3>

@@ -20,7 +20,6 @@ export const messages = {
     nameRule: 'Lowercase letters, digits and hyphens. Full name:',
     scopeNameRule: 'Up to 12 lowercase letters and digits, starting with a letter. Full name:',
     needsApproval: (zone: string) => `Changes in the zone ${zone} take effect after approval.`,
-    document: 'Requested document',
     holdsData: 'This resource holds data. Deleting it destroys the data.',
     retention: 'It can be undeleted only until the retention period of its zone ends.',
     start: 'Start',

@@ -8,6 +8,7 @@ export const messages = {
     rollout: 'Last rollout',
     heldBy: 'Held by',
     releases: 'Releases',
+    unverified: 'Unverified upload',
     commit: 'Commit',
     tests: 'Tests passed',
     dora: 'Delivery metrics, last 30 days',

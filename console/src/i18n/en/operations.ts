@@ -199,6 +199,8 @@ export const messages = {
     rollingBack: 'Rolling back',
     succeeded: 'Succeeded',
     failed: 'Failed',
+    rejected: 'Rejected',
+    cancelled: 'Cancelled',
   },
   operations: {
     describe,
@@ -213,6 +215,7 @@ export const messages = {
   },
   approval: {
     requestedBy: (user = '') => `Requested by ${user}.`,
+    changes: { title: 'Requested changes', field: 'Field', old: 'Before', new: 'After' },
     approvedBy: 'Approved by',
     deadline: 'Approval deadline',
     required: 'Another user must approve this request',

@@ -20,7 +20,6 @@ export const messages = {
     nameRule: '可使用小写字母、数字和连字符。完整名称：',
     scopeNameRule: '以字母开头，最多 12 个小写字母或数字。完整名称：',
     needsApproval: (zone: string) => `安全区 ${zone} 内的变更须经审批后生效。`,
-    document: '申请的资源配置',
     holdsData: '该资源存有数据，删除将销毁这些数据。',
     retention: '仅可在所属安全区的保留期内撤销删除。',
     start: '开机',

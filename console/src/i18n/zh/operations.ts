@@ -196,6 +196,8 @@ export const messages = {
     rollingBack: '回滚中',
     succeeded: '成功',
     failed: '失败',
+    rejected: '已拒绝',
+    cancelled: '已取消',
   },
   operations: {
     describe,
@@ -210,6 +212,7 @@ export const messages = {
   },
   approval: {
     requestedBy: (user = '') => `申请人：${user}。`,
+    changes: { title: '申请的变更', field: '字段', old: '变更前', new: '变更后' },
     approvedBy: '审批人',
     deadline: '审批截止时间',
     required: '此申请须由另一位用户审批',

@@ -98,6 +98,10 @@ pub enum Outcome {
     Succeeded,
     /// Did not complete, or missed an objective.
     Failed,
+    /// An approver rejected the request.
+    Rejected,
+    /// Withdrawn, not approved in time, or cancelled and rolled back.
+    Cancelled,
 }
 
 /// The section of a report about one unit.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
 use dujiang_api::validation::join;
 use dujiang_api::{
@@ -342,6 +343,8 @@ impl Kind for WaiverSpec {
     const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
     const DELETABLE_IF_CORRUPT: bool = true;
+    /// Ending an exception early only restores the standard.
+    const HARMLESS: &'static [Harmless] = &[Harmless::Deletion];
 
     fn initial_status(&self, _: Timestamp) -> WaiverStatus {
         WaiverStatus::default()

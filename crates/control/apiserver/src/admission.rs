@@ -1,12 +1,14 @@
 //! The admission chain that every resource write passes through before it commits.
 //!
 //! After `filters` has authenticated the caller and authorized access to the stored resource, the steps are: default,
-//! authorize the result, validate, the steps of extensions, authorize the labels that they set, approval.
+//! authorize the result, validate, the steps of extensions, authorize the labels that they set. A client's write
+//! may then need approval.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use dujiang_access::Action;
+use dujiang_api::diff::Diff;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{Code, Document, DynKind, Kind, Object};
@@ -17,6 +19,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use crate::approval::{self, Requirement};
 use crate::authz::{AuthzRequest, AuthzResource};
 use crate::cache::RESTORE_KEY;
 use crate::caller::Caller;
@@ -39,8 +42,8 @@ pub struct AdmissionRequest<'a> {
     pub new: Option<Document>,
     /// Further writes that commit with it.
     pub txn: Txn,
-    /// Whether it needs four-eyes approval. If no step decides, only a deletion can.
-    pub needs_approval: Option<bool>,
+    /// The approval that steps require in addition to the default.
+    requirement: Requirement,
     /// Set when an approved write is admitted again. It is not authorized a second time.
     pub approved: bool,
     /// Who approved it.
@@ -83,13 +86,60 @@ impl<'a> AdmissionRequest<'a> {
             old,
             new,
             txn,
-            needs_approval: None,
+            requirement: Requirement::Never,
             approved: false,
             approver: None,
             by_controller: false,
             warnings: Vec::new(),
             input: None,
         }
+    }
+
+    /// Requires approval where the default would not. No step can waive it.
+    pub fn require(&mut self, requirement: Requirement) {
+        self.requirement = self.requirement.max(requirement);
+    }
+
+    /// Whether the write changes only what its kind declares harmless, or nothing.
+    pub fn is_harmless(&self) -> bool {
+        self.kind.is_harmless(self.old.as_ref(), self.new.as_ref())
+    }
+
+    /// Whether the admitted write must wait for approval.
+    pub(crate) async fn needs_approval(&self, app: &App) -> ApiResult<bool> {
+        if self.is_harmless() {
+            return self.requirement.applies(app, self.caller, false).await;
+        }
+
+        // Both versions count, so that a resource can neither enter nor leave protection unseen.
+        let mut is_protected = false;
+        for version in self.old.iter().chain(&self.new) {
+            is_protected |= approval::protects(app, self.kind, version).await?;
+        }
+
+        // What all zones share is not deleted by one person, even outside production.
+        if let (Some(old), None) = (&self.old, &self.new) {
+            is_protected |= approval::placement(app, self.kind, old).await?.is_none();
+        }
+
+        let requirement = self.requirement.max(Requirement::IfProtected);
+        requirement.applies(app, self.caller, is_protected).await
+    }
+
+    /// What the admitted write changes, with secrets redacted.
+    pub(crate) fn diff(&self) -> Diff {
+        self.kind.diff(self.old.as_ref(), self.new.as_ref())
+    }
+
+    /// The input with which to repeat an admitted put; `None` for a deletion. It has the admitted spec, in which secrets
+    /// are encrypted.
+    pub(crate) fn storable_input(&self) -> Option<Value> {
+        let mut input = json!({"spec": self.new.as_ref()?.spec});
+        if let Some(metadata) = self.input.and_then(|input| input.get("metadata")) {
+            input["metadata"] = metadata.clone();
+        }
+
+        Some(input)
     }
 
     /// Identifies the version of the stored spec, which unlike the revision ignores status updates.
@@ -131,7 +181,6 @@ impl Chain {
         ];
         steps.extend(extensions);
         steps.push(Box::new(Authorization));
-        steps.push(Box::new(Approval));
 
         Self(steps.into())
     }
@@ -323,19 +372,5 @@ impl AdmissionStep for Validation {
             }
             _ => Ok(()),
         }
-    }
-}
-
-/// Requires four-eyes approval for a deletion, unless an earlier step has decided.
-struct Approval;
-
-#[async_trait]
-impl AdmissionStep for Approval {
-    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        if request.needs_approval.is_none() && request.new.is_none() {
-            request.needs_approval =
-                Some(crate::user_changes::approval_required(app, &request.caller.name).await?);
-        }
-        Ok(())
     }
 }

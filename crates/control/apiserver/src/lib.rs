@@ -6,6 +6,7 @@
 
 pub mod admission;
 mod agent_feed;
+pub mod approval;
 mod audit;
 mod authn;
 pub mod authz;
@@ -54,7 +55,6 @@ pub use handlers::issue_application_token;
 pub use policies::check_policies;
 pub use server::{Options, Server, serve};
 pub use state::{App, ServerState, Trust};
-pub use user_changes::approval_required;
 
 /// Key prefixes that a restore must drop, because used or revoked credentials would work again.
 pub const CREDENTIAL_PREFIXES: [&str; 2] = [join_tokens::PREFIX, authn::sessions::PREFIX];

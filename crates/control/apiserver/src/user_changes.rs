@@ -1,9 +1,9 @@
-//! Transactions that create, update, reset and delete users, and the rule for when four-eyes approval applies.
+//! Transactions that create, update, reset and delete users.
 
 use std::collections::BTreeSet;
 
+use dujiang_access::Grant;
 use dujiang_access::audit::Entry;
-use dujiang_access::{Grant, Role};
 use dujiang_api::ids::check_name;
 use dujiang_api::operation::{UserAccess, UserChange};
 use dujiang_api::validation::join;
@@ -251,35 +251,4 @@ fn save(name: &str, revision: Revision, user: &users::User) -> ApiResult<Txn> {
     Ok(txn
         .delete(users::failures_key(name, false))
         .delete(users::failures_key(name, true)))
-}
-
-/// Whether four-eyes approval applies: an activated, unscoped approver exists who differs from the caller or from some
-/// administrator. Until then the first administrator works alone.
-pub async fn approval_required(app: &App, caller: &str) -> ApiResult<bool> {
-    let listing = app.store().list(users::PREFIX).await?;
-    let production = app.policies.spec().production;
-    let mut requesters = BTreeSet::from([caller]);
-    let mut approvers = BTreeSet::new();
-    for entry in &listing.entries {
-        let name = &entry.key[users::PREFIX.len()..];
-        let user = codec::decode::<users::User>(entry)?.value;
-        let has_role =
-            |role: &Role| user.is_activated() && user.roles.contains(&Grant::from(*role));
-        if has_role(&Role::Administrator) {
-            requesters.insert(name);
-        }
-
-        // Outside production the first user has every role, and must still be able to work alone.
-        let has_all = Role::ALL
-            .iter()
-            .filter(|role| !role.is_tenant_role())
-            .all(has_role);
-        if has_role(&Role::Approver) && (production || !has_all) {
-            approvers.insert(name);
-        }
-    }
-
-    Ok(approvers
-        .iter()
-        .any(|approver| requesters.iter().any(|requester| requester != approver)))
 }

@@ -7,11 +7,12 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::settings::{ConfigSpec, ENCRYPTED_PREFIX, SecretSpec};
 use dujiang_api::{AppId, Code, Document, Kind, Object};
+use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, approval_required};
 use dujiang_iaas::Inventory;
-use dujiang_iaas::applications::{DEV_TEST, admit_api_use};
+use dujiang_iaas::applications::admit_api_use;
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_pki::{ApplicationKey, Keyring};
 use jiff::Timestamp;
@@ -29,26 +30,14 @@ impl AdmissionStep for ApplicationAdmission {
             return Ok(());
         };
 
-        let needs_approval = match &*new.kind {
-            ApplicationSpec::KIND if !caller.has_certificate() => {
+        let changes_exposure = match &*new.kind {
+            // An approved change passed this check when it was requested.
+            ApplicationSpec::KIND if !caller.has_certificate() && !request.approved => {
                 let new = typed::<ApplicationSpec>(new)?.spec;
                 let old = old.map(typed).transpose()?.map(|old| old.spec);
 
                 // All agents of an installation run as root, or none does.
-                check_privileges(&new, old.as_ref(), nix::unistd::geteuid().is_root())?;
-
-                let behavior = |spec: &ApplicationSpec| {
-                    (
-                        spec.template(),
-                        spec.hostnames.clone(),
-                        spec.routes.clone(),
-                        spec.jobs.clone(),
-                        spec.suspended,
-                    )
-                };
-
-                old.is_none_or(|old| behavior(&old) != behavior(&new))
-                    && zones(app).await?.application_zone(&new) != DEV_TEST
+                return check_privileges(&new, old.as_ref(), nix::unistd::geteuid().is_root());
             }
             ConfigSpec::KIND => {
                 let mut config = typed::<ConfigSpec>(new)?;
@@ -88,10 +77,10 @@ impl AdmissionStep for ApplicationAdmission {
             _ => return Ok(()),
         };
 
-        // As elsewhere, an administrator works alone until there is an approver.
-        let works_alone =
-            caller.is_administrator() && !approval_required(app, &caller.name).await?;
-        request.needs_approval = Some(needs_approval && !works_alone);
+        // A published API reaches beyond the zone of its application.
+        if changes_exposure {
+            request.require(Requirement::UnlessAlone);
+        }
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The admission step for catalog, placement, quota and zone approval.
+//! The admission step for catalog, placement and quota.
 
 use std::sync::LazyLock;
 
@@ -8,8 +8,9 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AuthzAttributes, Kind as _, Registry, tenancy};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, approval_required, authz};
+use dujiang_apiserver::{App, authz};
 use dujiang_iaas::kinds::{FlowRuleSpec, ImageSpec, PoolSpec, PriceListSpec};
 use dujiang_iaas::{Inventory, admission};
 use dujiang_store::resources;
@@ -52,7 +53,7 @@ impl AdmissionStep for CloudAdmission {
             _ => return Ok(()),
         };
 
-        let needs_approval = match (request.new.take(), &request.old) {
+        match (request.new.take(), &request.old) {
             (Some(new), old) => {
                 if new.kind == FlowRuleSpec::KIND && !request.approved {
                     // A rule also opens the source's ACL. Authorizing it first hides whether the source exists.
@@ -93,18 +94,16 @@ impl AdmissionStep for CloudAdmission {
                 }
 
                 request.new = Some(admitted.document);
-                Some(admitted.needs_approval)
+                if admitted.crosses_boundary && !request.is_harmless() {
+                    request.require(Requirement::UnlessAlone);
+                }
             }
             (None, Some(old)) => {
-                admission::admit_deletion(&inventory, old, Timestamp::now()).map_err(ApiError)?
+                admission::admit_deletion(&inventory, old, Timestamp::now()).map_err(ApiError)?;
             }
-            (None, None) => None,
-        };
+            (None, None) => {}
+        }
 
-        // As for the platform's own resources, an administrator works alone until there is an approver.
-        let works_alone = request.caller.is_administrator()
-            && !approval_required(app, &request.caller.name).await?;
-        request.needs_approval = needs_approval.map(|needed| needed && !works_alone);
         Ok(())
     }
 }

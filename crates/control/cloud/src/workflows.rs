@@ -1,11 +1,8 @@
 //! The cloud's workflows: restoring a snapshot, cancelling a deletion, and draining a cluster member.
 
-use std::time::Duration;
-
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::{Code, Kind as _};
-use dujiang_apiserver::approval_required;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, Workflows};
@@ -22,7 +19,6 @@ use crate::admission::inventory;
 use crate::incus::{self, Error, Incus};
 use crate::reconcile::{snapshot_name, source_path};
 
-const APPROVAL_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Copying the disks of a whole host can take hours.
 const ENGINE_STEP: &[Step<()>] = &[Step::new((), "run")
     .timeout_s(6 * 3600)
@@ -88,7 +84,7 @@ impl Workflow for RestoreWorkflow {
 
     async fn admit(
         ctx: &mut Context,
-        caller: &Caller,
+        _: &Caller,
         RestoreSnapshot { snapshot: name }: &RestoreSnapshot,
     ) -> ApiResult<Admission> {
         let snapshot = ctx.app.require::<SnapshotSpec>(name).await?;
@@ -119,16 +115,9 @@ impl Workflow for RestoreWorkflow {
             )));
         }
 
-        let works_alone =
-            caller.is_administrator() && !approval_required(&ctx.app, &caller.name).await?;
-        let needs_approval = inventory
-            .zone_of(name)
-            .is_none_or(|zone| zone.spec.approval)
-            && !works_alone;
-        Ok(
-            Admission::new(format!("revert {source} to {name}; later changes are lost"))
-                .approval(needs_approval.then_some(APPROVAL_TTL)),
-        )
+        Ok(Admission::new(format!(
+            "revert {source} to {name}; later changes are lost"
+        )))
     }
 
     async fn run(

@@ -5,9 +5,10 @@
 use async_trait::async_trait;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Document, Kind as _};
+use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, approval_required};
 use dujiang_standards::{
     Enforcement, Finding, RESOURCE_KINDS, Rulebook, StandardSpec, TenantStandardSpec, WaiverSpec,
     WaiverStatus, test_examples,
@@ -30,10 +31,6 @@ impl AdmissionStep for StandardsAdmission {
             .clone()
             .filter(|new| !request.by_controller && new.metadata.deleted_at.is_none())
         else {
-            // Ending an exception early needs nobody's consent.
-            request.needs_approval = (request.kind.info.kind == WaiverSpec::KIND)
-                .then_some(false)
-                .or(request.needs_approval);
             return Ok(());
         };
 
@@ -104,13 +101,14 @@ async fn admit_standard(
     let spec = parse(new).map_err(ApiError::internal)?;
     let old = request.old.as_ref().and_then(|old| parse(old).ok());
     let is_group = new.kind == StandardSpec::KIND;
-    if old
-        .as_ref()
-        .is_some_and(|old| old.enforcement > spec.enforcement)
-    {
-        // Weakening a standard of the group is like deleting it.
-        request.needs_approval =
-            Some(is_group && approval_required(app, &request.caller.name).await?);
+
+    // Weakening a standard of the group is like deleting it, and any change of its rule can weaken it.
+    let may_weaken = |old: &StandardSpec| {
+        old.enforcement > spec.enforcement
+            || (old.enforcement > Enforcement::Audit && !old.has_same_rule(&spec))
+    };
+    if is_group && old.as_ref().is_some_and(may_weaken) {
+        request.require(Requirement::UnlessAlone);
     }
 
     if old.is_some_and(|old| old.has_same_rule(&spec) && old.enforcement >= spec.enforcement) {
@@ -177,6 +175,6 @@ fn admit_waiver(request: &mut AdmissionRequest<'_>, mut new: Document) -> ApiRes
         approved_by: request.approver.clone().unwrap_or_default()
     });
     request.new = Some(new);
-    request.needs_approval = Some(true);
+    request.require(Requirement::Always);
     Ok(())
 }

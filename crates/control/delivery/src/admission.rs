@@ -4,12 +4,13 @@ use async_trait::async_trait;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::{Code, Document, Kind, Object};
+use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, approval_required};
 use dujiang_applications::encrypt_values;
 use dujiang_release::pipeline::{Pipeline, PipelineSecretSpec, PipelineSpec};
-use dujiang_release::release::ReleaseSpec;
+use dujiang_release::release::{FreezeWindowSpec, ReleaseSpec};
 
 use crate::support::{is_production, pipeline_key, rejected};
 
@@ -28,45 +29,39 @@ impl AdmissionStep for DeliveryAdmission {
             _ if request.by_controller => {}
             ApplicationSpec::KIND => {
                 let Some(new) = typed(new) else { return Ok(()) };
-                check_program(
-                    app,
-                    typed(old).as_ref(),
-                    &new,
-                    request.caller.has_certificate(),
-                )
-                .await?;
+
+                // An approved change passed the check of its credential when it was requested.
+                let has_certificate = request.caller.has_certificate() || request.approved;
+                check_program(app, typed(old).as_ref(), &new, has_certificate).await?;
             }
             PipelineSpec::KIND => {
                 let old = typed::<PipelineSpec>(old);
                 let new = typed::<PipelineSpec>(new);
-                let mut reaches_production = false;
-                for stage in old.iter().flat_map(|old| &old.spec.stages) {
-                    reaches_production |= is_production(app, stage.environment.as_deref()).await?;
-                }
-                let works_alone = request.caller.is_administrator()
-                    && !approval_required(app, &request.caller.name).await?;
-                let Some(new) = new else {
-                    // Without its pipeline, a production application cannot be rolled back.
-                    request.needs_approval = (reaches_production && !works_alone).then_some(true);
-                    return Ok(());
-                };
-                let is_changed = old.is_none_or(|old| old.spec != new.spec);
-                reaches_production |= check_stages(app, &new).await?;
-                if is_changed {
-                    check_may_change(request, &new)?;
+                if let Some(new) = &new {
+                    check_stages(app, new).await?;
+                    if old.as_ref().is_none_or(|old| old.spec != new.spec) {
+                        check_may_change(request, new)?;
+                    }
                 }
 
-                let is_sensitive = reaches_production || new.spec.grants_privileges();
-                request.needs_approval = Some(is_changed && is_sensitive && !works_alone);
+                for version in old.iter().chain(&new) {
+                    require_approval_for(app, request, version).await?;
+                }
             }
             PipelineSecretSpec::KIND => {
-                let Some(mut secret) = typed::<PipelineSecretSpec>(new) else {
-                    return Ok(());
-                };
-                // Secrets are the environment of the build, and a variable such as `LD_PRELOAD` runs code in it.
-                check_may_change(request, &app.require::<PipelineSpec>(request.name).await?)?;
-                encrypt_values(&pipeline_key(app, request.name)?, &mut secret.spec.secrets)?;
-                request.new = Some(secret.to_document());
+                let pipeline = app.require::<PipelineSpec>(request.name).await?;
+                if let Some(mut secret) = typed::<PipelineSecretSpec>(new) {
+                    // Secrets are the environment of the build, and a variable such as `LD_PRELOAD` runs code in it.
+                    check_may_change(request, &pipeline)?;
+                    encrypt_values(&pipeline_key(app, request.name)?, &mut secret.spec.secrets)?;
+                    request.new = Some(secret.to_document());
+                }
+
+                require_approval_for(app, request, &pipeline).await?;
+            }
+            // A window guards the zones with approval, even on a platform that is not in production.
+            FreezeWindowSpec::KIND if !request.is_harmless() => {
+                request.require(Requirement::UnlessAlone);
             }
             ReleaseSpec::KIND if releases_in_use(app).iter().any(|name| name == request.name) => {
                 return Err(rejected(format!(
@@ -79,6 +74,23 @@ impl AdmissionStep for DeliveryAdmission {
 
         Ok(())
     }
+}
+
+/// A pipeline is in no zone, but it and its secrets decide what runs in the zones of its stages.
+async fn require_approval_for(
+    app: &App,
+    request: &mut AdmissionRequest<'_>,
+    pipeline: &Pipeline,
+) -> ApiResult<()> {
+    let mut is_sensitive = pipeline.spec.grants_privileges();
+    for stage in &pipeline.spec.stages {
+        is_sensitive |= is_production(app, stage.environment.as_deref()).await?;
+    }
+
+    if is_sensitive && !request.is_harmless() {
+        request.require(Requirement::UnlessAlone);
+    }
+    Ok(())
 }
 
 /// Whoever chooses the source of a pipeline with privileges can use them, so every change takes an operator certificate.
@@ -113,9 +125,8 @@ pub(crate) fn releases_in_use(app: &App) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether any stage is outside the dev/test zone.
-async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<bool> {
-    let mut reaches_production = false;
+/// Checks each stage against its application and its zone.
+async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<()> {
     for (index, stage) in pipeline.spec.stages.iter().enumerate() {
         let existing = app
             .resources
@@ -140,11 +151,9 @@ async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<bool> {
                 "spec.stages[{index}].privileges: cannot be granted in the dev/test zone, where rollouts need no approval"
             )));
         }
-
-        reaches_production |= is_production;
     }
 
-    Ok(reaches_production)
+    Ok(())
 }
 
 /// Only an operator certificate, which could sign anything anyway, can replace a release in production by an unsigned program.

@@ -14,7 +14,7 @@ use dujiang_artifact::{Layout, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_me
 use dujiang_compliance::{evaluate, reject_blocking, rulebook, team_and_zone};
 use dujiang_pki::ReleaseKey;
 use dujiang_release::pipeline::PipelineSpec;
-use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseSpec};
+use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::{files, lock};
 use dujiang_standards::{Enforcement, Finding, SourceOptions, Subject, subjects_of_files};
 use dujiang_store::Txn;
@@ -198,6 +198,7 @@ pub(crate) async fn create(
     app: &App,
     pipeline: &str,
     staging: TempDir,
+    origin: ReleaseOrigin,
     created_by: &str,
     trusted: bool,
 ) -> ApiResult<ReleaseSpec> {
@@ -245,7 +246,7 @@ pub(crate) async fn create(
 
     blocking(move || {
         let staged = Layout(staging.path().join("layout"));
-        let creator = format!("{created_by} at {}", Timestamp::now());
+        let creator = format!("{} by {created_by} at {}", origin.label(), Timestamp::now());
         let SignedImage {
             digest,
             package_sha256,
@@ -268,6 +269,7 @@ pub(crate) async fn create(
             digest,
             package_sha256,
             reference,
+            origin,
             provenance,
             tests,
             components,

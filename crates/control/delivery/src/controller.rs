@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use axum::http::Method;
-use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::{Kind as _, OperationId};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
@@ -193,7 +193,7 @@ fn last_reason(operation: &Operation) -> &str {
 async fn conclude_run(app: App, run: Operation) {
     let BuildProgress { host, commit, .. } = result_of(&run);
     let pipeline = &run.spec.target.name;
-    let is_failed = run.status.state == OperationState::Failed;
+    let is_failed = run.status.state.is_unsuccessful();
     if is_failed && !host.is_empty() {
         // An unreachable host's runner ends with its steps' timeouts.
         let _ = source::send(
@@ -222,7 +222,8 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
         .status
         .events
         .last()
-        .filter(|event| event.name == "failed" && !operation.spec.is::<RollBackRelease>());
+        .filter(|event| event.name == "failed" || operation.status.cancelled_by.is_some())
+        .filter(|_| !operation.spec.is::<RollBackRelease>());
     let Some((Promote { release, stage }, failure)) = rollout_of(&operation.spec).zip(failure)
     else {
         return Ok(());

@@ -17,7 +17,7 @@ use dujiang_release::build::{BuildLog, BuildProgress};
 use dujiang_release::dora::DeliveryMetrics;
 use dujiang_release::operation::{RunPipeline, rollout_of};
 use dujiang_release::pipeline::{PipelineSpec, WEBHOOK_SECRET};
-use dujiang_release::release::{Release, ReleaseSpec};
+use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec};
 use jiff::Timestamp;
 use ring::hmac;
 use serde::Deserialize;
@@ -27,7 +27,7 @@ use tokio_util::io::ReaderStream;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use crate::support::result_of;
+use crate::support::{rejected, result_of};
 use crate::{artifacts, source};
 
 /// The header of Gitea and GitHub: `sha256=` and the HMAC of the body in hexadecimal.
@@ -101,7 +101,7 @@ fn busy() -> ApiError {
     )
 }
 
-/// Creates a release from a package, as `dujiang release create` builds it.
+/// Creates an unverified release from a package, as `dujiang release create` builds it. The pipeline must allow uploads.
 #[utoipa::path(put, path = "/v1/pipelines/{name}/content", tag = "delivery", params(("name" = String, Path,)),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 201, body = Release)))]
 async fn upload_release(
@@ -110,11 +110,25 @@ async fn upload_release(
     Path(name): Path<String>,
     body: Body,
 ) -> ApiResult<Response> {
-    app.require::<PipelineSpec>(&name).await?;
+    let pipeline = app.require::<PipelineSpec>(&name).await?;
+    if !pipeline.spec.allow_uploads {
+        return Err(rejected(format!(
+            "{} does not accept uploads; run the pipeline, or set `allow_uploads: true` in it",
+            pipeline.name()
+        )));
+    }
+
     let _permit = UPLOADS.try_acquire().map_err(|_| busy())?;
     let staging = artifacts::receive(&app, body.into_data_stream()).await?;
-    let release =
-        artifacts::create(&app, &name, staging, &caller.name, caller.has_certificate()).await?;
+    let release = artifacts::create(
+        &app,
+        &name,
+        staging,
+        ReleaseOrigin::UnverifiedUpload,
+        &caller.name,
+        caller.has_certificate(),
+    )
+    .await?;
     let name = retry_conflicts(|| async {
         let (name, txn) = artifacts::number(&app, release.clone()).await?;
         app.commit(txn).await.map(|_| name)

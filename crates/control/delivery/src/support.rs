@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dujiang_api::Code;
 use dujiang_api::operation::{Operation, OperationState};
-use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::{App, approval};
 use dujiang_compliance::team_and_zone;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::ApplicationKey;
@@ -36,12 +36,10 @@ pub(crate) fn has_isolation() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// Whether an environment, or the lack of one, means a zone other than dev/test.
+/// Whether an environment, or the lack of one, means a zone other than dev/test or one with approval.
 pub(crate) async fn is_production(app: &App, environment: Option<&str>) -> ApiResult<bool> {
-    Ok(team_and_zone(app, environment.unwrap_or_default(), None)
-        .await?
-        .1
-        != DEV_TEST)
+    let (_, zone) = team_and_zone(app, environment.unwrap_or_default(), None).await?;
+    Ok(zone != DEV_TEST || approval::zone_has_approval(app, &zone).await?)
 }
 
 /// The key of a pipeline's secrets. No application can have a name with this prefix.

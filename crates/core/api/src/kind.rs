@@ -41,6 +41,11 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     const ACCESS: AccessClass = AccessClass::Restricted;
     /// Spec fields that only the holder of an operator certificate can change.
     const PRIVILEGED_FIELDS: &'static [&'static str] = &[];
+    /// The changes that need no four-eyes approval. All others need it wherever approval applies.
+    const HARMLESS: &'static [Harmless] = &[];
+    /// Paths of the fields that an admission step encrypts, such as `spec.secrets`. A request for approval stores them
+    /// encrypted, and its diff shows only their keys.
+    const SECRET_FIELDS: &'static [&'static str] = &[];
     /// Whether clients can create and update it with `PUT`.
     const WRITABLE: bool = true;
     /// Whether deleting a resource destroys data, so that clients ask for confirmation.
@@ -82,6 +87,17 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     fn key(name: &str) -> String {
         format!("{}/{name}", Self::PLURAL)
     }
+}
+
+/// A change that can neither weaken a control, expose or lose data, nor run other code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Harmless {
+    /// Creating a resource.
+    Creation,
+    /// Changing the field with this path, such as `spec.description`, or any part of it.
+    Field(&'static str),
+    /// Deleting a resource.
+    Deletion,
 }
 
 /// A dependency on another resource.

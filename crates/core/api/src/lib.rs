@@ -12,6 +12,7 @@ pub mod canary;
 pub mod config;
 pub mod database_access;
 mod decoded;
+pub mod diff;
 pub mod discovery;
 pub mod dns;
 pub mod drill;

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::kind::Harmless;
 use crate::platform::{ApplicationSpec, Empty};
 use crate::{
     AccessClass, AppId, AuthzAttributes, FieldErrors, Kind, Object, Reference, ResourceSet,
@@ -68,6 +69,8 @@ impl Kind for MigrationSetSpec {
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Platform;
+    /// Storing a migration runs nothing. The operation that applies it is approved for one revision of the set.
+    const HARMLESS: &'static [Harmless] = &[Harmless::Creation, Harmless::Field("spec.migrations")];
 
     fn initial_status(&self, _now: Timestamp) -> Empty {
         Empty {}

@@ -1,6 +1,6 @@
 //! The `Operation` kind, which records one run of a workflow, and the parameters of the built-in workflows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -9,6 +9,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::access_class::AccessClass;
+use crate::diff::FieldChange;
 use crate::host::HostSpec;
 use crate::ids::{DcId, Epoch, HostId, Revision, UnitId};
 use crate::kind::{AuthzAttributes, Kind, Reference};
@@ -79,7 +80,7 @@ pub struct OperationSpec {
     #[serde(rename = "type")]
     pub kind: String,
     /// Parameters, in the workflow's schema.
-    #[schema(value_type = std::collections::BTreeMap<String, Value>)]
+    #[schema(value_type = BTreeMap<String, Value>)]
     pub params: Value,
     /// Set by the server from the parameters.
     #[serde(default)]
@@ -190,14 +191,36 @@ pub enum OperationState {
     Running,
     /// All steps completed.
     Succeeded,
-    /// Failed, rejected, expired or cancelled; the last event gives the reason.
+    /// A step failed, or none started in time. The last event gives the reason.
     Failed,
+    /// An approver rejected it. Nothing was changed.
+    Rejected,
+    /// It was withdrawn, not approved in time, or cancelled and rolled back.
+    Cancelled,
 }
 
 impl OperationState {
     /// True for the terminal states.
     pub fn is_finished(self) -> bool {
-        matches!(self, Self::Succeeded | Self::Failed)
+        self == Self::Succeeded || self.is_unsuccessful()
+    }
+
+    /// True for the terminal states other than [`Self::Succeeded`].
+    pub fn is_unsuccessful(self) -> bool {
+        matches!(self, Self::Failed | Self::Rejected | Self::Cancelled)
+    }
+
+    /// The name in the API and in metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Awaiting => "awaiting",
+            Self::Pending => "pending",
+            Self::Running => "running",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Rejected => "rejected",
+            Self::Cancelled => "cancelled",
+        }
     }
 }
 
@@ -220,6 +243,9 @@ pub struct OperationStatus {
     /// The cancellation or error that causes a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort: Option<String>,
+    /// The user whose cancellation causes the rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancelled_by: Option<String>,
     /// Workflow-specific output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Value>,
@@ -255,8 +281,19 @@ impl OperationStatus {
 
     /// Logs an event and marks the operation as failed, without a rollback.
     pub fn fail(&mut self, event: &str, reason: impl Into<String>, at: Timestamp) {
+        self.finish(OperationState::Failed, event, reason, at);
+    }
+
+    /// Logs an event and sets a terminal state, without a rollback.
+    pub fn finish(
+        &mut self,
+        state: OperationState,
+        event: &str,
+        reason: impl Into<String>,
+        at: Timestamp,
+    ) {
         self.log(event, reason, at);
-        self.set_state(OperationState::Failed);
+        self.set_state(state);
     }
 }
 
@@ -275,6 +312,9 @@ pub struct CurrentStep {
 /// A four-eyes approval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Approval {
+    /// Every field that the operation changes, by path.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub changes: BTreeMap<String, FieldChange>,
     /// The data that the operation may lose, as known at the time of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_loss: Option<PotentialDataLoss>,
@@ -468,8 +508,8 @@ params! {
         pub kind: String,
         /// Its name.
         pub object: String,
-        /// The requested document.
-        #[schema(value_type = std::collections::BTreeMap<String, Value>)]
+        /// The requested document, with its secrets encrypted.
+        #[schema(value_type = BTreeMap<String, Value>)]
         pub document: Value,
         /// The resource's `UID/GENERATION` at the time of the request, if it existed. A later change rejects the operation.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -481,6 +521,9 @@ params! {
         pub kind: String,
         /// Its name.
         pub object: String,
+        /// The resource's UID at the time of the request. Another resource of that name rejects the operation.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub uid: Option<String>,
     }
     /// Activates a join token after approval.
     Join = "join", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {

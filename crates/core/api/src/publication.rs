@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use crate::kind::Harmless;
 use crate::platform::{ApplicationSpec, Empty};
 use crate::settings::attributes_of;
 use crate::{
@@ -128,6 +129,7 @@ impl Kind for ApiSpec {
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, Self::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
+    const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.description")];
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}

@@ -8,10 +8,11 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::access_class::AccessClass;
+use crate::diff::{self, Diff};
 use crate::discovery::{Column, Discovery, KindInfo};
 use crate::ids::check_name;
 use crate::kind::{
-    AuthzAttributes, Kind, Object, Reference, ResourceSet, Schemas, collect_schemas,
+    AuthzAttributes, Harmless, Kind, Object, Reference, ResourceSet, Schemas, collect_schemas,
 };
 use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
 use crate::validation::{FieldError, FieldErrors, decode, join, suggestion};
@@ -46,6 +47,10 @@ pub struct DynKind {
     pub related: &'static [&'static str],
     /// See [`Kind::PRIVILEGED_FIELDS`].
     pub privileged_fields: &'static [&'static str],
+    /// See [`Kind::HARMLESS`].
+    pub harmless: &'static [Harmless],
+    /// See [`Kind::SECRET_FIELDS`].
+    pub secret_fields: &'static [&'static str],
     /// Appends the kind's OpenAPI schemas.
     pub schemas: fn(&mut Schemas),
     /// See [`Kind::attributes`]. A corrupt resource is global.
@@ -80,6 +85,8 @@ impl DynKind {
             access: K::ACCESS,
             related: K::RELATED,
             privileged_fields: K::PRIVILEGED_FIELDS,
+            harmless: K::HARMLESS,
+            secret_fields: K::SECRET_FIELDS,
             schemas: collect_schemas::<Object<K>>,
             attributes: |document| {
                 document
@@ -194,6 +201,24 @@ impl DynKind {
         }
 
         Ok(new)
+    }
+
+    /// What replacing `old` by `new` changes, with secrets redacted. `None` is a resource that does not exist.
+    pub fn diff(&self, old: Option<&Document>, new: Option<&Document>) -> Diff {
+        diff::between(&json!(old), &json!(new), self.secret_fields)
+    }
+
+    /// Whether replacing `old` by `new` changes only what the kind declares harmless, or nothing.
+    pub fn is_harmless(&self, old: Option<&Document>, new: Option<&Document>) -> bool {
+        let is_declared = |path: &String| {
+            self.harmless.iter().any(|harmless| matches!(harmless, Harmless::Field(field) if diff::is_within(path, field)))
+        };
+
+        match (old, new) {
+            (None, _) => self.harmless.contains(&Harmless::Creation),
+            (_, None) => self.harmless.contains(&Harmless::Deletion),
+            _ => self.diff(old, new).keys().all(is_declared),
+        }
     }
 
     /// A self-contained JSON Schema (draft 2020-12) of the documents that clients write.

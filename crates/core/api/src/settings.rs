@@ -150,6 +150,7 @@ impl Kind for SecretSpec {
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
     const HOLDS_DATA: bool = true;
+    const SECRET_FIELDS: &'static [&'static str] = &["spec.secrets"];
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}

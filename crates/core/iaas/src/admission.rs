@@ -1,4 +1,4 @@
-//! The admission rules that span resources: catalog, placement, quota and approval.
+//! The admission rules that span resources: catalog, placement and quota.
 //!
 //! The API server calls [`admit`] and [`admit_deletion`] in a serializable transaction, so two requests cannot both take the last
 //! unit of a quota, an address or a host.
@@ -43,8 +43,8 @@ pub struct Admitted {
     pub document: Document,
     /// Resources to create in the same transaction: a default network, or a template's machines.
     pub created: Vec<Document>,
-    /// Whether the write needs four-eyes approval.
-    pub needs_approval: bool,
+    /// Whether it is a flow between zones or tenants, which needs approval even in a zone without it.
+    pub crosses_boundary: bool,
 }
 
 fn invalid(field: &str, message: String) -> Problem {
@@ -115,20 +115,20 @@ pub fn admit(
         }
     }
 
-    let needs_approval = needs_approval(&plan.inventory, &document, old);
+    let crosses_boundary = crosses_boundary(&plan.inventory, &document);
     Ok(Admitted {
         document,
         created: plan.created,
-        needs_approval,
+        crosses_boundary,
     })
 }
 
-/// Admits a deletion. Returns whether it needs approval, or `None` if the platform's general rule applies.
+/// Admits a deletion. In a zone with approval an environment must be empty, so that each resource is approved by itself.
 pub fn admit_deletion(
     inventory: &Inventory,
     old: &Document,
     now: Timestamp,
-) -> Result<Option<bool>, Problem> {
+) -> Result<(), Problem> {
     let name = old.name();
     let approval = inventory
         .zone_of(old.name())
@@ -186,16 +186,7 @@ pub fn admit_deletion(
         )));
     }
 
-    Ok(match &*old.kind {
-        // Closing a flow is always safe.
-        FlowRuleSpec::KIND | ProjectSpec::KIND => Some(false),
-        MachineSpec::KIND
-        | VolumeSpec::KIND
-        | SnapshotSpec::KIND
-        | NetworkSpec::KIND
-        | EnvironmentSpec::KIND => Some(approval),
-        _ => None,
-    })
+    Ok(())
 }
 
 /// The resource with its deletion cancelled. A volume comes back detached, and an environment without its expiry.
@@ -293,33 +284,14 @@ pub fn undelete(
     }
 }
 
-fn needs_approval(inventory: &Inventory, new: &Document, old: Option<&Document>) -> bool {
-    let zone_requires = |name: &str| {
-        inventory
-            .zone_of(name)
-            .is_none_or(|zone| zone.spec.approval)
-    };
-    let without_power = |document: &Document| {
-        let mut spec = document.spec.clone();
-        spec.as_object_mut().map(|fields| fields.remove("power"));
-        spec
-    };
-    if old.is_some_and(|old| without_power(old) == without_power(new)) {
-        return false;
-    }
-
-    match (&*new.kind, inventory.flow_rules.get(new.name())) {
-        (FlowRuleSpec::KIND, Some(rule)) => {
+fn crosses_boundary(inventory: &Inventory, new: &Document) -> bool {
+    let rule = inventory.flow_rules.get(new.name());
+    new.kind == FlowRuleSpec::KIND
+        && rule.is_some_and(|rule| {
             let FlowRuleSpec { from, to, .. } = &rule.spec;
-            let crosses = rule.status.from_zone != rule.status.to_zone
-                || tenancy::tenant(from) != tenancy::tenant(to);
-            crosses || zone_requires(to)
-        }
-        (MachineSpec::KIND | VolumeSpec::KIND | NetworkSpec::KIND | EnvironmentSpec::KIND, _) => {
-            zone_requires(new.name())
-        }
-        _ => false,
-    }
+            rule.status.from_zone != rule.status.to_zone
+                || tenancy::tenant(from) != tenancy::tenant(to)
+        })
 }
 
 /// The inventory as it will be after the write.

@@ -33,7 +33,7 @@ pub type Pipeline = Object<PipelineSpec>;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PipelineSpec {
-    /// The Git repository. Without one, releases come only from `dujiang release create`.
+    /// The Git repository. Without one, releases come only from uploads; see `allow_uploads`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<GitSource>,
     /// In order. A release enters a stage only after it was verified in the previous one.
@@ -41,6 +41,9 @@ pub struct PipelineSpec {
     /// Named groups of customers, for canary steps.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cohorts: BTreeMap<String, Cohort>,
+    /// Accepts packages from `dujiang release create`. The platform cannot verify their commit and tests, and labels them so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_uploads: bool,
     /// Lets builds and programs run as the platform's user where the agents are not root, and so cannot isolate them. Whoever
     /// can commit then controls the platform, so this is for a developer's machine. It grants nothing under root.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -419,6 +422,7 @@ impl Kind for PipelineSecretSpec {
     const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
     const HOLDS_DATA: bool = true;
+    const SECRET_FIELDS: &'static [&'static str] = &["spec.secrets"];
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}

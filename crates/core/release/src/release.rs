@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::instances::ReleaseRef;
+use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
 use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet, ScopeLevel};
 use jiff::Timestamp;
@@ -29,6 +30,8 @@ pub struct ReleaseSpec {
     pub package_sha256: String,
     /// Its location, as skopeo names it.
     pub reference: String,
+    /// Whether the platform built it. The provenance and tests of an upload are only what its uploader claims.
+    pub origin: ReleaseOrigin,
     /// What it was built from.
     pub provenance: Provenance,
     /// The results of its tests.
@@ -44,7 +47,27 @@ pub struct ReleaseSpec {
     pub trusted: bool,
 }
 
-/// The origin of a package.
+/// How a release's package reached the platform.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ReleaseOrigin {
+    /// A pipeline run built and tested it.
+    Built,
+    /// A user uploaded it.
+    UnverifiedUpload,
+}
+
+impl ReleaseOrigin {
+    /// The words with which tables and the signed manifest label it.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Built => "built",
+            Self::UnverifiedUpload => "unverified upload",
+        }
+    }
+}
+
+/// The source of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Provenance {
@@ -107,6 +130,19 @@ pub enum StageOutcome {
 }
 
 impl ReleaseSpec {
+    /// Its commit and tests, and who vouches for them, for approvers and evidence.
+    pub fn describe_origin(&self) -> String {
+        let commit = &self.provenance.commit;
+        let passed = self.tests.passed;
+        match self.origin {
+            ReleaseOrigin::Built => format!("built from commit {commit}, {passed} tests passed"),
+            ReleaseOrigin::UnverifiedUpload => format!(
+                "UNVERIFIED upload by {}, who claims commit {commit} and {passed} passed tests",
+                self.created_by
+            ),
+        }
+    }
+
     /// How an application's spec refers to it.
     pub fn to_ref(&self) -> ReleaseRef {
         ReleaseRef {
@@ -138,6 +174,7 @@ impl Kind for ReleaseSpec {
     const KIND: &'static str = "Release";
     const PLURAL: &'static str = "releases";
     const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Origin", "/spec/origin"),
         ("Commit", "/spec/provenance/commit"),
         ("Tests", "/spec/tests/passed"),
         ("Findings", "/spec/findings"),
@@ -240,6 +277,8 @@ impl Kind for FreezeWindowSpec {
         ("Reason", "/spec/reason"),
     ];
     const ACCESS: AccessClass = AccessClass::Platform;
+    /// A new window only restricts rollouts.
+    const HARMLESS: &'static [Harmless] = &[Harmless::Creation];
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}

@@ -121,7 +121,7 @@ pub async fn drive<D: Driver>(
             status.abort.clone(),
         ) {
             (_, None, None) => advance(steps, status, driver.now()),
-            (_, None, Some(reason)) => status.fail("failed", reason, driver.now()),
+            (_, None, Some(reason)) => finish_rollback(status, reason, driver.now()),
             (None, Some(current), _) => {
                 let reason = format!(
                     "this version has no step {:?}; nothing was undone",
@@ -133,7 +133,7 @@ pub async fn drive<D: Driver>(
                 driver.undo(&steps[index], operation).await?;
                 match index.checked_sub(1) {
                     Some(previous) => enter(steps, previous, &mut operation.status, driver.now()),
-                    None => operation.status.fail("failed", reason, driver.now()),
+                    None => finish_rollback(&mut operation.status, reason, driver.now()),
                 }
             }
             (Some(index), Some(current), _) => {
@@ -214,6 +214,14 @@ fn enter<S>(steps: &[Step<S>], index: usize, status: &mut OperationStatus, since
         since,
         irreversible,
     });
+}
+
+fn finish_rollback(status: &mut OperationStatus, reason: String, now: Timestamp) {
+    let state = match status.cancelled_by {
+        Some(_) => OperationState::Cancelled,
+        None => OperationState::Failed,
+    };
+    status.finish(state, state.as_str(), reason, now);
 }
 
 fn abort(status: &mut OperationStatus, reason: String, now: Timestamp) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dujiang_api::diff::Diff;
 use dujiang_api::operation::{Approval, Operation, OperationSpec, OperationState, OperationStatus};
 use jiff::Timestamp;
 
@@ -53,6 +54,7 @@ pub fn request(
     now: Timestamp,
 ) -> Operation {
     let approval = approval_ttl.map(|ttl| Approval {
+        changes: Diff::new(),
         data_loss: None,
         expires_at: now + ttl,
         by: None,
@@ -108,14 +110,13 @@ pub fn approve(operation: &mut Operation, by: &str, now: Timestamp) -> Result<()
 /// Rejects an operation that awaits approval, or withdraws it if `by` is the requester.
 pub fn reject(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
     ensure_awaiting(operation)?;
-    let event = if operation.spec.requested_by == by {
-        "withdrawn"
+    let (state, event) = if operation.spec.requested_by == by {
+        (OperationState::Cancelled, "withdrawn")
     } else {
-        "rejected"
+        (OperationState::Rejected, "rejected")
     };
-    operation
-        .status
-        .fail(event, format!("{event} by {by}; nothing was changed"), now);
+    let reason = format!("{event} by {by}; nothing was changed");
+    operation.status.finish(state, event, reason, now);
 
     Ok(())
 }
@@ -126,10 +127,12 @@ pub fn cancel(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(),
     let status = &mut operation.status;
     let reason = format!("cancelled by {by}");
     if status.state != OperationState::Running {
-        status.fail("cancelled", format!("{reason}; nothing was changed"), now);
+        let reason = format!("{reason}; nothing was changed");
+        status.finish(OperationState::Cancelled, "cancelled", reason, now);
     } else if status.abort.is_none() {
         status.log("cancelling", &reason, now);
         status.abort = Some(reason);
+        status.cancelled_by = Some(by.to_owned());
     }
 
     Ok(())
@@ -177,7 +180,7 @@ pub fn resume(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(),
     Ok(())
 }
 
-/// Fails an operation that was not approved or started in time. Returns true if it did.
+/// Cancels an operation that was not approved in time, and fails one that was not started. Returns true if it did.
 pub fn expire(status: &mut OperationStatus, now: Timestamp) -> bool {
     let reason = match (status.state, &status.approval, status.events.last()) {
         (OperationState::Awaiting, Some(approval), _) if now >= approval.expires_at => {
@@ -194,7 +197,12 @@ pub fn expire(status: &mut OperationStatus, now: Timestamp) -> bool {
         _ => return false,
     };
 
-    status.fail("expired", reason, now);
+    let state = match status.state {
+        OperationState::Awaiting => OperationState::Cancelled,
+        _ => OperationState::Failed,
+    };
+    status.finish(state, "expired", reason, now);
+
     true
 }
 
@@ -217,8 +225,7 @@ pub fn merge(
         "has finished",
     )?;
 
-    let expired =
-        expire(&mut operation.status.clone(), now) && reported.state != OperationState::Failed;
+    let expired = expire(&mut operation.status.clone(), now) && !reported.state.is_unsuccessful();
     ensure(
         !expired,
         operation,
@@ -239,6 +246,13 @@ pub fn merge(
         }
     }
 
-    status.set_state(reported.state);
+    // A driver that stops for a cancellation sees only that its step did not complete.
+    let is_cancelled = reported.state == OperationState::Failed && status.cancelled_by.is_some();
+    status.set_state(if is_cancelled {
+        OperationState::Cancelled
+    } else {
+        reported.state
+    });
+
     Ok(())
 }

@@ -1,9 +1,10 @@
 //! The `dujiang` command line, including the entry points of the platform's own processes.
 
+pub mod changes;
 pub mod cli;
 pub mod commands;
 pub mod context;
-pub mod deletion;
+mod deletion;
 mod delivery;
 mod disk_image;
 mod edit;

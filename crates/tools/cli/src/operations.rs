@@ -8,6 +8,7 @@ use dujiang_install::Failure;
 use dujiang_release::operation::rollout_of;
 use serde::de::DeserializeOwned;
 
+use crate::changes;
 use crate::context::Context;
 use crate::format::parse_duration;
 use crate::output::{self, Format, Paint};
@@ -93,7 +94,8 @@ pub(crate) fn start(
             summary
                 .iter()
                 .flat_map(|(_, summary)| summary.split("; "))
-                .try_for_each(|part| output::line(format_args!("  {part}")))
+                .try_for_each(|part| output::line(format_args!("  {part}")))?;
+            print_changes(&response.operation)
         } else if options.dry_run || options.no_wait || needs_approval {
             print(&response, format)
         } else {
@@ -110,6 +112,12 @@ pub(crate) async fn run_inline<T: DeserializeOwned>(
     let operation: Operation = client
         .post("/v1/operations", &OperationSpec::new(params))
         .await?;
+    if operation.status.state == OperationState::Awaiting {
+        let name = operation.name();
+        return Err(Failure::rejected(format!("{name} awaits approval"))
+            .hint(format!("another user must run `dujiang approve {name}`")));
+    }
+
     let result = serde_json::from_value(operation.status.result.clone().unwrap_or_default());
     Ok((
         operation,
@@ -127,6 +135,7 @@ pub(crate) async fn follow(
     let progress = Progress::new();
     let started = Instant::now();
     let mut printed = 0;
+    let mut is_reachable = true;
     loop {
         let status = &operation.status;
         for event in status
@@ -148,15 +157,19 @@ pub(crate) async fn follow(
             break;
         }
 
+        let message = progress_message(&operation, is_reachable);
         if started.elapsed() > options.timeout {
-            return Err(Failure::failed(format!(
-                "{name} has not finished after {} s",
-                options.timeout.as_secs()
-            ))
-            .hint(format!("continue with `dujiang operation watch {name}`")));
+            let seconds = options.timeout.as_secs();
+            let outcome = if is_reachable {
+                format!("{name} has not finished after {seconds} s")
+            } else {
+                message
+            };
+            return Err(Failure::failed(outcome)
+                .hint(format!("continue with `dujiang operation watch {name}`")));
         }
 
-        progress.update(format_args!("{name} is {}", state(&operation)));
+        progress.update(message);
         tokio::time::sleep((started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))
             .await;
 
@@ -166,8 +179,11 @@ pub(crate) async fn follow(
             .await
             .map_err(Failure::from)
         {
-            Err(failure) if failure.is_unreachable() => progress.update(failure),
-            response => operation = response?,
+            Err(failure) if failure.is_unreachable() => is_reachable = false,
+            response => {
+                operation = response?;
+                is_reachable = true;
+            }
         }
     }
 
@@ -176,16 +192,46 @@ pub(crate) async fn follow(
         output::json(&operation)?;
     }
 
-    if operation.status.state == OperationState::Failed {
-        let reason = operation
-            .status
-            .events
-            .last()
-            .map_or("no reason was recorded", |event| &event.reason);
-        return Err(Failure::failed(format!("{name} failed: {reason}")));
-    }
+    outcome(&operation)
+}
 
-    Ok(())
+/// Fails with the reason if the operation has finished without success.
+pub(crate) fn outcome(operation: &Operation) -> Result<(), Failure> {
+    let verb = match operation.status.state {
+        OperationState::Failed => "failed",
+        OperationState::Rejected => "was rejected",
+        OperationState::Cancelled => "was cancelled",
+        _ => return Ok(()),
+    };
+
+    let last = operation.status.events.last();
+    let reason = last.map_or("no reason was recorded", |event| &event.reason);
+    Err(Failure::failed(format!(
+        "{} {verb}: {reason}",
+        operation.name()
+    )))
+}
+
+fn progress_message(operation: &Operation, is_reachable: bool) -> String {
+    if is_reachable {
+        format!("{} is {}", operation.name(), state(operation))
+    } else {
+        state_unknown(operation.name())
+    }
+}
+
+/// What a command that polls reports during an outage, instead of the state that it saw last.
+pub(crate) fn state_unknown(name: &str) -> String {
+    format!("the state of {name} is unknown: the control plane is unreachable")
+}
+
+fn print_changes(operation: &Operation) -> Result<(), Failure> {
+    let Some(approval) = &operation.status.approval else {
+        return Ok(());
+    };
+    changes::lines(&approval.changes, Paint::stdout())
+        .iter()
+        .try_for_each(output::line)
 }
 
 /// Describes an operation's state in a word or two.
@@ -193,6 +239,8 @@ pub(crate) fn state(operation: &Operation) -> &'static str {
     match operation.status.state {
         OperationState::Succeeded => "succeeded",
         OperationState::Failed => "failed",
+        OperationState::Rejected => "rejected",
+        OperationState::Cancelled => "cancelled",
         OperationState::Awaiting => "awaiting approval",
         _ if operation.status.abort.is_some() => "rolling back",
         _ if operation.status.paused => "paused",
@@ -218,6 +266,7 @@ pub(crate) fn print(response: &OperationResponse, format: Format) -> Result<(), 
         .as_ref()
         .filter(|_| status.state == OperationState::Awaiting);
     if let Some(expiry) = pending_approval.map(|approval| approval.expires_at) {
+        print_changes(&response.operation)?;
         output::line(format_args!(
             "another user must approve it by {expiry:.0}: dujiang approve {name}"
         ))?;

@@ -143,6 +143,7 @@ impl WriteOptions {
         let progress = Progress::new();
         let started = Instant::now();
         let hint = format!("the platform keeps trying; see `dujiang describe {plural} {name}`");
+        let mut is_reachable = true;
         loop {
             let ready = &resource["status"]["conditions"][0];
             let state = &resource["status"]["state"];
@@ -150,7 +151,11 @@ impl WriteOptions {
                 return Ok(resource);
             }
 
-            let message = format!("{name} is {}: {}", text(state), text(&ready["reason"]));
+            let message = if is_reachable {
+                format!("{name} is {}: {}", text(state), text(&ready["reason"]))
+            } else {
+                operations::state_unknown(&name)
+            };
             if state == "failed" || started.elapsed() > self.timeout {
                 return Err(Failure::failed(message).hint(hint));
             }
@@ -166,8 +171,11 @@ impl WriteOptions {
                 .await
                 .map_err(Failure::from)
             {
-                Err(failure) if failure.is_unreachable() => progress.update(failure),
-                response => resource = response?,
+                Err(failure) if failure.is_unreachable() => is_reachable = false,
+                response => {
+                    resource = response?;
+                    is_reachable = true;
+                }
             }
         }
     }

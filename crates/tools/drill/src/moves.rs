@@ -102,7 +102,7 @@ async fn move_once(
             .map(|operation| operation.status)
         {
             Ok(status) if status.state == OperationState::Succeeded => return Ok(()),
-            Ok(status) if status.state == OperationState::Failed => {
+            Ok(status) if status.state.is_unsuccessful() => {
                 return Err(Failure::failed(
                     status.events.last().map_or("", |event| &event.reason),
                 ));

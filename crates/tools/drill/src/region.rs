@@ -256,10 +256,8 @@ async fn submit_approved(
         operation = context.client.operation(&name).await?;
     }
 
-    if matches!(
-        operation.status.state,
-        OperationState::Awaiting | OperationState::Failed
-    ) {
+    let state = operation.status.state;
+    if state == OperationState::Awaiting || state.is_unsuccessful() {
         return Err(Failure::failed(format!(
             "{name} failed or was not approved"
         )));

@@ -97,6 +97,7 @@ impl From<Problem> for Failure {
         match problem.platform_code() {
             Some(
                 Code::Rejected
+                | Code::AwaitingApproval
                 | Code::RevisionConflict
                 | Code::AlreadyExists
                 | Code::QuotaExceeded

@@ -70,6 +70,8 @@ fn summary(report: &Report) -> Markup {
     let (class, outcome) = match report.outcome {
         Outcome::Succeeded => ("good", "succeeded"),
         Outcome::Failed => ("bad", "failed"),
+        Outcome::Rejected => ("", "rejected"),
+        Outcome::Cancelled => ("", "cancelled"),
     };
     html! {
         header { h1 { (report.subject) } p { strong class=(class) { (outcome) } " " (report.conclusion) } }

@@ -18,6 +18,7 @@ use dujiang_store::Txn;
 use jiff::Timestamp;
 use uuid::Uuid;
 
+use crate::approval::works_alone;
 use crate::authz::UnauthorizedBody;
 use crate::body::Json;
 use crate::caller::{Caller, Operator};
@@ -26,7 +27,6 @@ use crate::error::{ApiError, ApiResult};
 use crate::join_tokens::{self, Usage};
 use crate::operations;
 use crate::state::App;
-use crate::user_changes::approval_required;
 
 /// Maximum lifetime of a join token.
 const TTL_S_MAX: u32 = 7 * 24 * 60 * 60;
@@ -82,7 +82,7 @@ async fn issue_token(app: &App, caller: &Caller, body: &JoinTokenRequest) -> Api
     let expires_at = now + lifetime;
     let mut approval = None;
 
-    if approval_required(app, &caller.name).await? {
+    if !works_alone(app, caller).await? {
         approval = Some(
             operations::submit(
                 app,

@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
 use dujiang_api::discovery::Discovery;
-use dujiang_api::operation::{Apply, Delete, OperationResponse, OperationSpec};
+use dujiang_api::operation::{OperationResponse, OperationSpec};
 use dujiang_api::resource::ResourceList;
 use dujiang_api::selector::Selector;
 use dujiang_api::{Code, Document, DynKind, Kind};
@@ -265,26 +265,8 @@ async fn write(
         admission::admit(app, &mut request).await?;
 
         let warnings = warning_headers(&request.warnings);
-        if request.needs_approval == Some(true) {
-            let kind = kind.info.plural.clone();
-            let object = name.to_owned();
-            let submitted = match input.cloned() {
-                Some(document) => {
-                    operations::submit(
-                        app,
-                        caller,
-                        &Apply {
-                            kind,
-                            object,
-                            document,
-                            base: request.base(),
-                        },
-                    )
-                    .await?
-                }
-                None => operations::submit(app, caller, &Delete { kind, object }).await?,
-            };
-
+        if request.needs_approval(app).await? {
+            let submitted = operations::defer_write(app, &request).await?;
             let response = if dry_run {
                 submitted.response
             } else {

@@ -11,6 +11,7 @@ use dujiang_api::operation::{ChangeUser, OperationResponse, UserChange};
 use dujiang_cache::transaction;
 use jiff::Timestamp;
 
+use crate::approval::works_alone;
 use crate::authn::factors;
 use crate::authn::users;
 use crate::body::Json;
@@ -20,7 +21,7 @@ use crate::error::{ApiError, ApiResult};
 use crate::operations;
 use crate::precondition::Precondition;
 use crate::state::App;
-use crate::user_changes::{access_of, approval_required, conflict_error, plan, require_user};
+use crate::user_changes::{access_of, conflict_error, plan, require_user};
 
 /// Maximum length of a display name, in characters.
 const DISPLAY_LEN_MAX: usize = 100;
@@ -201,7 +202,7 @@ async fn apply_or_submit(
     immediate: bool,
     status: StatusCode,
 ) -> ApiResult<Response> {
-    if !immediate && approval_required(app, &caller.name).await? {
+    if !immediate && !works_alone(app, caller).await? {
         let submitted = operations::submit(app, caller, &ChangeUser { user: name, change }).await?;
         return Ok((
             StatusCode::ACCEPTED,

@@ -2,24 +2,20 @@
 //!
 //! Each change commits in the transaction of its approval, and is recorded in the audit log.
 
-use std::time::Duration;
-
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::operation::{Apply, ChangeUser, Delete, Join, Operation};
 use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
 
+use super::submission::{Submitted, check_shown, outdated, show_changes, submit};
 use super::workflow::{Admission, Context, Execution, Workflow, Workflows};
 use crate::admission::{self, AdmissionRequest};
+use crate::approval::APPROVAL_TTL;
 use crate::authn::passwords;
 use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult};
+use crate::error::ApiResult;
 use crate::state::App;
 use crate::{join_tokens, user_changes};
-
-/// Gives an approver one working day.
-const APPROVAL_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(crate) fn built_in() -> Workflows {
     let mut workflows = Workflows::default();
@@ -67,6 +63,32 @@ impl Workflow for ChangeUserWorkflow {
     }
 }
 
+/// Turns an admitted write into an operation that awaits approval.
+pub(crate) async fn defer_write(app: &App, request: &AdmissionRequest<'_>) -> ApiResult<Submitted> {
+    let kind = request.kind.info.plural.clone();
+    let object = request.name.to_owned();
+    let mut submitted = if let Some(document) = request.storable_input() {
+        let base = request.base();
+        submit(
+            app,
+            request.caller,
+            &Apply {
+                kind,
+                object,
+                document,
+                base,
+            },
+        )
+        .await?
+    } else {
+        let uid = request.old.as_ref().map(|old| old.metadata.uid.clone());
+        submit(app, request.caller, &Delete { kind, object, uid }).await?
+    };
+
+    show_changes(&mut submitted.response.operation, request.diff())?;
+    Ok(submitted)
+}
+
 /// Admits an approved put, or a deletion without `apply`, again and returns its transaction.
 async fn readmit(
     app: &App,
@@ -78,11 +100,15 @@ async fn readmit(
     let caller = Caller::requester(&operation.spec.requested_by);
     let input = apply.map(|apply| &apply.document);
     let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, input).await?;
-    if apply.is_some_and(|apply| apply.base != request.base()) {
-        let detail = format!(
-            "{plural}/{name} has changed since the request; reject it and request the change again"
-        );
-        return Err(ApiError::new(Code::Rejected, detail));
+    let uid = operation
+        .spec
+        .parse::<Delete>()
+        .and_then(|delete| delete.uid);
+    let is_replaced = uid
+        .zip(request.old.as_ref())
+        .is_some_and(|(uid, old)| uid != old.metadata.uid);
+    if is_replaced || apply.is_some_and(|apply| apply.base != request.base()) {
+        return Err(outdated(&format!("{plural}/{name}")));
     }
 
     request.approved = true;
@@ -92,6 +118,9 @@ async fn readmit(
         .as_ref()
         .and_then(|approval| approval.by.clone());
     admission::admit(app, &mut request).await?;
+    if apply.is_some() {
+        check_shown(operation, &request.diff())?;
+    }
 
     Ok(request.into_txn()?.1)
 }

@@ -218,10 +218,10 @@ async fn update_status(
 ) -> ApiResult<Response> {
     if matches!(
         status.state,
-        OperationState::Awaiting | OperationState::Pending
+        OperationState::Awaiting | OperationState::Pending | OperationState::Rejected
     ) {
         return Err(ApiError::invalid(
-            "state: must be running, succeeded or failed",
+            "state: must be running, succeeded, failed or cancelled",
         ));
     }
 

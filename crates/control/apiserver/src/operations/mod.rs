@@ -6,7 +6,7 @@ mod runner;
 mod submission;
 mod workflow;
 
-pub(crate) use administration::built_in;
+pub(crate) use administration::{built_in, defer_write};
 pub(crate) use handlers::routes;
 pub use runner::ServerDriver;
 pub(crate) use runner::run;

@@ -1,5 +1,6 @@
 //! Admits new operations and applies four-eyes approvals. This is the only approval path of the server.
 
+use dujiang_api::diff::Diff;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
 use dujiang_api::{Code, Kind as _, tenancy};
 use dujiang_store::{Txn, resources};
@@ -9,12 +10,15 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::workflow::{Context, Execution, lookup};
+use crate::approval::{self, APPROVAL_TTL};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
 /// Maximum number of operations awaiting approval, for the platform and for each tenant.
 const AWAITING_MAX: usize = 100;
+/// Maximum size of a request for approval. The rest of a store value is for its later events.
+const REQUEST_BYTES_MAX: usize = dujiang_store::limits::VALUE_BYTES_MAX - (64 << 10);
 /// Length of a name's `TYPE-TARGET` prefix that leaves space for the suffix in a DNS label.
 const NAME_PREFIX_MAX: usize = 46;
 
@@ -87,7 +91,13 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
         .workflow
         .admit(&mut ctx, caller, &spec.params)
         .await?;
-    if admission.approval_ttl.is_some() {
+    let is_protected = approval::is_protected(app, &spec.target.kind, &spec.target.name).await?;
+    let needs_approval = admission
+        .requirement
+        .applies(app, caller, is_protected)
+        .await?;
+    let approval_ttl = needs_approval.then_some(admission.approval_ttl.unwrap_or(APPROVAL_TTL));
+    if needs_approval {
         require_person(caller)?;
         check_approval_queue(&ctx, &spec)?;
     }
@@ -97,7 +107,7 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
         .and_then(|unit| Some(app.cache().units.get(&unit)?.status.epoch));
     let name = generate_name(&spec.kind, &spec.target.name);
     let mut operation =
-        dujiang_workflow::request(&name, spec, &admission.summary, admission.approval_ttl, now);
+        dujiang_workflow::request(&name, spec, &admission.summary, approval_ttl, now);
     operation.metadata.uid = Uuid::new_v4().to_string();
     operation.metadata.created_at = Some(now);
 
@@ -107,6 +117,7 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
     if let Some(approval) = &mut operation.status.approval {
         approval.data_loss = admission.data_loss;
     }
+    show_changes(&mut operation, admission.changes)?;
 
     crate::admission::admit_created(app, caller, operation.to_document()).await?;
     Ok(Submitted {
@@ -130,10 +141,11 @@ pub(super) async fn approve(
 
     let mut ctx = Context::new(app);
     ctx.is_approval = true;
-    lookup(app, &operation.spec.kind)?
+    let admission = lookup(app, &operation.spec.kind)?
         .workflow
         .admit(&mut ctx, caller, &operation.spec.params)
         .await?;
+    check_shown(&operation, &admission.changes)?;
 
     let key = share_key(&operation);
     let share = app
@@ -165,6 +177,45 @@ pub(super) async fn approve(
     );
 
     Ok(response)
+}
+
+/// Adds the diff to a request for approval. One that is too large is refused, because a diff is never truncated.
+pub(super) fn show_changes(operation: &mut Operation, changes: Diff) -> ApiResult<()> {
+    let Some(approval) = &mut operation.status.approval else {
+        return Ok(());
+    };
+    approval.changes = changes;
+
+    if resources::encode(&*operation)?.len() > REQUEST_BYTES_MAX {
+        let detail = "the change is too large to show to an approver; request it in several parts";
+        return Err(ApiError::new(Code::RequestTooLarge, detail));
+    }
+    Ok(())
+}
+
+/// Fails if an operation would now set a field to a value that its approver was not shown.
+pub(super) fn check_shown(operation: &Operation, changes: &Diff) -> ApiResult<()> {
+    let Some(approval) = &operation.status.approval else {
+        return Ok(());
+    };
+
+    for (path, change) in changes {
+        if approval
+            .changes
+            .get(path)
+            .is_none_or(|shown| shown.new != change.new)
+        {
+            return Err(outdated(path));
+        }
+    }
+    Ok(())
+}
+
+/// The error for a request whose `subject` is no longer as it was.
+pub(super) fn outdated(subject: &str) -> ApiError {
+    let detail =
+        format!("{subject} has changed since the request; reject it and request the change again");
+    ApiError::new(Code::Rejected, detail)
 }
 
 /// An operation that a running `parent` starts on behalf of its requester. The parent's authorization and approval cover it.
@@ -233,10 +284,13 @@ fn check_approval_queue(ctx: &Context, spec: &OperationSpec) -> ApiResult<()> {
         .iter()
         .find(|other| other.spec.kind == spec.kind && other.spec.params == spec.params)
     {
-        Some(other) => format!(
-            "the identical request {} is already awaiting approval",
-            other.name()
-        ),
+        Some(other) => {
+            let detail = format!(
+                "the identical request {} is already awaiting approval",
+                other.name()
+            );
+            return Err(ApiError::new(Code::AwaitingApproval, detail));
+        }
         None if awaiting.len() < AWAITING_MAX => {
             return Ok(());
         }

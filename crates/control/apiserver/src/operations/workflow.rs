@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dujiang_access::Action;
+use dujiang_api::diff::Diff;
 use dujiang_api::kind::{collect_schemas, json_schema};
 use dujiang_api::operation::{
     Operation, OperationSpec, OperationState, Params, StepInfo, Target, Verdict, WorkflowInfo,
@@ -20,6 +21,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use utoipa::ToSchema as _;
 
+use crate::approval::Requirement;
 use crate::caller::Caller;
 use crate::cell::WriteGuard;
 use crate::error::{ApiError, ApiResult};
@@ -82,7 +84,11 @@ pub enum Execution {
 pub struct Admission {
     /// What the operation will do, for its approver.
     pub summary: String,
-    /// Requires four-eyes approval within this time.
+    /// The fields that it will change, for its approver.
+    pub changes: Diff,
+    /// When it needs four-eyes approval.
+    pub requirement: Requirement,
+    /// How long an approval may take; one day by default.
     pub approval_ttl: Option<Duration>,
     /// The data that the operation may lose.
     pub data_loss: Option<PotentialDataLoss>,
@@ -91,7 +97,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Accepts a request without approval.
+    /// Accepts a request, which needs approval if its target is [protected](crate::approval).
     pub fn new(summary: impl Into<String>) -> Self {
         Self {
             summary: summary.into(),
@@ -99,13 +105,22 @@ impl Admission {
         }
     }
 
-    /// Requires approval within `ttl`, if given.
-    #[must_use]
-    pub fn approval(self, ttl: impl Into<Option<Duration>>) -> Self {
+    /// Accepts a request that needs no approval: it loses no data, weakens no control, and runs no new code.
+    pub fn harmless(summary: impl Into<String>) -> Self {
         Self {
-            approval_ttl: ttl.into(),
-            ..self
+            requirement: Requirement::Never,
+            ..Self::new(summary)
         }
+    }
+
+    /// If `ttl` is given, requires approval within it for any target and any caller.
+    #[must_use]
+    pub fn approval(mut self, ttl: impl Into<Option<Duration>>) -> Self {
+        if let Some(ttl) = ttl.into() {
+            self.requirement = Requirement::Always;
+            self.approval_ttl = Some(ttl);
+        }
+        self
     }
 }
 

@@ -13,14 +13,25 @@ use crate::browser::{Browser, PASSWORD, signed_in};
 use crate::fleet::operation;
 use crate::server::{DEADLINE, TestServer, data_center, problem};
 
-fn approval(operation: &OperationResponse) -> String {
+pub(crate) fn approval(operation: &OperationResponse) -> String {
     format!(
         "/v1/operations/{}/approve",
         operation.operation.metadata.name
     )
 }
 
-async fn expect_awaiting(response: Response) -> OperationResponse {
+/// Approves the request in a response as another operator.
+pub(crate) async fn approve_as_another(server: &TestServer, response: Response) {
+    let path = approval(&expect_awaiting(response).await);
+    let approved = server
+        .request_as("operator/another", Method::POST, &path)
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(approved.status(), 200, "{}", approved.text().await.unwrap());
+}
+
+pub(crate) async fn expect_awaiting(response: Response) -> OperationResponse {
     assert_eq!(response.status(), 202, "{}", response.text().await.unwrap());
     let requested: OperationResponse = response.json().await.unwrap();
     assert_eq!(requested.operation.status.state, OperationState::Awaiting);
@@ -64,7 +75,7 @@ async fn approval_starts_with_first_active_approver() {
         404
     );
     let again = problem(put("wang", json!({"roles": ["operator"]})).await).await;
-    assert_eq!(again.code, Code::Rejected, "{again}");
+    assert_eq!(again.code, Code::AwaitingApproval, "{again}");
     let path = approval(&requested);
     let own = admin
         .request(Method::POST, &path)
@@ -243,9 +254,9 @@ async fn request_is_withdrawn_or_rejected() {
         )
     };
 
-    for (role, caller, what) in [
-        ("member", &admin, "withdrawn"),
-        ("operator", &li, "rejected"),
+    for (role, caller, what, state) in [
+        ("member", &admin, "withdrawn", OperationState::Cancelled),
+        ("operator", &li, "rejected", OperationState::Rejected),
     ] {
         let create = admin
             .request(Method::PUT, "/v1/users/wang")
@@ -265,7 +276,7 @@ async fn request_is_withdrawn_or_rejected() {
         );
 
         let rejected: Operation = reject(caller).await.json().await.unwrap();
-        assert_eq!(rejected.status.state, OperationState::Failed);
+        assert_eq!(rejected.status.state, state);
         assert_eq!(rejected.status.events.last().unwrap().name, what);
         assert_eq!(
             problem(reject(caller).await).await.code,
@@ -384,7 +395,7 @@ async fn unapproved_request_expires() {
     let started = Instant::now();
     let ended = loop {
         let ended = operation(&server, &late.operation.metadata.name).await;
-        if ended.status.state == OperationState::Failed {
+        if ended.status.state == OperationState::Cancelled {
             break ended;
         }
 
@@ -438,7 +449,11 @@ async fn deletion_is_rechecked_on_approval() {
 
     let mut shop = crate::server::application();
     shop["spec"]["data_centers"] = json!(["a", "b", "c", "d"]);
-    server.put("/v1/applications/shop", &shop).await;
+    approve_as_another(
+        &server,
+        server.try_put("/v1/applications/shop", &shop).await,
+    )
+    .await;
 
     let approve = async || {
         approver
@@ -451,9 +466,12 @@ async fn deletion_is_rechecked_on_approval() {
     let used = problem(approve().await).await;
     assert!(used.detail.contains("in use"), "{used}");
 
-    server
-        .put("/v1/applications/shop", &crate::server::application())
-        .await;
+    let shop = crate::server::application();
+    approve_as_another(
+        &server,
+        server.try_put("/v1/applications/shop", &shop).await,
+    )
+    .await;
     assert_eq!(approve().await.status(), 200);
     assert_eq!(
         server

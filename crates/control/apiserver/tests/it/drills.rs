@@ -37,7 +37,7 @@ async fn report_progress(server: &TestServer, name: &str, state: &str, step: &st
 }
 
 /// Restarts the server with these access settings.
-async fn set_access(server: &mut TestServer, access: &Value) {
+pub(crate) async fn set_access(server: &mut TestServer, access: &Value) {
     std::fs::write(&server.access_file, access.to_string()).unwrap();
     server.kill();
     server.restart().await;
@@ -134,6 +134,7 @@ async fn drill_reports_progress_and_cancels() {
         .map(|step| step.name.as_str())
         .collect();
     assert_eq!(names, ["requested", "loading", "cancelling", "failed"]);
+    assert_eq!(ended.status.state, OperationState::Cancelled);
     assert_eq!(
         problem(stop(&drill.metadata.name).await).await.code,
         Code::Rejected
@@ -176,7 +177,7 @@ async fn drill_reports_progress_and_cancels() {
 
     let next: Operation = request(&li, &outage_drill("b")).await.json().await.unwrap();
     let cancelled: Operation = stop(&next.metadata.name).await.json().await.unwrap();
-    assert_eq!(cancelled.status.state, OperationState::Failed);
+    assert_eq!(cancelled.status.state, OperationState::Cancelled);
     assert_eq!(
         problem(report_progress(&server, &next.metadata.name, "running", "loading").await)
             .await
@@ -209,7 +210,7 @@ async fn move_needs_approval_if_configured() {
         .unwrap();
     assert_eq!(
         rejected.json::<Operation>().await.unwrap().status.state,
-        OperationState::Failed
+        OperationState::Rejected
     );
     fleet.tick(&server).await;
     let requested = send().await;

@@ -27,6 +27,7 @@ mod oidc;
 mod openapi;
 mod openapi_fuzz;
 mod pipelines;
+mod protection;
 mod readiness;
 mod recording_store;
 mod resources;

@@ -495,6 +495,6 @@ async fn custom_workflow_has_full_lifecycle() {
         "paused",
         "resumed",
         "cancelling",
-        "failed"
+        "cancelled"
     ]));
 }

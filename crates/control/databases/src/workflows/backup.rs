@@ -28,7 +28,7 @@ impl Workflow for BackupWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &BackupDatabase) -> ApiResult<Admission> {
         require_repository(&ctx.app, &params.database).await?;
-        Ok(Admission::new(format!("back up {}", params.database)))
+        Ok(Admission::harmless(format!("back up {}", params.database)))
     }
 
     /// After a move or failover, the job starts over on the new primary.

@@ -37,7 +37,7 @@ impl Workflow for CancelSessionWorkflow {
         } else {
             "cancel the statement of"
         };
-        Ok(Admission::new(format!(
+        Ok(Admission::harmless(format!(
             "{action} session {pid} of {database}"
         )))
     }

@@ -43,7 +43,7 @@ impl Workflow for DeleteCopyWorkflow {
         let approval = copy
             .starts_with(REPLACED_COPY_PREFIX)
             .then_some(APPROVAL_TTL);
-        Ok(Admission::new(format!("delete the copy {copy} of {database}")).approval(approval))
+        Ok(Admission::harmless(format!("delete the copy {copy} of {database}")).approval(approval))
     }
 
     async fn run(

@@ -8,6 +8,7 @@ use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::selector::Selector;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
+use dujiang_apiserver::approval::{self, Requirement};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
@@ -51,21 +52,18 @@ impl Workflow for FleetWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
-    async fn admit(
-        ctx: &mut Context,
-        caller: &Caller,
-        params: &FleetOperation,
-    ) -> ApiResult<Admission> {
+    async fn admit(ctx: &mut Context, _: &Caller, params: &FleetOperation) -> ApiResult<Admission> {
         if !(1..=WAVE_SIZE_MAX).contains(&params.wave_size) {
             return Err(ApiError::invalid(format!(
                 "params.wave_size: must be between 1 and {WAVE_SIZE_MAX}"
             )));
         }
 
-        let count = select(&ctx.app, params)?.len();
+        let units = select(&ctx.app, params)?;
+        let count = units.len();
         let summary = match &params.job {
             FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify | FleetJob::Rotate => {
-                return Ok(Admission::new(format!(
+                return Ok(Admission::harmless(format!(
                     "{count} units: {}",
                     params.job.name()
                 )));
@@ -74,18 +72,19 @@ impl Workflow for FleetWorkflow {
             FleetJob::Upgrade(version) => format!("upgrade to PostgreSQL {version}"),
             FleetJob::RollBack => "roll back the upgrade".to_owned(),
             FleetJob::Finalize => "finalize the upgrade".to_owned(),
-            FleetJob::Migrate(plan) => {
-                let summary = format!(
-                    "{count} units: {}",
-                    migrate::describe(&ctx.app, plan).await?
-                );
-                return Ok(
-                    Admission::new(summary).approval(migrate::approval(&ctx.app, caller).await?)
-                );
-            }
+            FleetJob::Migrate(plan) => migrate::describe(&ctx.app, plan).await?,
         };
 
-        Ok(Admission::new(format!("{count} units: {summary}")).approval(change_approval(&ctx.app)))
+        // A fleet is no resource, so its units decide.
+        let mut admission = Admission::harmless(format!("{count} units: {summary}"));
+        for unit in &units {
+            if approval::is_protected(&ctx.app, UnitSpec::PLURAL, unit.as_str()).await? {
+                admission.requirement = Requirement::UnlessAlone;
+                break;
+            }
+        }
+
+        Ok(admission.approval(change_approval(&ctx.app)))
     }
 
     async fn run(
@@ -214,7 +213,7 @@ async fn advance(
     if wave.iter().all(|member| member.state.is_finished()) {
         let failed = wave
             .iter()
-            .filter(|member| member.state == OperationState::Failed)
+            .filter(|member| member.state.is_unsuccessful())
             .map(|member| &member.unit);
         return Err(rejected(format!(
             "wave {number} of {total} failed for {}; no later wave was started",
@@ -261,7 +260,7 @@ async fn advance(
         let child = ctx.app.require::<OperationSpec>(name).await?.status;
         if child.state.is_finished() {
             member.state = child.state;
-            let event = if child.state == OperationState::Failed {
+            let event = if child.state.is_unsuccessful() {
                 "error"
             } else {
                 "done"

@@ -1,13 +1,10 @@
 //! The `migrate` workflow: applies an application's pending migrations to a unit, each in its own transaction.
 
-use std::time::Duration;
-
 use dujiang_access::Action;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::validation::join;
-use dujiang_apiserver::approval_required;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
@@ -20,8 +17,7 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{
-    APPROVAL_TTL, COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked,
-    stored, wait,
+    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked, stored, wait,
 };
 use crate::agents::{self, Poll, rejected};
 
@@ -52,13 +48,13 @@ impl Workflow for MigrateWorkflow {
 
     async fn admit(
         ctx: &mut Context,
-        caller: &Caller,
+        _: &Caller,
         MigrateDatabase { database, plan }: &MigrateDatabase,
     ) -> ApiResult<Admission> {
         ctx.app.require::<UnitSpec>(database.as_str()).await?;
         check_exclusive(&ctx.app, database, EXCLUSIVE, None)?;
         let summary = format!("{database}: {}", describe(&ctx.app, plan).await?);
-        Ok(Admission::new(summary).approval(approval(&ctx.app, caller).await?))
+        Ok(Admission::new(summary).approval(change_approval(&ctx.app)))
     }
 
     async fn run(
@@ -124,13 +120,6 @@ impl Workflow for MigrateWorkflow {
 
         Ok(Progress::Waiting)
     }
-}
-
-/// A migration can change any data, so it needs approval as soon as there is an approver.
-pub(super) async fn approval(app: &App, caller: &Caller) -> ApiResult<Option<Duration>> {
-    Ok(change_approval(app).or(approval_required(app, &caller.name)
-        .await?
-        .then_some(APPROVAL_TTL)))
 }
 
 /// The migrations to which the plan refers.

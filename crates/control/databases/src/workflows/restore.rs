@@ -86,7 +86,7 @@ impl Workflow for RestoreWorkflow {
             )));
         }
 
-        Ok(Admission::new(format!(
+        Ok(Admission::harmless(format!(
             "restore {database} to {to}, into the copy {copy}"
         )))
     }

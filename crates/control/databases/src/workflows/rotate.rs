@@ -40,7 +40,7 @@ impl Workflow for RotateWorkflow {
         RotateCredentials { database }: &RotateCredentials,
     ) -> ApiResult<Admission> {
         ctx.app.require::<UnitSpec>(database.as_str()).await?;
-        Ok(Admission::new(format!(
+        Ok(Admission::harmless(format!(
             "rotate the passwords of {database}"
         )))
     }

@@ -47,7 +47,7 @@ impl Workflow for VerifyWorkflow {
     ) -> ApiResult<Admission> {
         require_repository(&ctx.app, database).await?;
         check_exclusive(&ctx.app, database, &[VerifyBackup::TYPE], None)?;
-        Ok(Admission::new(format!("test restore of {database}")))
+        Ok(Admission::harmless(format!("test restore of {database}")))
     }
 
     async fn run(

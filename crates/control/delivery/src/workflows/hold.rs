@@ -41,7 +41,7 @@ impl Workflow for LiftHoldWorkflow {
             ))
         })?;
 
-        Ok(Admission::new(format!(
+        Ok(Admission::harmless(format!(
             "resume automatic promotion to {stage}, which {holder} rolled back"
         )))
     }

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use dujiang_access::Action;
+use dujiang_api::diff::{self, Diff, FieldChange};
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::Params;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::validation::decode;
 use dujiang_api::{DcId, Kind as _};
+use dujiang_apiserver::approval::APPROVAL_TTL;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, admission};
 use dujiang_artifact::Metadata;
@@ -21,14 +23,12 @@ use dujiang_release::release::{FreezeWindowSpec, Release, ReleaseSpec};
 use dujiang_standards::{Finding, SourceOptions};
 use dujiang_store::Txn;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::artifacts;
 use crate::privileges::Grants;
 use crate::support::{has_isolation, is_production, rejected};
 
-/// Gives an approver one working day.
-const APPROVAL_TTL: Duration = Duration::from_secs(24 * 3600);
 const REASON_BYTES: std::ops::RangeInclusive<usize> = 10..=300;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -322,91 +322,52 @@ impl Plan {
         Ok((plan, findings))
     }
 
-    /// The differences from what runs, for the approver.
-    pub(super) async fn describe(&self, app: &App, records: &Records) -> ApiResult<String> {
-        let Records {
-            stage,
-            release,
-            application,
-            ..
-        } = records;
-        let name = records.release.name();
-        let ReleaseSpec {
-            provenance, tests, ..
-        } = &release.spec;
+    /// Every difference from what runs, for the approver: the commit, the application's spec and new migrations.
+    pub(super) async fn changes(&self, app: &App, records: &Records) -> ApiResult<Diff> {
+        let old = records
+            .application
+            .as_ref()
+            .map(|application| &application.spec);
+        let mut changes = diff::between_specs(&json!(old), &json!(self.spec));
+        if old.is_none() {
+            // The port is chosen when the rollout creates the application.
+            changes.remove("spec.port");
+        }
 
-        let mut parts = vec![format!(
-            "roll {name} out to {} ({})",
-            stage.name, stage.application
-        )];
-        let running = app
-            .resources
-            .get::<ReleaseSpec>(records.running().unwrap_or("none"))
-            .await?;
-        let before = running
-            .map(|release| {
-                format!(
-                    "{:.12} ({}) → ",
-                    release.spec.provenance.commit,
-                    release.name()
-                )
-            })
-            .unwrap_or_default();
-
-        parts.push(format!(
-            "commit {before}{:.12}, {} tests passed",
-            provenance.commit, tests.passed
-        ));
-
-        let old = json!(application.as_ref().map(|application| &application.spec));
-        let new = json!(self.spec);
-        let fields: std::collections::BTreeSet<_> = [&old, &new]
-            .into_iter()
-            .filter_map(Value::as_object)
-            .flat_map(|object| object.keys())
-            .collect();
-        let changed = fields.into_iter().filter(|field| {
-            application.is_some() && *field != "release" && old[field] != new[field]
-        });
-        parts.extend(changed.map(|field| {
-            format!(
-                "{field}: {:.120} → {:.120}",
-                old[field].to_string(),
-                new[field].to_string()
-            )
-        }));
+        let running = match records.running() {
+            Some(running) => app.resources.get::<ReleaseSpec>(running).await?,
+            None => None,
+        };
+        let commit = FieldChange {
+            old: running.map(|release| release.spec.provenance.commit.into()),
+            new: Some(records.release.spec.provenance.commit.as_str().into()),
+        };
+        changes.insert("commit".to_owned(), commit);
 
         let stored = app
             .resources
-            .get::<MigrationSetSpec>(stage.application.as_str())
-            .await?
-            .map(|set| set.spec.migrations)
-            .unwrap_or_default();
-
-        for migration in self
-            .metadata
-            .migrations()
-            .map_err(rejected)?
-            .iter()
-            .filter(|migration| !stored.contains(migration))
-            .rev()
-            .take(10)
-            .collect::<Vec<_>>()
-            .into_iter()
-            .rev()
-        {
-            parts.push(format!(
-                "{} migration {}",
-                if migration.is_contract() {
+            .get::<MigrationSetSpec>(records.stage.application.as_str())
+            .await?;
+        let stored = stored.map(|set| set.spec.migrations).unwrap_or_default();
+        for migration in self.metadata.migrations().map_err(rejected)? {
+            if !stored.contains(&migration) {
+                let phase = if migration.is_contract() {
                     "contract"
                 } else {
                     "expand"
-                },
-                migration.version
-            ));
+                };
+                let path = format!("migrations.{phase}.{}", migration.version);
+                changes.insert(
+                    path,
+                    FieldChange {
+                        old: None,
+                        new: Some(migration.sql.into()),
+                    },
+                );
+            }
         }
 
-        Ok(parts.join("; "))
+        Ok(changes)
     }
 }
 

@@ -18,7 +18,7 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
-use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord};
+use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec, StageOutcome, StageRecord};
 use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 use serde_json::json;
@@ -79,10 +79,24 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(P::ACTION);
 
-    async fn admit(ctx: &mut Context, _: &Caller, params: &P) -> ApiResult<Admission> {
+    async fn admit(ctx: &mut Context, caller: &Caller, params: &P) -> ApiResult<Admission> {
         let app = &ctx.app;
         let preamble = params.preamble()?;
         let records = Records::load(app, params.names()).await?;
+
+        // Otherwise one person could put code of their own into production, which nobody else has seen.
+        let release = &records.release.spec;
+        if P::MODE == Mode::Emergency
+            && release.origin == ReleaseOrigin::UnverifiedUpload
+            && release.created_by == caller.name
+        {
+            let detail = format!(
+                "{} uploaded {}; another operator must start its emergency rollout",
+                caller.name,
+                records.release.name()
+            );
+            return Err(ApiError::new(Code::Forbidden, detail));
+        }
 
         // An emergency replaces a request that awaits approval.
         let is_same = |operation: &&Operation| {
@@ -101,7 +115,13 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         }
 
         let (plan, findings) = Plan::checked(app, &records, P::MODE).await?;
-        let mut summary = preamble + &plan.describe(app, &records).await?;
+        let mut summary = format!(
+            "{preamble}roll {} out to {} ({}); {}",
+            records.release.name(),
+            records.stage.name,
+            records.stage.application,
+            release.describe_origin()
+        );
         summary.extend(
             findings
                 .iter()
@@ -109,7 +129,12 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
                 .flat_map(|finding| ["; warning: ".to_owned(), finding.to_string()]),
         );
 
-        Ok(Admission::new(summary).approval(records.approval(app, P::MODE).await?))
+        // The target is the pipeline, but the stage decides on approval.
+        let admission = Admission {
+            changes: plan.changes(app, &records).await?,
+            ..Admission::harmless(summary)
+        };
+        Ok(admission.approval(records.approval(app, P::MODE).await?))
     }
 
     async fn run(
@@ -326,12 +351,8 @@ async fn check(
         .filter(|running| *running != records.release.name())
         .map(str::to_owned);
 
-    let ReleaseSpec {
-        digest,
-        provenance,
-        tests,
-        ..
-    } = &records.release.spec;
+    let release = &records.release.spec;
+    let digest = &release.digest;
     let verdict = |name: &str, detail: String| Verdict {
         name: name.to_owned(),
         holds: Some(true),
@@ -339,13 +360,12 @@ async fn check(
         detail,
     };
 
-    let mut rules = vec![verdict(
-        "signature",
-        format!(
-            "{digest}, built from {} with {} passed tests",
-            provenance.commit, tests.passed
-        ),
-    )];
+    let is_built = release.origin == ReleaseOrigin::Built;
+    let provenance = Verdict {
+        holds: is_built.then_some(true),
+        ..verdict("provenance", release.describe_origin())
+    };
+    let mut rules = vec![verdict("signature", digest.clone()), provenance];
     rules.extend((mode != Mode::Rollback).then(|| {
         verdict(
             "standards",

@@ -14,6 +14,7 @@ use dujiang_release::build::{BuildProgress, BuildRequest};
 use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET};
 use dujiang_release::project::RUN_SECONDS_MAX;
+use dujiang_release::release::ReleaseOrigin;
 use dujiang_workflow::{Progress, Step};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
@@ -62,7 +63,7 @@ impl Workflow for RunWorkflow {
         )
         .await?;
         source::check_queue(&ctx.app, &params.pipeline)?;
-        Ok(Admission::new(format!(
+        Ok(Admission::harmless(format!(
             "build the head of {}",
             repository.source.branch
         )))
@@ -174,6 +175,7 @@ impl Workflow for RunWorkflow {
                     app,
                     &params.pipeline,
                     package,
+                    ReleaseOrigin::Built,
                     operation.name(),
                     pipeline.spec.grants_privileges(),
                 )

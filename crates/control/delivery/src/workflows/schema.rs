@@ -2,7 +2,7 @@
 
 use dujiang_api::Kind as _;
 use dujiang_api::migration::MigrationSetSpec;
-use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::unit::Phase;
 use dujiang_apiserver::admission;
 use dujiang_apiserver::error::ApiResult;
@@ -33,7 +33,7 @@ pub(super) async fn migrate(
     let id = &records.stage.application;
     if let Some(name) = progress.migration.clone() {
         let child = app.require::<OperationSpec>(&name).await?.status;
-        if child.state == OperationState::Failed {
+        if child.state.is_unsuccessful() {
             let cause = child
                 .events
                 .iter()

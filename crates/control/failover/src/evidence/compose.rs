@@ -57,6 +57,8 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
     let started_at = observed.last_home_report.map_or(first, |at| at.min(first));
     let outcome = match operation.status.state {
         OperationState::Succeeded => Outcome::Succeeded,
+        OperationState::Rejected => Outcome::Rejected,
+        OperationState::Cancelled => Outcome::Cancelled,
         _ => Outcome::Failed,
     };
     let conclusion = events
@@ -69,6 +71,12 @@ pub(crate) fn report(operation: &Operation, observed: Observations, now: Timesta
     if has_event("suspended") {
         let remark = "Later commits had no second copy until a standby returned.";
         remarks.push(remark.to_owned());
+    }
+
+    if let Some(approval) = &operation.status.approval {
+        let changes = approval.changes.iter();
+        remarks
+            .extend(changes.map(|(path, change)| format!("Requested change of {path}: {change}")));
     }
 
     Report {

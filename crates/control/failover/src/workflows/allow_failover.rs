@@ -21,7 +21,7 @@ impl Workflow for AllowFailoverWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &AllowFailover) -> ApiResult<Admission> {
         ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
-        Ok(Admission::new(format!(
+        Ok(Admission::harmless(format!(
             "reset the flap counter of {}",
             params.unit
         )))

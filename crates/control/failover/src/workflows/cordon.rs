@@ -27,7 +27,7 @@ impl Workflow for CordonWorkflow {
         CordonHost { host }: &CordonHost,
     ) -> ApiResult<Admission> {
         require_idle(ctx, host).await?;
-        Ok(Admission::new(format!("cordon {host}")))
+        Ok(Admission::harmless(format!("cordon {host}")))
     }
 
     async fn run(
@@ -68,7 +68,7 @@ impl Workflow for UncordonWorkflow {
         UncordonHost { host }: &UncordonHost,
     ) -> ApiResult<Admission> {
         require_idle(ctx, host).await?;
-        Ok(Admission::new(format!("uncordon {host}")))
+        Ok(Admission::harmless(format!("uncordon {host}")))
     }
 
     async fn run(

@@ -62,10 +62,9 @@ pub(super) fn check_exclusive(
 pub(super) fn waiver(summary: String, data_loss: PotentialDataLoss) -> Admission {
     let rules = vec![Rule::NothingLost.rejects(&summary)];
     Admission {
-        summary,
-        approval_ttl: Some(APPROVAL_TTL),
         data_loss: Some(data_loss),
         rules,
+        ..Admission::new(summary).approval(APPROVAL_TTL)
     }
 }
 

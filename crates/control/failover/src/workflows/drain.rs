@@ -38,7 +38,7 @@ impl Workflow for DrainWorkflow {
             )));
         }
 
-        Ok(Admission::new(format!("drain {dc}")))
+        Ok(Admission::harmless(format!("drain {dc}")))
     }
 
     async fn run(
@@ -66,7 +66,7 @@ impl Workflow for UndrainWorkflow {
         ctx.app
             .require::<DataCenterSpec>(params.dc.as_str())
             .await?;
-        Ok(Admission::new(format!("undrain {}", params.dc)))
+        Ok(Admission::harmless(format!("undrain {}", params.dc)))
     }
 
     async fn run(

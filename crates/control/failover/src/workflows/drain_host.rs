@@ -76,7 +76,7 @@ impl Workflow for DrainHostWorkflow {
             .spec()
             .approve_moves
             .then_some(APPROVAL_TTL);
-        Ok(Admission::new(format!(
+        Ok(Admission::harmless(format!(
             "drain {host}, which holds {} replicas",
             units.len()
         ))

@@ -73,7 +73,10 @@ impl Workflow for DrillWorkflow {
         } else {
             access.production
         };
-        Ok(Admission::new(params.to_string()).approval(needs_approval.then_some(APPROVAL_TTL)))
+        Ok(
+            Admission::harmless(params.to_string())
+                .approval(needs_approval.then_some(APPROVAL_TTL)),
+        )
     }
 
     async fn run(_: &mut Context, _: &Drill, (): (), _: &mut Operation) -> ApiResult<Progress> {

@@ -39,7 +39,7 @@ impl Workflow for MoveWorkflow {
             caller.has_certificate() && drills.iter().any(|other| is_move_drill(other, id));
         let needs_approval = ctx.app.policies.spec().approve_moves && !preapproved;
         let summary = format!("move {id} from {} to {to}", unit.status.home);
-        Ok(Admission::new(summary).approval(needs_approval.then_some(APPROVAL_TTL)))
+        Ok(Admission::harmless(summary).approval(needs_approval.then_some(APPROVAL_TTL)))
     }
 
     async fn run(

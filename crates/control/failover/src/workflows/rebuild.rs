@@ -30,7 +30,7 @@ impl Workflow for RebuildWorkflow {
     async fn admit(ctx: &mut Context, _: &Caller, params: &RequestRebuild) -> ApiResult<Admission> {
         let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
         check(&ctx.app, &unit, params)?;
-        Ok(Admission::new(format!(
+        Ok(Admission::harmless(format!(
             "rebuild the standby of {} in {}",
             params.unit, params.dc
         )))

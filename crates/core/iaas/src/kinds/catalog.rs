@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
 use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet};
 use jiff::Timestamp;
@@ -18,7 +19,7 @@ pub const ZONES: [&str; 3] = ["dev-test", "dmz", "internal"];
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ZoneSpec {
-    /// Whether changes need four-eyes approval. Starting, stopping and taking snapshots never do.
+    /// Whether changes in the zone, and of the zone, need four-eyes approval unless they are harmless.
     pub approval: bool,
     /// The flavors that machines may have.
     #[serde(default)]
@@ -176,6 +177,7 @@ impl Kind for ImageSpec {
         &[("Type", "/spec/type"), ("Description", "/spec/description")];
     const ACCESS: AccessClass = AccessClass::Catalog;
     const HOLDS_DATA: bool = true;
+    const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.description")];
 
     fn initial_status(&self, _: Timestamp) -> ImageStatus {
         ImageStatus::default()
@@ -234,6 +236,7 @@ impl Kind for TemplateSpec {
         &[("Description", "/spec/description")];
     const RELATED: &'static [&'static str] = &[FlavorSpec::PLURAL, ImageSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Catalog;
+    const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.description")];
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}

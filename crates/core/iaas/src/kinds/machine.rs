@@ -1,5 +1,6 @@
 //! Machines: system containers and virtual machines.
 
+use dujiang_api::kind::Harmless;
 use dujiang_api::{
     AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, tenancy,
 };
@@ -85,6 +86,7 @@ impl Kind for MachineSpec {
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
     const HOLDS_DATA: bool = true;
+    const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.power")];
 
     fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
         ProvisionStatus::default()

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::host::HostSpec;
+use dujiang_api::kind::Harmless;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{
     AccessClass, Condition, DcId, FieldErrors, Kind, Object, ResourceSet, ScopeLevel,
@@ -101,6 +102,7 @@ impl Kind for ExternalSystemSpec {
     // Only the platform's administrators can vouch for who owns an address.
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantAccount;
+    const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.description")];
 
     fn initial_status(&self, _: Timestamp) -> ExternalSystemStatus {
         ExternalSystemStatus::default()
@@ -183,6 +185,8 @@ impl Kind for FlowRuleSpec {
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
+    /// Closing a flow only restricts access.
+    const HARMLESS: &'static [Harmless] = &[Harmless::Deletion];
 
     fn initial_status(&self, _: Timestamp) -> FlowRuleStatus {
         FlowRuleStatus::default()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::kind::Harmless;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{
     AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, tenancy,
@@ -74,6 +75,7 @@ impl Kind for TenantSpec {
     ];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::TenantAccount;
+    const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.display")];
 
     fn initial_status(&self, _: Timestamp) -> ScopeStatus {
         ScopeStatus::default()
@@ -134,6 +136,12 @@ impl Kind for ProjectSpec {
     const RELATED: &'static [&'static str] = &[TenantSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Tenant;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
+    /// A project is created and deleted empty, and stays within its tenant's quota.
+    const HARMLESS: &'static [Harmless] = &[
+        Harmless::Creation,
+        Harmless::Field("spec.display"),
+        Harmless::Deletion,
+    ];
 
     fn initial_status(&self, _: Timestamp) -> ScopeStatus {
         ScopeStatus::default()

@@ -1,5 +1,6 @@
 //! Volumes, and snapshots of machines and volumes.
 
+use dujiang_api::kind::Harmless;
 use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -157,6 +158,7 @@ impl Kind for SnapshotSpec {
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
     const HOLDS_DATA: bool = true;
+    const HARMLESS: &'static [Harmless] = &[Harmless::Creation];
 
     fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
         ProvisionStatus::default()

@@ -330,43 +330,35 @@ fn moved_machine_holds_capacity_once() {
 }
 
 #[test]
-fn zone_decides_on_approval() {
+fn recognizes_crossing_flows_and_dependents() {
     let mut cloud = Cloud::new();
     let prod = "emei-web-prod-web";
     let rule =
         |from: &str| json!({"from": from, "to": "emei-web-dev", "ports": [80], "reason": "test"});
     for (kind, name, spec, expected) in [
         ("Machine", WEB, machine("small"), false),
-        ("Machine", prod, machine("small"), true),
-        ("Machine", prod, machine("large"), true),
-        (
-            "Machine",
-            prod,
-            json!({"flavor": "large", "image": "linux", "power": "stopped"}),
-            false,
-        ),
+        ("Machine", prod, machine("small"), false),
         (
             "Environment",
             "emei-web-test",
             json!({"zone": "dev-test"}),
             false,
         ),
-        ("Environment", "emei-web-edge", json!({"zone": "dmz"}), true),
         ("FlowRule", "emei-web-dev-a", rule("emei-web-test"), false),
         ("FlowRule", "emei-web-dev-b", rule("emei-web-prod"), true),
         ("FlowRule", "emei-web-dev-c", rule("leshan-web-dev"), true),
     ] {
         assert_eq!(
-            cloud.put(kind, name, spec).needs_approval,
+            cloud.put(kind, name, spec).crosses_boundary,
             expected,
             "{kind} {name}"
         );
     }
 
     for (kind, name, expected) in [
-        ("Machine", WEB, Ok(Some(false))),
-        ("Machine", prod, Ok(Some(true))),
-        ("Environment", "emei-web-dev", Ok(Some(false))),
+        ("Machine", WEB, Ok(())),
+        ("Machine", prod, Ok(())),
+        ("Environment", "emei-web-dev", Ok(())),
         ("Environment", "emei-web-prod", Err(409)),
         ("VirtualNetwork", "emei-web-dev-default", Err(409)),
         ("Pool", "internal", Err(409)),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dujiang_api::DcId;
-use dujiang_api::operation::OperationState::{Awaiting, Failed, Running, Succeeded};
+use dujiang_api::operation::OperationState::{Awaiting, Cancelled, Failed, Running, Succeeded};
 use dujiang_api::operation::{Drain, Operation, OperationSpec};
 use dujiang_workflow::testing::check_every_step;
 use dujiang_workflow::{
@@ -109,7 +109,10 @@ fn cancellation_undoes_in_reverse() {
     pause(&mut operation, "li", START).unwrap();
     cancel(&mut operation, "li", START).unwrap();
     run(&mut model, &mut operation);
-    assert_eq!((operation.status.state, model.undone), (Failed, vec![1, 0]));
+    assert_eq!(
+        (operation.status.state, model.undone),
+        (Cancelled, vec![1, 0])
+    );
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use dujiang_api::Code;
+use dujiang_api::diff::{self, Diff};
 use dujiang_client::{Client, Error, Precondition};
 use dujiang_install::manifest::{Checks, Manifest};
 use dujiang_install::{Failure, validate_batch};
@@ -49,26 +50,25 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// The fields that clients write, before and after the change.
-    pub(super) fn writable_fields(&self) -> [Value; 2] {
-        let new = if awaits_approval(&self.new) {
-            &self.new["spec"]["params"]["document"]
-        } else {
-            &self.new
-        };
-        [self.old.as_ref().unwrap_or(&Value::Null), new].map(|resource| {
-            let metadata = ["labels", "owners", "finalizers"]
-                .map(|key| (key, resource["metadata"][key].clone()));
-            json!({"metadata": Value::from_iter(metadata), "spec": resource["spec"]})
-        })
+    /// The fields that change, or that will once the change is approved.
+    pub(super) fn diff(&self) -> Diff {
+        if awaits_approval(&self.new) {
+            let changes = self.new["status"]["approval"]["changes"].clone();
+            return serde_json::from_value(changes).unwrap_or_default();
+        }
+
+        diff::between(self.old.as_ref().unwrap_or(&Value::Null), &self.new, &[])
     }
 
     fn verb(&self) -> &'static str {
-        match self.writable_fields() {
-            _ if awaits_approval(&self.new) => "awaits approval",
-            _ if self.old.is_none() => "created",
-            [old, new] if old == new => "unchanged",
-            _ => "configured",
+        if awaits_approval(&self.new) {
+            "awaits approval"
+        } else if self.old.is_none() {
+            "created"
+        } else if self.diff().is_empty() {
+            "unchanged"
+        } else {
+            "configured"
         }
     }
 }
@@ -125,6 +125,7 @@ pub(super) async fn apply(
         vec![None]
     };
     let mut has_unstored_changes = false;
+    let mut has_pending_approvals = false;
 
     for ((document, kind), validated) in documents.iter().zip(kinds).zip(validated) {
         let resources = client.dynamic(&kind.plural);
@@ -150,11 +151,18 @@ pub(super) async fn apply(
                 );
                 json!(new)
             }
+            (Err(error), _) if has_pending_approvals => {
+                let hint = format!(
+                    "{key} may depend on a change that awaits approval; apply the file again afterwards"
+                );
+                return Err(Failure::from(error).hint(hint));
+            }
             (response, _) => response?,
         };
 
         let change = Change { key, old, new };
         has_unstored_changes |= dry_run && change.verb() != "unchanged";
+        has_pending_approvals |= awaits_approval(&change.new);
         report(change);
     }
 

@@ -3,11 +3,13 @@
 use dujiang_api::operation::Operation;
 use dujiang_install::Failure;
 
+use crate::changes::{self, printable};
 use crate::context::Context;
 use crate::operations::OperationArgs;
+use crate::output::Paint;
 use crate::progress::confirm;
 
-/// Approve and start an operation that another user has requested
+/// Show another user's request with everything that it changes, and approve it
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  dujiang approve force-promote-unit-1-0190f3")]
 pub struct Args {
@@ -23,14 +25,19 @@ pub fn run(Args { target, yes }: &Args, context: &Context) -> Result<(), Failure
     if !yes {
         let Operation { spec, status, .. } =
             context.get(&format!("/v1/operations/{}", target.operation))?;
-        eprintln!(
-            "{} {}, requested by {}",
-            spec.kind, spec.params, spec.requested_by
-        );
-        for event in &status.events {
-            eprintln!("{}: {}", event.name, event.reason);
+        let changes = status
+            .approval
+            .iter()
+            .flat_map(|approval| changes::lines(&approval.changes, Paint::none()));
+        let mut details: Vec<String> = changes.collect();
+        if details.is_empty() {
+            details.push(printable(&format!("{} {}", spec.kind, spec.params)));
         }
 
+        for event in &status.events {
+            eprintln!("{}: {}", event.name, printable(&event.reason));
+        }
+        eprintln!("{}", details.join("\n"));
         if status
             .approval
             .is_some_and(|approval| approval.data_loss.is_some())

@@ -1,12 +1,11 @@
 //! `dujiang diff`: compares the live resources with the result of a dry-run `apply`, field by field.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use dujiang_install::Failure;
-use serde_json::Value;
 
 use super::apply;
+use crate::changes;
 use crate::context::Context;
 use crate::output::{self, Paint};
 
@@ -31,8 +30,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         documents,
         true,
         |change| {
-            let [old, new] = change.writable_fields();
-            let fields = diff("", &old, &new, paint);
+            let fields = changes::lines(&change.diff(), paint);
             if change.old.is_none() || !fields.is_empty() {
                 lines.push(
                     paint.bold(change.key) + if change.old.is_none() { " (new)" } else { "" },
@@ -48,30 +46,4 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     } else {
         Err(Failure::silent(1))
     }
-}
-
-/// Returns a `-` and a `+` line for each field that differs. Lists are compared as a whole.
-fn diff(path: &str, old: &Value, new: &Value, paint: Paint) -> Vec<String> {
-    if [old, new]
-        .iter()
-        .all(|value| value.is_object() || value.is_null())
-    {
-        let fields = [old, new].into_iter().filter_map(Value::as_object);
-        let keys: BTreeSet<_> = fields.flat_map(serde_json::Map::keys).collect();
-        return keys
-            .into_iter()
-            .flat_map(|key| diff(&format!("{path}.{key}"), &old[key], &new[key], paint))
-            .collect();
-    }
-
-    let path = path.trim_start_matches('.');
-    let lines = [
-        (old, paint.red(format!("- {path}: {old}"))),
-        (new, paint.green(format!("+ {path}: {new}"))),
-    ];
-    lines
-        .into_iter()
-        .filter(|(value, _)| old != new && !value.is_null())
-        .map(|(_, line)| line)
-        .collect()
 }

@@ -11,8 +11,10 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::deletion::{self, DeleteOptions};
+use crate::edit;
 use crate::operations::{self, StartOptions};
 use crate::output::{self, Format};
+use crate::provision::awaits_approval;
 
 /// Add, cordon, drain or remove a host
 #[derive(Debug, clap::Args)]
@@ -145,6 +147,7 @@ fn add(args: &Add, context: &Context) -> Result<(), Failure> {
 
     match args.output {
         Format::Json => output::json(&host),
+        Format::Table if awaits_approval(&host) => edit::print::<HostSpec>(host, args.output),
         Format::Table => output::line(format_args!(
             "hosts/{name} created; next: dujiang token create --host {name} --out {name}.token"
         )),

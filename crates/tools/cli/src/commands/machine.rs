@@ -245,7 +245,12 @@ async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<
     )
     .await
     {
-        if is_new && machines.delete(name, None).await.is_ok() {
+        if is_new
+            && machines
+                .delete(name, None)
+                .await
+                .is_ok_and(|pending| !pending.as_ref().is_some_and(awaits_approval))
+        {
             return Err(failure);
         }
         return Err(failure.hint(format!(

@@ -47,7 +47,7 @@ enum Command {
         #[command(flatten)]
         options: StartOptions,
     },
-    /// Print an operation's events until it finishes; exits with 1 if it fails
+    /// Print an operation's events until it finishes; exits with 1 unless it succeeds
     #[command(after_help = "Example:\n  dujiang operation watch move-unit-1-0190f3")]
     Watch {
         /// The operation's name

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dujiang_api::AppId;
-use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_client::Client;
 use dujiang_install::Failure;
@@ -203,19 +203,23 @@ async fn follow(
             .filter(|_| run.status.state.is_finished())
         {
             progress.clear();
-            let is_failed = run.status.state == OperationState::Failed;
-            return if is_failed {
-                Err(Failure::failed(format!("{name} failed: {}", last.reason)))
-            } else {
-                output::line(&last.reason)
-            };
+            operations::outcome(&run)?;
+            return output::line(&last.reason);
         } else {
-            progress.update(run.status.events.last().map_or("", |event| &event.reason));
             tokio::time::sleep(POLL_INTERVAL).await;
-            run = client
+            match client
                 .get(&format!("/v1/operations/{name}"))
                 .await
-                .unwrap_or(run);
+                .map_err(Failure::from)
+            {
+                Err(failure) if failure.is_unreachable() => {
+                    progress.update(operations::state_unknown(&name));
+                }
+                response => {
+                    run = response?;
+                    progress.update(run.status.events.last().map_or("", |event| &event.reason));
+                }
+            }
         }
     }
 

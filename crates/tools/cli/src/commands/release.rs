@@ -212,7 +212,9 @@ fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
 }
 
 fn print(releases: &[Release]) -> Result<(), Failure> {
-    let mut table = Table::new(&["RELEASE", "COMMIT", "DIGEST", "TESTS", "WARNINGS", "STAGES"]);
+    let mut table = Table::new(&[
+        "RELEASE", "COMMIT", "DIGEST", "TESTS", "WARNINGS", "ORIGIN", "STAGES",
+    ]);
     for Release {
         metadata,
         spec,
@@ -238,6 +240,7 @@ fn print(releases: &[Release]) -> Result<(), Failure> {
                 digest,
                 spec.tests.passed.to_string(),
                 spec.findings.to_string(),
+                spec.origin.label().to_owned(),
                 stages,
             ]
             .map(Into::into),

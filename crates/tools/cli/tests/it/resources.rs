@@ -165,7 +165,7 @@ async fn starts_and_controls_any_workflow() {
         ("pause", 0, "paused"),
         ("resume", 0, "resumed"),
         ("cancel", 0, "cancelled"),
-        ("watch", 1, "failed"),
+        ("watch", 1, "was cancelled"),
     ] {
         server
             .expect(&format!("operation {action} {name}"), code, expected)

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use dujiang_api::Kind;
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::host::HostSpec;
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::status::Status;
 use dujiang_api::unit::UnitSpec;
-use dujiang_client::{Client, Precondition};
+use dujiang_api::{Code, Kind};
+use dujiang_client::{Client, Error, Precondition};
 use dujiang_service::files;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -144,24 +145,77 @@ pub(crate) async fn apply(
             report(note);
         }
     }
-    for Write {
-        plural,
-        name,
-        document,
-        precondition,
-    } in &plan.writes
-    {
-        client
-            .dynamic(plural)
-            .put(name, document, *precondition)
-            .await?;
+    if !send(client, &plan.writes, &report).await? {
+        // The manifest is not recorded as applied, so the next call requests whatever is still missing.
+        return Ok(Manifest {
+            data_centers: stored(client, &manifest.data_centers).await?,
+            applications: stored(client, &manifest.applications).await?,
+            units: stored(client, &manifest.units).await?,
+            ..effective
+        });
     }
+
     data.write(LAST_APPLIED_FILE, &plan.applied)?;
     // Saved only now, so that the next `up` never resumes with a rejected manifest.
     let path = data.join(MANIFEST_FILE);
     files::write_durably(&path, manifest.source.as_bytes(), files::MODE_PUBLIC)
         .map_err(Failure::file("write", &path))?;
     Ok(effective)
+}
+
+/// Sends the writes, and reports those that await approval. Returns whether all have taken effect.
+async fn send(client: &Client, writes: &[Write], report: &dyn Fn(&str)) -> Result<bool, Failure> {
+    let mut is_complete = true;
+    for Write {
+        plural,
+        name,
+        document,
+        precondition,
+    } in writes
+    {
+        match client
+            .dynamic(plural)
+            .put(name, document, *precondition)
+            .await
+        {
+            Ok(response) if response["kind"] == OperationSpec::KIND => {
+                let operation = response["metadata"]["name"].as_str().unwrap_or_default();
+                report(&format!(
+                    "{plural}/{name} awaits approval: dujiang approve {operation}"
+                ));
+            }
+            Ok(_) => continue,
+            // It was requested before, or it depends on a resource that awaits approval.
+            Err(Error::Problem(problem))
+                if problem.code == Code::AwaitingApproval
+                    || (!is_complete && problem.code == Code::RequestInvalid) =>
+            {
+                report(&format!(
+                    "{plural}/{name} is not applied yet: {}",
+                    problem.detail
+                ));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        is_complete = false;
+    }
+
+    Ok(is_complete)
+}
+
+/// The stored specs of those of the manifest's resources that exist.
+async fn stored<I: Clone + Display + Ord, S: Kind>(
+    client: &Client,
+    specs: &BTreeMap<I, S>,
+) -> Result<BTreeMap<I, S>, Failure> {
+    let mut stored = BTreeMap::new();
+    for id in specs.keys() {
+        if let Some(resource) = client.resources::<S>().get_opt(&id.to_string()).await? {
+            stored.insert(id.clone(), resource.spec);
+        }
+    }
+
+    Ok(stored)
 }
 
 /// Writes the manifest's settings that control servers read from files.

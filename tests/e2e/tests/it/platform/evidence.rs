@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use dujiang_api::drill::{Drill, DrillTarget};
 use dujiang_api::hooks::TokenSpec;
-use dujiang_api::operation::OperationState;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
@@ -424,7 +423,7 @@ async fn assert_orphaned_drill_is_healed(cluster: &Cluster, lost: &str, off: &Pa
 
     let finished = loop {
         let operation = control.operation(&requested).await.unwrap();
-        if operation.status.state == OperationState::Failed {
+        if operation.status.state.is_unsuccessful() {
             break operation;
         }
         assert!(Instant::now() < deadline, "{operation:?}");

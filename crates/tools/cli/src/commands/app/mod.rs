@@ -146,13 +146,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             options,
         } => context.block_on(async {
             let client = context.client()?;
-            edit(&client, name.as_str(), |old| {
+            let response = edit(&client, name.as_str(), |old| {
                 Ok(ApplicationSpec {
                     instances: *instances,
                     ..existing(old, name.as_str())?.spec
                 })
             })
             .await?;
+            if awaits_approval(&response) {
+                return edit::print::<ApplicationSpec>(response, options.output);
+            }
 
             follow_rollout(&client, name, options).await
         }),
@@ -168,7 +171,14 @@ pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, 
         .await?
         .is_none()
     {
-        deploy(client, &project, dir).await?;
+        let response = deploy(client, &project, dir).await?;
+        if awaits_approval(&response) {
+            let operation = crate::resources::name(&response);
+            return Err(Failure::rejected(format!(
+                "it awaits approval: dujiang approve {operation}"
+            )));
+        }
+
         let files = std::fs::read_dir(dir)
             .map_err(Failure::file("read", dir))?
             .flatten()

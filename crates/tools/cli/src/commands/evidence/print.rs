@@ -27,6 +27,8 @@ fn outcome(outcome: Outcome) -> Cell {
     match outcome {
         Outcome::Succeeded => Cell::new("succeeded", Tone::Good),
         Outcome::Failed => Cell::new("failed", Tone::Bad),
+        Outcome::Rejected => Cell::new("rejected", Tone::Plain),
+        Outcome::Cancelled => Cell::new("cancelled", Tone::Plain),
     }
 }
 
@@ -36,6 +38,8 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
     let outcome = match report.outcome {
         Outcome::Succeeded => paint.green("succeeded"),
         Outcome::Failed => paint.red("failed"),
+        Outcome::Rejected => paint.yellow("rejected"),
+        Outcome::Cancelled => paint.yellow("cancelled"),
     };
     output::line(format_args!("{outcome}: {}", report.conclusion))?;
     output::line(format_args!(

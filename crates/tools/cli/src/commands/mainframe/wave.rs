@@ -13,8 +13,10 @@ use serde_json::{Value, json};
 
 use super::report;
 use crate::context::Context;
+use crate::edit;
 use crate::operations::{self, StartOptions};
 use crate::output::{self, Format};
+use crate::provision::awaits_approval;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -93,8 +95,8 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
                     .json(),
             )?;
 
-            if *output == Format::Json {
-                output::json(&stored)
+            if *output == Format::Json || awaits_approval(&stored) {
+                edit::print::<WaveSpec>(stored, *output)
             } else {
                 output::line(format_args!("wave/{name} planned"))
             }

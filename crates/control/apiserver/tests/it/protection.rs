@@ -1,0 +1,273 @@
+//! Approval by default: which changes of which resources wait for a second person, and what that person sees.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::{Document, DynKind};
+use reqwest::{Method, Response};
+use serde_json::{Value, json};
+
+use crate::approvals::{approval, approve_as_another, expect_awaiting};
+use crate::browser::signed_in;
+use crate::drills::set_access;
+use crate::server::{TestServer, problem};
+use crate::tenants::make_cloud;
+
+const DOCUMENTATION: &str = include_str!("../../../../../docs/concepts/access-control.md");
+/// Stands for the key of a map in the path of a field.
+const ANY_KEY: &str = "key";
+/// Stands for the position in a list.
+const ANY_ITEM: &str = "[]";
+
+/// The path of every field of a schema that has no parts.
+fn leaves(root: &Value, schema: &Value) -> Vec<Vec<String>> {
+    if let Some(reference) = schema["$ref"].as_str() {
+        return leaves(root, root.pointer(&reference[1..]).unwrap());
+    }
+
+    let mut paths = Vec::new();
+    for keyword in ["oneOf", "anyOf", "allOf"] {
+        for variant in schema[keyword].as_array().into_iter().flatten() {
+            paths.extend(leaves(root, variant));
+        }
+    }
+
+    let properties = schema["properties"].as_object().into_iter().flatten();
+    let parts = properties.map(|(name, part)| (name.as_str(), part)).chain([
+        (ANY_KEY, &schema["additionalProperties"]),
+        (ANY_ITEM, &schema["items"]),
+    ]);
+    for (name, part) in parts.filter(|(_, part)| part.is_object()) {
+        for rest in leaves(root, part) {
+            paths.push([vec![name.to_owned()], rest].concat());
+        }
+    }
+
+    if paths.is_empty() {
+        paths.push(Vec::new());
+    }
+    paths
+}
+
+/// A resource whose spec has only the field at `path`.
+fn with_field(path: &[String], value: &str) -> Document {
+    let wrap = |inner: Value, name: &String| match name.as_str() {
+        ANY_ITEM => json!([inner]),
+        name => json!({name: inner}),
+    };
+    Document {
+        spec: path.iter().rfold(json!(value), wrap),
+        ..Document::default()
+    }
+}
+
+/// Tries every change of a kind, checks that its diff shows it, and returns those that need no approval.
+fn harmless_changes(kind: &DynKind) -> BTreeSet<String> {
+    let plain = Document::default();
+    let mut harmless = BTreeSet::new();
+    if kind.is_harmless(None, Some(&plain)) {
+        harmless.insert("creation".to_owned());
+    }
+    if kind.is_harmless(Some(&plain), None) {
+        harmless.insert("deletion".to_owned());
+    }
+
+    let owner = json!({"kind": "Unit", "name": "a", "uid": "1"});
+    for metadata in [
+        json!({"labels": {"a": "b"}}),
+        json!({"finalizers": ["a"]}),
+        json!({"owners": [owner]}),
+    ] {
+        let changed = Document {
+            metadata: serde_json::from_value(metadata).unwrap(),
+            ..plain.clone()
+        };
+        assert!(
+            !kind.is_harmless(Some(&plain), Some(&changed)),
+            "{changed:?}"
+        );
+    }
+
+    let schema = kind.json_schema();
+    for path in leaves(&schema, &schema["properties"]["spec"]) {
+        let old = with_field(&path, "first value");
+        let new = with_field(&path, "second value");
+        let field = format!("spec.{}", path[0]);
+
+        let shown = json!(kind.diff(Some(&old), Some(&new))).to_string();
+        assert!(shown.contains(&field), "{path:?}: {shown}");
+        for value in ["first value", "second value"] {
+            assert_eq!(
+                shown.contains(value),
+                field != "spec.secrets",
+                "{path:?}: {shown}"
+            );
+        }
+
+        if kind.is_harmless(Some(&old), Some(&new)) {
+            harmless.insert(field);
+        }
+    }
+
+    harmless
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_documented_changes_are_harmless() {
+    let server = TestServer::start().await;
+    let mut actual = BTreeSet::new();
+    for kind in server.app().kinds.iter() {
+        let changes = Vec::from_iter(harmless_changes(kind));
+        if !changes.is_empty() {
+            actual.insert(format!("| {} | {} |", kind.info.kind, changes.join(", ")));
+        }
+    }
+
+    let (_, table) = DOCUMENTATION.split_once("<!-- harmless -->\n").unwrap();
+    let rows = table.lines().skip(2).take_while(|line| !line.is_empty());
+    assert_eq!(actual, rows.map(str::to_owned).collect::<BTreeSet<_>>());
+}
+
+async fn add_approver(server: &mut TestServer) {
+    let console = server.open_console().await;
+    signed_in(server, console, "wang", &["approver"]).await;
+}
+
+/// Requests a change of one field of a stored resource's spec.
+async fn change(server: &TestServer, path: &str, field: &str, value: Value) -> Response {
+    let mut spec = server.get(path).await["spec"].take();
+    spec[field] = value;
+    server.try_put(path, &json!({"spec": spec})).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_person_cannot_weaken_a_control() {
+    let mut server = TestServer::with_platform().await;
+    make_cloud(&server).await;
+    crate::fleet::serving(&server).await;
+    let window = json!({"from": "2020-01-01T00:00:00Z", "until": "2100-01-01T00:00:00Z", "reason": "closing"});
+    server
+        .put("/v1/freezewindows/closing", &json!({"spec": window}))
+        .await;
+    server
+        .put("/v1/configs/shop", &json!({"spec": {"values": {}}}))
+        .await;
+    add_approver(&mut server).await;
+
+    for (path, field, value) in [
+        ("/v1/zones/internal", "approval", json!(false)),
+        ("/v1/units/unit-1", "durability", json!("asynchronous")),
+        ("/v1/applications/shop", "instances", json!(2)),
+        ("/v1/configs/shop", "values", json!({"limit": "none"})),
+        (
+            "/v1/freezewindows/closing",
+            "until",
+            json!("2020-01-02T00:00:00Z"),
+        ),
+    ] {
+        let before = server.get(path).await["spec"][field].take();
+        assert_eq!(
+            change(&server, path, field, before.clone()).await.status(),
+            200,
+            "{path} is unchanged"
+        );
+
+        let requested = expect_awaiting(change(&server, path, field, value).await).await;
+        assert_eq!(
+            requested.operation.status.approval.unwrap().changes.len(),
+            1,
+            "{path}"
+        );
+        assert_eq!(server.get(path).await["spec"][field], before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn production_protects_settings_and_operations_but_not_dev_test() {
+    let mut server = TestServer::with_platform().await;
+    server.extend = |extensions| extensions.workflows.register::<crate::workflows::Reserve>();
+    set_access(&mut server, &json!({"production": true})).await;
+    make_cloud(&server).await;
+    add_approver(&mut server).await;
+
+    for (path, field, value, status) in [
+        ("/v1/tenants/emei", "quota", json!({"cpu": 9}), 202),
+        ("/v1/tenants/emei", "display", json!("Emei"), 200),
+        ("/v1/zones/dev-test", "retention_hours", json!(9), 202),
+        (
+            "/v1/environments/dev?scope=emei/web",
+            "quota",
+            json!({"cpu": 9}),
+            200,
+        ),
+    ] {
+        assert_eq!(
+            change(&server, path, field, value).await.status(),
+            status,
+            "{path} {field}"
+        );
+    }
+
+    for (kind, params, status) in [
+        ("reserve", json!({"key": "a"}), 202),
+        ("cordon-host", json!({"host": "a"}), 201),
+    ] {
+        let request = server
+            .request(Method::POST, "/v1/operations")
+            .json(&json!({"type": kind, "params": params}));
+        assert_eq!(request.send().await.unwrap().status(), status, "{kind}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn secret_awaits_approval_encrypted() {
+    const CLEAR: &str = "correct horse battery";
+    let mut server = TestServer::with_platform().await;
+    let stage = json!({"name": "production", "application": "shop"});
+    server
+        .put("/v1/pipelines/shop", &json!({"spec": {"stages": [stage]}}))
+        .await;
+    add_approver(&mut server).await;
+
+    for path in ["/v1/secrets/shop", "/v1/pipelinesecrets/shop"] {
+        let secret = json!({"spec": {"secrets": {"KEY": CLEAR}}});
+        approve_as_another(&server, server.try_put(path, &secret).await).await;
+        assert!(server.get(path).await["spec"]["secrets"]["KEY"].is_string());
+
+        let emptied = expect_awaiting(change(&server, path, "secrets", json!({})).await).await;
+        let changes = emptied.operation.status.approval.unwrap().changes;
+        assert_eq!(
+            json!(changes),
+            json!({"spec.secrets.KEY": {"old": "(secret)"}})
+        );
+    }
+
+    for entry in server.app().store().list("").await.unwrap().entries {
+        assert!(
+            !String::from_utf8_lossy(&entry.value).contains(CLEAR),
+            "{}",
+            entry.key
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn approval_covers_only_what_was_shown() {
+    let mut server = TestServer::with_platform().await;
+    add_approver(&mut server).await;
+    let path = "/v1/applications/shop";
+    let mut shop = json!({"metadata": {"labels": {}}, "spec": server.get(path).await["spec"]});
+
+    // Labels do not change the generation, and the second request would silently remove the first one's.
+    shop["metadata"]["labels"] = json!({"tier": "core"});
+    let first = server.try_put(path, &shop).await;
+    shop["metadata"]["labels"] = json!({"team": "web"});
+    let second = expect_awaiting(server.try_put(path, &shop).await).await;
+    approve_as_another(&server, first).await;
+
+    let request = server.request_as("operator/another", Method::POST, &approval(&second));
+    let refused = problem(request.send().await.unwrap()).await;
+    assert!(
+        refused.detail.contains("metadata.labels.tier has changed"),
+        "{refused}"
+    );
+}
