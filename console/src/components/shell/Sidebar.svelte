@@ -24,7 +24,7 @@
 
   /** The kinds of the collapsible groups. */
   const KINDS = {
-    delivery: ['pipelines', 'releases', 'freezewindows', 'pipelinesecrets', 'registries'],
+    delivery: ['pipelines', 'releases', 'rollouts', 'freezewindows', 'pipelinesecrets', 'registries'],
     architecture: ['standards', 'tenantstandards', 'waivers'],
     cloud: ['machines', 'volumes', 'snapshots', 'networks', 'flowrules', 'externalsystems', 'environments', 'projects', 'tenants', 'pools'],
     catalog: ['flavors', 'images', 'templates', 'zones'],

@@ -1,11 +1,15 @@
 //! The rollout controller: feeds the reports of agents and gateways to the state machine, and stores its result.
+//!
+//! It alone decides which revisions of an application run and serve, from the spec and the `Rollout`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use dujiang_api::instances::UPDATED;
+use dujiang_api::instances::{ApplicationStatus, UPDATED};
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Condition, ConditionStatus, DcId, Kind as _};
 use dujiang_apiserver::error::ApiResult;
@@ -14,6 +18,7 @@ use dujiang_cache::transaction;
 use jiff::Timestamp;
 use serde_json::json;
 
+use crate::canary;
 use crate::rollout::{self, HostState};
 
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -22,64 +27,100 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let cache = app.cache();
-        for cached in cache.applications.values().filter(|application| {
-            !rollout::is_complete(application) || application.spec.image.is_some()
-        }) {
-            let hosts = observe(&app, cached);
-            let mut status = cached.status.clone();
-            if !rollout::is_complete(cached) {
-                let has_unit = cache
-                    .units
-                    .values()
-                    .any(|unit| unit.spec.application.as_str() == cached.name());
-                let created = if cached.spec.database && !has_unit && !cached.spec.suspended {
-                    create_unit(&app, cached).await
-                } else {
-                    Ok(())
-                };
-
-                match created {
-                    Ok(()) => status = rollout::advance(cached, &hosts, Timestamp::now()),
-                    Err(error) if error.0.status >= 500 => return Err(error),
-                    Err(error) => {
-                        let reason = format!("cannot create the database: {}", error.0.detail);
-                        let since = status
-                            .conditions
-                            .first()
-                            .filter(|condition| condition.reason == reason)
-                            .map_or_else(Timestamp::now, |condition| condition.since);
-                        status.conditions = vec![Condition {
-                            kind: UPDATED.to_owned(),
-                            status: ConditionStatus::False,
-                            reason,
-                            since,
-                        }];
-                        status.observed_generation = cached.metadata.generation;
-                    }
-                }
-            }
-
-            rollout::update_endpoints(&mut status, &hosts);
-            if status == cached.status {
-                continue;
-            }
-
-            let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
-            if let Some(stored) =
-                stored.filter(|stored| stored.metadata.revision == cached.metadata.revision)
-            {
-                let reason = status
-                    .conditions
-                    .first()
-                    .map(|condition| condition.reason.as_str());
-                tracing::info!(application = stored.name(), reason, "rollout changed");
-                match app.save(Application { status, ..stored }).await {
-                    Err(error) if error.0.code == dujiang_api::Code::RevisionConflict => {}
-                    result => drop(result?),
-                }
+        for id in cache.applications.keys() {
+            match reconcile(&app, id.as_str()).await {
+                Err(error) if error.0.code == dujiang_api::Code::RevisionConflict => {}
+                result => result?,
             }
         }
     }
+}
+
+async fn reconcile(app: &App, id: &str) -> ApiResult<()> {
+    let cache = app.cache();
+    let Some(stored) = cache.get::<ApplicationSpec>(id) else {
+        return Ok(());
+    };
+
+    let wanted = cache.get::<RolloutSpec>(id);
+    if let Some(wanted) = wanted {
+        // An operation can end without its undo, as when the store is restored.
+        let operation = cache.get::<OperationSpec>(&wanted.spec.operation);
+        if operation.is_none_or(|operation| operation.status.state.is_finished()) {
+            let _ = app
+                .store()
+                .delete_if(&wanted.key(), wanted.metadata.revision)
+                .await?;
+            return Ok(());
+        }
+    }
+
+    let has_canary = wanted.is_some() || stored.status.canary.is_some();
+    if rollout::is_complete(stored) && !has_canary && stored.spec.image.is_none() {
+        return Ok(());
+    }
+
+    let hosts = observe(app, stored);
+    let mut application = stored.clone();
+    canary::apply(&mut application, wanted.map(|wanted| &wanted.spec), |dc| {
+        hosts.contains_key(dc)
+    });
+    if !rollout::is_complete(&application) {
+        application.status = next_status(app, &application, &hosts).await?;
+    }
+    rollout::update_endpoints(&mut application.status, &hosts);
+
+    if application.status != stored.status {
+        let reason = application
+            .status
+            .conditions
+            .first()
+            .map(|condition| condition.reason.as_str());
+        tracing::info!(application = id, reason, "rollout changed");
+        app.save(application).await?;
+    }
+    Ok(())
+}
+
+/// Advances the rollout by one step, unless the application lacks a database that cannot be created.
+async fn next_status(
+    app: &App,
+    application: &Application,
+    hosts: &BTreeMap<DcId, Vec<HostState>>,
+) -> ApiResult<ApplicationStatus> {
+    let has_unit = app
+        .cache()
+        .units
+        .values()
+        .any(|unit| unit.spec.application.as_str() == application.id());
+    let created = if application.spec.database && !has_unit && !application.spec.suspended {
+        create_unit(app, application).await
+    } else {
+        Ok(())
+    };
+
+    let now = Timestamp::now();
+    let reason = match created {
+        Ok(()) => return Ok(rollout::advance(application, hosts, now)),
+        Err(error) if error.0.status >= 500 => return Err(error),
+        Err(error) => format!("cannot create the database: {}", error.0.detail),
+    };
+
+    let mut status = application.status.clone();
+    let previous = status
+        .conditions
+        .first()
+        .filter(|condition| condition.reason == reason);
+    let since = previous.map_or(now, |condition| condition.since);
+    status.conditions = vec![Condition {
+        kind: UPDATED.to_owned(),
+        status: ConditionStatus::False,
+        reason,
+        since,
+    }];
+    status.observed_generation = application.metadata.generation;
+
+    Ok(status)
 }
 
 /// Creates the application's only unit, unless the cache is outdated and it has one.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod autoscaler;
+mod canary;
 mod controller;
 mod handlers;
 mod rollout;

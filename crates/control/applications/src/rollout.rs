@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::instances::{
-    ApplicationStatus, DataCenterInstances, Endpoint, InstanceRevision, InstanceSet, UPDATED,
+    ApplicationStatus, DataCenterInstances, Endpoint, InstanceSet, UPDATED,
 };
 use dujiang_api::platform::Application;
 use dujiang_api::report::InstanceReport;
@@ -52,18 +52,7 @@ pub(crate) fn advance(
     let spec = &application.spec;
     let generation = application.metadata.generation;
     let mut status = application.status.clone();
-    let template = spec.template();
-    let revision = status
-        .revisions
-        .iter()
-        .find(|revision| revision.template == template)
-        .map_or(generation, |revision| revision.number);
-    if status.template(revision).is_none() {
-        status.revisions.push(InstanceRevision {
-            number: revision,
-            template,
-        });
-    }
+    let revision = status.revision_for(&spec.template(), generation);
     status
         .data_centers
         .retain(|dc, _| spec.data_centers.contains(dc));
@@ -163,6 +152,7 @@ fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
 
     ApplicationStatus {
         observed_generation: application.metadata.generation,
+        last_revision: application.status.last_revision,
         conditions: vec![Condition {
             kind: UPDATED.to_owned(),
             status: ConditionStatus::False,
@@ -346,12 +336,14 @@ impl Rollout<'_> {
 #[cfg(test)]
 mod tests {
     use dujiang_api::Kind as _;
-    use dujiang_api::canary::{Canary, CanaryTraffic};
+    use dujiang_api::canary::CanaryTraffic;
     use dujiang_api::platform::ApplicationSpec;
     use dujiang_api::report::Dependency;
+    use dujiang_api::rollout::RolloutSpec;
     use serde_json::json;
 
     use super::*;
+    use crate::canary;
 
     /// Two data centers with one host each, whose agents start instances at once.
     struct Platform {
@@ -385,29 +377,23 @@ mod tests {
         }
 
         fn start_canary(&mut self, command: &str) {
-            let Application {
-                metadata,
-                spec,
-                status,
-                ..
-            } = &mut self.application;
-            metadata.generation += 1;
-
-            let template = ApplicationSpec {
-                command: command.to_owned(),
-                ..spec.clone()
-            }
-            .template();
-            status.revisions.push(InstanceRevision {
-                number: metadata.generation,
+            let mut template = self.application.spec.template();
+            command.clone_into(&mut template.command);
+            let rollout = RolloutSpec {
+                operation: command.to_owned(),
+                operation_uid: command.to_owned(),
                 template,
-            });
-            status.canary = Some(Canary {
-                revision: metadata.generation,
-                is_ready: false,
                 traffic: CanaryTraffic::default(),
-            });
+            };
+
+            canary::apply(&mut self.application, Some(&rollout), |_| true);
             self.had_canary = true;
+        }
+
+        fn end_canary(&mut self) {
+            canary::apply(&mut self.application, None, |dc| {
+                Some(dc.as_str()) != self.down
+            });
         }
 
         fn canary_is_ready(&self) -> bool {
@@ -602,10 +588,34 @@ mod tests {
         platform.run();
         assert!(platform.application.status.data_centers == before && !platform.canary_is_ready());
 
-        platform.application.status.canary = None;
+        platform.end_canary();
         platform.has_current_routes = true;
         assert_eq!(platform.run().0, ["v1", "v1"]);
         assert_eq!(platform.application.status.revisions.len(), 1);
+    }
+
+    #[test]
+    fn unreachable_data_center_returns_with_a_promoted_canary_only() {
+        let mut platform = Platform {
+            down: Some("a"),
+            ..Platform::new()
+        };
+        platform.start_canary("v2");
+        platform.run();
+        platform.end_canary();
+        assert_eq!(platform.run().0, ["v1", "v1"]);
+
+        platform.start_canary("v3");
+        platform.run();
+        platform.deploy("v3");
+        assert_eq!(platform.run().0, ["v1", "v3"]);
+
+        platform.end_canary();
+        assert_eq!(platform.run().0, ["v3", "v3"]);
+        assert_eq!(
+            platform.application.status.revisions[0].number, 3,
+            "2 is not reused"
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::{Code, Document, Kind, Object};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
@@ -176,7 +177,8 @@ async fn check_program(
             ..
         })
     ) || app.policies.spec().production;
-    let cause = if new.status.canary.is_some() {
+    let rollout = app.resources.get::<RolloutSpec>(new.id()).await?;
+    let cause = if rollout.is_some() {
         "a rollout is in progress; wait for it, or run `dujiang rollout undo`"
     } else if new.spec.release.is_some() {
         "only a rollout sets or changes a release; use `dujiang release promote`"

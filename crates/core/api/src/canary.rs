@@ -19,6 +19,8 @@ pub const ENV_SUPERVISED: &str = "DUJIANG_SUPERVISED";
 /// The canary of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Canary {
+    /// The UID of the operation whose `Rollout` asked for it.
+    pub operation_uid: String,
     /// Its revision.
     pub revision: u64,
     /// Whether all its instances on reporting hosts are ready.

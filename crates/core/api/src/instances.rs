@@ -100,7 +100,7 @@ pub struct DataCenterInstances {
 /// A version of the instance template.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InstanceRevision {
-    /// The generation of the spec that introduced it.
+    /// Increases with each new template, and is at least the generation of the spec at that time.
     pub number: u64,
     /// The template.
     pub template: InstanceTemplate,
@@ -126,6 +126,8 @@ pub struct ApplicationStatus {
     pub observed_generation: u64,
     /// The revisions that run or are about to.
     pub revisions: Vec<InstanceRevision>,
+    /// The highest revision so far. A number is never reused, because stopping instances still report it.
+    pub last_revision: u64,
     /// The instances by data center.
     pub data_centers: BTreeMap<DcId, DataCenterInstances>,
     /// The revision that a rollout is evaluating.
@@ -158,6 +160,25 @@ impl ApplicationStatus {
         idle.into_iter()
             .chain([serving])
             .find(|set| set.revision == revision)
+    }
+
+    /// The revision that runs `template`, which is added if it is new. `generation` is that of the spec.
+    pub fn revision_for(&mut self, template: &InstanceTemplate, generation: u64) -> u64 {
+        if let Some(known) = self
+            .revisions
+            .iter()
+            .find(|known| known.template == *template)
+        {
+            return known.number;
+        }
+
+        let number = generation.max(self.last_revision + 1);
+        self.last_revision = number;
+        self.revisions.push(InstanceRevision {
+            number,
+            template: template.clone(),
+        });
+        number
     }
 
     /// The template of a revision.

@@ -41,6 +41,7 @@ pub mod readiness;
 pub mod registry;
 pub mod report;
 pub mod resource;
+pub mod rollout;
 pub mod rpo;
 pub mod scope;
 pub mod selector;

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use dujiang_api::ConditionStatus;
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Durability;
 use prometheus_client::metrics::family::Family;
@@ -79,6 +80,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         "Age of the agent's latest report",
         ages,
     );
+    operation_gauges(&mut registry, &app);
     unit_gauges(&mut registry, &status);
     lag_gauges(&mut registry, &status);
 
@@ -88,6 +90,25 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         [(header::CONTENT_TYPE, dujiang_service::metrics::MEDIA_TYPE)],
         text,
     ))
+}
+
+fn operation_gauges(registry: &mut Registry, app: &App) {
+    let counts = Gauges::<u64>::default();
+    for operation in app.cache().list::<OperationSpec>() {
+        let state = operation.status.state.as_str().to_owned();
+        counts
+            .get_or_create(&vec![
+                ("type", operation.spec.kind.clone()),
+                ("state", state),
+            ])
+            .inc();
+    }
+
+    registry.register(
+        "operations_retained",
+        "Operations in the store, by type and state",
+        counts,
+    );
 }
 
 fn unit_gauges(registry: &mut Registry, status: &Status) {

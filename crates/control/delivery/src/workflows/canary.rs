@@ -1,18 +1,20 @@
 //! The steps of a rollout that concern its canary: starting it, probing it, and giving it customers under analysis.
+//!
+//! They write only the `Rollout`. The application controller acts on it, and reports in the application's status.
 
 use std::time::Duration;
 
 use axum::http::header;
 use dujiang_api::canary::{Canary, CanaryTraffic, Cohort, HEADER_PREVIEW};
 use dujiang_api::error::chain;
-use dujiang_api::instances::InstanceRevision;
 use dujiang_api::operation::{Operation, Verdict};
 use dujiang_api::platform::{ANY_HOST, Application};
+use dujiang_api::rollout::{Rollout, RolloutSpec};
 use dujiang_api::unit::Phase;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::{App, proxy};
+use dujiang_apiserver::{App, admission, proxy};
 use dujiang_pki::anonymous_http_client;
 use dujiang_release::analysis::{Decision, Observation, StepAnalysis};
 use dujiang_release::operation::RolloutProgress;
@@ -59,56 +61,73 @@ pub(super) fn has_current_routes(app: &App) -> bool {
     })
 }
 
-/// The application's canary, if it runs this release.
-pub(super) fn canary_of<'a>(application: &'a Application, release: &str) -> Option<&'a Canary> {
-    let runs_release = |canary: &&Canary| {
-        application
-            .status
-            .template(canary.revision)
-            .and_then(|template| template.release.as_ref())
-            .is_some_and(|running| running.name == release)
-    };
-    application.status.canary.as_ref().filter(runs_release)
+/// The application's canary, if the operation with this UID asked for it.
+pub(super) fn canary_of<'a>(
+    application: &'a Application,
+    operation_uid: &str,
+) -> Option<&'a Canary> {
+    let canary = application.status.canary.as_ref();
+    canary.filter(|canary| canary.operation_uid == operation_uid)
+}
+
+/// The operation's `Rollout`, and the canary that runs for it.
+pub(super) fn running<'a>(
+    records: &'a Records,
+    operation: &Operation,
+) -> ApiResult<(&'a Rollout, &'a Canary)> {
+    let uid = &operation.metadata.uid;
+    let rollout = records
+        .rollout
+        .as_ref()
+        .filter(|rollout| rollout.spec.operation_uid == *uid);
+    rollout
+        .zip(canary_of(records.application()?, uid))
+        .ok_or_else(|| rejected("the canary was removed"))
 }
 
 /// Stages a change of the canary's traffic.
-pub(super) fn route(
-    ctx: &mut Context,
-    application: &Application,
-    traffic: CanaryTraffic,
-) -> ApiResult<()> {
-    let mut application = application.clone();
-    application
-        .status
-        .canary
-        .as_mut()
-        .ok_or_else(|| rejected("the canary was removed"))?
-        .traffic = traffic;
+pub(super) fn route(ctx: &mut Context, rollout: &Rollout, traffic: CanaryTraffic) -> ApiResult<()> {
+    let mut rollout = rollout.clone();
+    rollout.spec.traffic = traffic;
+    rollout.metadata.generation += 1;
 
-    Ok(ctx.txn.save(&application)?)
+    Ok(ctx.txn.save(&rollout)?)
 }
 
-/// Stages the removal of the canary. The rollout controller stops its instances once no gateway uses them.
-pub(super) fn remove(ctx: &mut Context, mut application: Application) -> ApiResult<()> {
-    application.status.canary = None;
-    application.metadata.generation += 1;
-    Ok(ctx.txn.save(&application)?)
+/// Stages the end of the canary. Unless it was promoted, its instances stop once no gateway uses them.
+pub(super) fn remove(ctx: &mut Context, rollout: &Rollout) {
+    ctx.txn = std::mem::take(&mut ctx.txn)
+        .check(rollout.key(), rollout.metadata.revision)
+        .delete(rollout.key());
 }
 
-/// The first cohort of the canary of the rollout with this UID.
-pub(super) fn preview_cohort(uid: &str) -> Cohort {
-    Cohort {
+/// Only the requests that name the operation in a header.
+fn preview(operation: &Operation) -> CanaryTraffic {
+    let cohort = Cohort {
         header: Some(HEADER_PREVIEW.to_owned()),
         claim: None,
-        values: vec![uid.to_owned()],
+        values: vec![operation.metadata.uid.clone()],
+    };
+    CanaryTraffic {
+        cohorts: vec![cohort],
+        ..CanaryTraffic::default()
     }
 }
 
-fn preview(operation: &Operation) -> CanaryTraffic {
-    CanaryTraffic {
-        cohorts: vec![preview_cohort(&operation.metadata.uid)],
-        ..CanaryTraffic::default()
-    }
+/// Stages the creation of the `Rollout`.
+async fn request(ctx: &mut Context, records: &Records, operation: &mut Operation) -> ApiResult<()> {
+    let application = records.application()?;
+    let spec = RolloutSpec {
+        operation: operation.name().to_owned(),
+        operation_uid: operation.metadata.uid.clone(),
+        template: Plan::new(&ctx.app, records).await?.spec.template(),
+        traffic: preview(operation),
+    };
+    let rollout = admission::new_object(application.name(), spec).in_scope(application.scope());
+
+    let reason = format!("{} starts in all data centers", records.release.name());
+    operation.status.log("starting", reason, Timestamp::now());
+    Ok(ctx.txn.save(&rollout)?)
 }
 
 /// Starts the release's instances beside the stable ones, and waits until all are ready.
@@ -119,43 +138,15 @@ pub(super) async fn start(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let application = records.application()?;
-    let canary = canary_of(application, records.release.name())
-        .filter(|canary| canary.traffic.cohorts == preview(operation).cohorts);
+    let canary = canary_of(application, &operation.metadata.uid);
     if canary.is_none() && !is_first {
-        let template = Plan::new(&ctx.app, records).await?.spec.template();
-        let mut next = application.clone();
-        next.metadata.generation += 1;
-
-        let revision = next
-            .status
-            .revisions
-            .iter()
-            .find(|revision| revision.template == template)
-            .map_or(next.metadata.generation, |revision| revision.number);
-        next.status
-            .revisions
-            .extend(
-                (revision == next.metadata.generation).then_some(InstanceRevision {
-                    number: revision,
-                    template,
-                }),
-            );
-        next.status.canary = Some(Canary {
-            revision,
-            is_ready: false,
-            traffic: preview(operation),
-        });
-        ctx.txn.save(&next)?;
-        operation.status.log(
-            "starting",
-            format!(
-                "{} starts as revision {revision} in all data centers",
-                records.release.name()
-            ),
-            Timestamp::now(),
-        );
+        // The controller starts the canary of an existing `Rollout`, or removes that of a finished operation.
+        if records.rollout.is_none() {
+            request(ctx, records, operation).await?;
+        }
         return Ok(Progress::Waiting);
     }
+
     let is_late = operation
         .status
         .step
@@ -333,11 +324,9 @@ pub(super) async fn analyze(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let app = &ctx.app.clone();
-    let application = records.application()?;
     let steps = &records.stage.steps;
-    let revision = canary_of(application, records.release.name())
-        .ok_or_else(|| rejected("the canary was removed"))?
-        .revision;
+    let (rollout, canary) = running(records, operation)?;
+    let revision = canary.revision;
     let cache = app.cache();
     let count = progress.steps.len();
     let units = cache
@@ -370,7 +359,7 @@ pub(super) async fn analyze(
             .await;
             return route(
                 ctx,
-                application,
+                rollout,
                 traffic(records, count, current.window(), operation),
             )
             .map(|()| Progress::Waiting);
@@ -426,7 +415,7 @@ pub(super) async fn analyze(
     pause_if(next.is_passed && mode == Mode::Normal, operation);
     route(
         ctx,
-        application,
+        rollout,
         traffic(records, count + 1, next.window(), operation),
     )?;
     progress.steps.push(next);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dujiang_api::instances::ApplicationStatus;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::{Code, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -13,7 +12,7 @@ use dujiang_release::operation::RolloutProgress;
 /// Agents report at about this interval.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Stages the suspension of the application, and withdraws its routes.
+/// Stages the suspension of the application, and withdraws its routes. It skips admission, which must not refuse an undo.
 pub(super) async fn suspend(ctx: &mut Context, release: &str) -> ApiResult<()> {
     let Some(mut application) = owned_application(ctx, release).await? else {
         return Ok(());
@@ -24,7 +23,6 @@ pub(super) async fn suspend(ctx: &mut Context, release: &str) -> ApiResult<()> {
     if !application.spec.sdk {
         application.spec.routes.clear();
     }
-    application.status = ApplicationStatus::default();
     application.metadata.generation += 1;
 
     Ok(ctx.txn.save(&application)?)
@@ -35,10 +33,10 @@ pub(super) async fn remove(ctx: &Context, release: &str) -> ApiResult<()> {
     let Some(application) = owned_application(ctx, release).await? else {
         return Ok(());
     };
-    let name = application.name();
+    let name = application.id();
 
     // A new application of this name starts at the same revision, and would take these instances for its own.
-    if has_instances(&ctx.app, name) {
+    if !application.status.revisions.is_empty() || has_instances(&ctx.app, name) {
         tokio::time::sleep(RETRY_DELAY).await;
         return Err(ApiError::new(
             Code::UnitUnavailable,

@@ -8,6 +8,7 @@ use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::Params;
 use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::rollout::{Rollout, RolloutSpec};
 use dujiang_api::validation::decode;
 use dujiang_api::{DcId, Kind as _};
 use dujiang_apiserver::approval::APPROVAL_TTL;
@@ -93,6 +94,8 @@ pub(super) struct Records {
     pub(super) stage: Stage,
     pub(super) release: Release,
     pub(super) application: Option<Application>,
+    /// The application's `Rollout`, which may be another operation's.
+    pub(super) rollout: Option<Rollout>,
 }
 
 impl Records {
@@ -110,11 +113,17 @@ impl Records {
             .get::<ApplicationSpec>(stage.application.as_str())
             .await?;
 
+        let rollout = app
+            .resources
+            .get::<RolloutSpec>(stage.application.as_str())
+            .await?;
+
         Ok(Self {
             pipeline,
             stage,
             release,
             application,
+            rollout,
         })
     }
 
@@ -216,6 +225,7 @@ impl Plan {
             stage,
             release,
             application,
+            ..
         }: &Records,
     ) -> ApiResult<Self> {
         let metadata = artifacts::metadata(app, &release.spec).await?;

@@ -7,10 +7,10 @@ use std::marker::PhantomData;
 use dujiang_access::Action;
 use dujiang_api::Code;
 use dujiang_api::canary::CanaryTraffic;
-use dujiang_api::instances::DataCenterInstances;
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::Verdict;
 use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::rollout::RolloutSpec;
 use dujiang_apiserver::App;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
@@ -183,33 +183,44 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
     async fn undo(ctx: &mut Context, params: &P, step: RolloutStep) -> ApiResult<()> {
         let (release, _) = params.names();
         match step {
-            RolloutStep::Check => return first_rollout::suspend(ctx, release).await,
-            RolloutStep::Queue => return first_rollout::remove(ctx, release).await,
-            _ => {}
+            RolloutStep::Check => first_rollout::suspend(ctx, release).await,
+            RolloutStep::Queue => first_rollout::remove(ctx, release).await,
+            _ => end_canary(ctx).await,
         }
-
-        let applications = ctx.app.resources.list::<ApplicationSpec>().await?;
-        // The canary is found by its preview token, because the stage may have been changed or deleted.
-        let is_own = |application: &Application| {
-            application.status.canary.as_ref().is_some_and(|canary| {
-                canary.traffic.cohorts.first() == Some(&canary::preview_cohort(&ctx.operation_uid))
-            })
-        };
-        let Some(application) = applications.into_iter().find(is_own) else {
-            return Ok(());
-        };
-        if is_last_healthy_copy(&ctx.app, &application) {
-            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-            return Err(ApiError::new(
-                Code::UnitUnavailable,
-                format!(
-                    "the canary of {} keeps serving until a stable instance is ready",
-                    application.name()
-                ),
-            ));
-        }
-        canary::remove(ctx, application)
     }
+}
+
+/// Removes the operation's `Rollout`. Called again for the previous step, it waits until the controller has followed.
+async fn end_canary(ctx: &mut Context) -> ApiResult<()> {
+    // The stage may have been changed or deleted, so the operation's own record names the application.
+    let result = ctx.operation_result.clone().unwrap_or_default();
+    let progress: RolloutProgress = serde_json::from_value(result).unwrap_or_default();
+    let resources = &ctx.app.resources;
+    let Some(application) = resources
+        .get::<ApplicationSpec>(&progress.application)
+        .await?
+    else {
+        return Ok(());
+    };
+
+    let rollout = resources.get::<RolloutSpec>(application.id()).await?;
+    let obstacle = match rollout.filter(|rollout| rollout.spec.operation_uid == ctx.operation_uid) {
+        Some(_) if is_last_healthy_copy(&ctx.app, &application) => "a stable instance is ready",
+        Some(rollout) => {
+            canary::remove(ctx, &rollout);
+            return Ok(());
+        }
+        None if canary::canary_of(&application, &ctx.operation_uid).is_some() => {
+            "its routes are withdrawn"
+        }
+        None => return Ok(()),
+    };
+
+    let detail = format!(
+        "the canary of {} keeps serving until {obstacle}",
+        application.name()
+    );
+    Err(ApiError::new(Code::UnitUnavailable, detail))
 }
 
 /// Whether customers use a ready canary while no stable instance is ready.
@@ -231,7 +242,7 @@ fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
         .flat_map(|seen| &seen.report.instances);
     !instances.any(|(name, it)| {
         name.rsplit_once('-')
-            .is_some_and(|(of, _)| of == application.name())
+            .is_some_and(|(of, _)| of == application.id())
             && it.ready
             && ![0, canary.revision].contains(&it.revision)
     })
@@ -261,6 +272,12 @@ async fn advance<P: RolloutRequest>(
             ctx.txn.save(&records.pipeline)?;
         }
         RolloutStep::Check => check(ctx, &records, P::MODE, progress, operation).await?,
+        // The controller switches the data centers that are down when it ends the canary.
+        RolloutStep::Contract
+            if canary::canary_of(records.application()?, &operation.metadata.uid).is_some() =>
+        {
+            return Ok(Progress::Waiting);
+        }
         RolloutStep::Expand | RolloutStep::Contract if !is_rollback => {
             return schema::migrate(
                 ctx,
@@ -396,20 +413,20 @@ async fn switch(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let application = records.application()?;
-    let current = canary::canary_of(application, records.release.name())
-        .ok_or_else(|| rejected("the canary was removed"))?;
+    let (rollout, current) = canary::running(records, operation)?;
+    let wanted = &rollout.spec.traffic;
     if let Some(reason) = canary::failure(application) {
         return Err(rejected(reason));
     }
 
-    if current.is_ready && current.traffic.percent < 100 {
+    if current.is_ready && wanted.percent < 100 {
         canary::route(
             ctx,
-            application,
+            rollout,
             CanaryTraffic {
                 percent: 100,
-                window: current.traffic.window.max(1),
-                ..current.traffic.clone()
+                window: wanted.window.max(1),
+                ..wanted.clone()
             },
         )?;
         operation.status.log(
@@ -420,19 +437,19 @@ async fn switch(
         return Ok(Progress::Waiting);
     }
 
-    if !current.is_ready || !canary::has_current_routes(&ctx.app) {
+    if !current.is_ready || current.traffic != *wanted || !canary::has_current_routes(&ctx.app) {
         return Ok(wait(operation, "").await);
     }
 
     let spec = Plan::new(&ctx.app, records).await?.spec;
-    if application.status.template(current.revision) != Some(&spec.template()) {
+    if rollout.spec.template != spec.template() {
         return Err(rejected(format!(
             "the stage {} has changed during the rollout; promote the release again",
             records.stage.name
         )));
     }
 
-    ctx.txn = put(&ctx.app, application.name(), &spec).await?;
+    ctx.txn = put(&ctx.app, application.id(), &spec).await?;
     Ok(Progress::Done)
 }
 
@@ -443,42 +460,18 @@ async fn finalize(
     progress: &RolloutProgress,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
-    let mut application = records.application()?.clone();
+    let application = records.application()?;
     let now = Timestamp::now();
     let stage = records.stage.name.clone();
-    let failure = canary::failure(&application);
-    if failure.is_none() && !canary::is_updated(&application) {
+    let failure = canary::failure(application);
+    if failure.is_none() && !canary::is_updated(application) {
         return Ok(wait(operation, "").await);
     }
 
-    if failure.is_none() {
-        // A data center that is down must not return with the old release, because the schema may be contracted by then.
-        for dc in &application.spec.data_centers {
-            let serving = application.status.canary_in(dc).or_else(|| {
-                Some(
-                    application
-                        .status
-                        .instances_in(dc)
-                        .serving
-                        .successor(application.status.canary.as_ref()?.revision),
-                )
-            });
-            application
-                .status
-                .data_centers
-                .extend(serving.map(|serving| {
-                    (
-                        dc.clone(),
-                        DataCenterInstances {
-                            serving,
-                            idle: None,
-                        },
-                    )
-                }));
-        }
+    if let Ok((rollout, _)) = canary::running(&records, operation) {
+        canary::remove(ctx, rollout);
     }
 
-    canary::remove(ctx, application)?;
     let is_last = records
         .pipeline
         .spec

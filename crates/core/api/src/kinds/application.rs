@@ -69,6 +69,7 @@ impl Kind for ApplicationSpec {
                 number: 1,
                 template: self.template(),
             }],
+            last_revision: 1,
             data_centers: self
                 .data_centers
                 .iter()

@@ -20,6 +20,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::settings::SecretSpec>();
     registry.register::<crate::publication::ApiSpec>();
     registry.register::<crate::publication::SubscriptionSpec>();
+    registry.register::<crate::rollout::RolloutSpec>();
     registry.register::<crate::operation::OperationSpec>();
 
     registry

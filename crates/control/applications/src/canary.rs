@@ -1,0 +1,66 @@
+//! Brings the canary in an application's status in line with its `Rollout`.
+
+use dujiang_api::canary::Canary;
+use dujiang_api::instances::{ApplicationStatus, DataCenterInstances};
+use dujiang_api::platform::Application;
+use dujiang_api::rollout::RolloutSpec;
+use dujiang_api::{ConditionStatus, DcId};
+
+/// Starts, reroutes or ends the canary. The rollout state machine then starts or stops its instances.
+pub(crate) fn apply(
+    application: &mut Application,
+    rollout: Option<&RolloutSpec>,
+    is_reporting: impl Fn(&DcId) -> bool,
+) {
+    let rollout = rollout.filter(|_| !application.spec.suspended);
+    let status = &mut application.status;
+    match (&mut status.canary, rollout) {
+        (None, None) => return,
+        (Some(canary), Some(rollout)) if canary.operation_uid == rollout.operation_uid => {
+            canary.traffic.clone_from(&rollout.traffic);
+            return;
+        }
+        _ => {}
+    }
+
+    if let Some(revision) = status.canary.as_ref().map(|ended| ended.revision) {
+        let is_promoted = status.template(revision) == Some(&application.spec.template());
+        let has_failed = status
+            .conditions
+            .iter()
+            .any(|condition| condition.status == ConditionStatus::False);
+        if is_promoted && !has_failed {
+            for dc in application
+                .spec
+                .data_centers
+                .iter()
+                .filter(|dc| !is_reporting(dc))
+            {
+                switch_unseen(status, dc, revision);
+            }
+        }
+    }
+
+    status.canary = rollout.map(|rollout| Canary {
+        operation_uid: rollout.operation_uid.clone(),
+        revision: status.revision_for(&rollout.template, application.metadata.generation),
+        is_ready: false,
+        traffic: rollout.traffic.clone(),
+    });
+
+    // The condition described other instances.
+    status.conditions.clear();
+}
+
+/// A data center that is down must not return with the old release, because the schema may be contracted by then.
+fn switch_unseen(status: &mut ApplicationStatus, dc: &DcId, revision: u64) {
+    let successor = status.instances_in(dc).serving.successor(revision);
+    let serving = status.canary_in(dc).unwrap_or(successor);
+    status.data_centers.insert(
+        dc.clone(),
+        DataCenterInstances {
+            serving,
+            idle: None,
+        },
+    );
+}

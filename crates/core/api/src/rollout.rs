@@ -1,0 +1,62 @@
+//! The `Rollout` kind, through which a release's workflow asks the application controller for a canary (ADR 0077).
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::canary::CanaryTraffic;
+use crate::instances::InstanceTemplate;
+use crate::platform::{ApplicationSpec, Empty};
+use crate::{AccessClass, Kind, Object, Reference, ScopeLevel};
+
+/// A rollout resource.
+pub type Rollout = Object<RolloutSpec>;
+
+/// The canary that the application of the same name is to run while a release is rolled out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RolloutSpec {
+    /// The operation that writes it. It is removed when that operation has finished.
+    pub operation: String,
+    /// That operation's UID, which the application's `status.canary` repeats once the canary exists.
+    pub operation_uid: String,
+    /// What the canary's instances run.
+    pub template: InstanceTemplate,
+    /// The requests that they are to receive.
+    pub traffic: CanaryTraffic,
+}
+
+impl Kind for RolloutSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Rollout";
+    const PLURAL: &'static str = "rollouts";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Release", "/spec/template/release/name"),
+        ("Percent", "/spec/traffic/percent"),
+        ("Operation", "/spec/operation"),
+    ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+    const WRITABLE: bool = false;
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn references(rollout: &Rollout) -> Vec<Reference> {
+        vec![Reference::to::<ApplicationSpec>(
+            "metadata.name",
+            rollout.id(),
+        )]
+    }
+
+    fn check_deletion(rollout: &Rollout) -> Result<(), String> {
+        Err(format!(
+            "the rollout ends with {}; run `dujiang rollout undo`",
+            rollout.spec.operation
+        ))
+    }
+}
