@@ -1,19 +1,20 @@
 //! The interface through which services add kinds, routes, admission steps, workflows and tasks to the server.
 
-use std::convert::Infallible;
+use std::sync::Arc;
 
 use dujiang_api::Registry;
 use futures_util::future::BoxFuture;
 
 use crate::admission::AdmissionStep;
-use crate::error::ApiResult;
+use crate::controller::{Controller, Settings};
 use crate::operations::{self, Workflows};
 use crate::revocation::HostRevocation;
 use crate::router::Routes;
 use crate::state::App;
-use crate::{agent_feed, handlers, mirror, status, store_size, tasks};
+use crate::{agent_feed, handlers, status, store_size, tasks};
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
+type Constructor = Box<dyn Fn(&App) -> Arc<dyn Controller> + Send>;
 
 /// Everything that a server runs. The default holds the built-in parts.
 pub struct Extensions {
@@ -26,6 +27,7 @@ pub struct Extensions {
     /// Operation types.
     pub workflows: Workflows,
     pub(crate) tasks: Vec<(&'static str, Task)>,
+    pub(crate) controllers: Vec<(Settings, Constructor)>,
     pub(crate) state: axum::http::Extensions,
 }
 
@@ -37,6 +39,7 @@ impl Default for Extensions {
             admission: vec![Box::new(HostRevocation)],
             workflows: operations::built_in(),
             tasks: Vec::new(),
+            controllers: Vec::new(),
             state: axum::http::Extensions::new(),
         };
         operations::routes(&mut extensions.routes);
@@ -44,11 +47,18 @@ impl Default for Extensions {
         extensions.state(handlers::RoutingEvents::default());
         extensions.state(agent_feed::AgentFeed::default());
         extensions.task("agent feed", agent_feed::run);
-        extensions.task("policy reload", tasks::reload_policies);
-        extensions.task("audit summary", tasks::flush_audit_summaries);
-        extensions.task("status", status::publish);
-        extensions.task("store size", store_size::run);
-        extensions.task("operations", operations::run);
+
+        let everywhere = |name| Settings::new(name).on_every_server();
+        extensions.controller(everywhere("policy-reload"), tasks::reload_policies);
+        extensions.controller(everywhere("audit-summary"), tasks::flush_audit_summaries);
+        extensions.controller(everywhere("store-size"), store_size::monitor);
+        extensions.controller(everywhere(status::PUBLISHER), |app| {
+            status::Publisher(app.clone())
+        });
+        extensions.controller(operations::Runner::SETTINGS, operations::Runner::new);
+        extensions.controller(Settings::new("operation-retention"), |_| {
+            operations::Retention
+        });
 
         extensions
     }
@@ -68,12 +78,15 @@ impl Extensions {
         self
     }
 
-    /// Adds a controller that runs only on the leader. It starts over in each term, and after an error.
-    pub fn controller<F>(&mut self, name: &'static str, run: fn(App) -> F) -> &mut Self
-    where
-        F: Future<Output = ApiResult<Infallible>> + Send + 'static,
-    {
-        self.task(name, move |app| mirror::while_leader(app, name, run))
+    /// Adds a controller. `create` runs at the start of each term, and gives it what it needs beyond the cluster's state.
+    pub fn controller<C: Controller>(
+        &mut self,
+        settings: Settings,
+        create: impl Fn(&App) -> C + Send + 'static,
+    ) -> &mut Self {
+        let create: Constructor = Box::new(move |app| Arc::new(create(app)));
+        self.controllers.push((settings, create));
+        self
     }
 
     /// Adds a value that handlers and tasks get from `app.extension()`.

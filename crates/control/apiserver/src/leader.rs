@@ -11,6 +11,7 @@ use dujiang_unit::leadership::{HEARTBEAT_MS, LeaderRecord, Leadership, PreviousL
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use nix::time::{ClockId, clock_gettime};
+use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::error::chain;
@@ -38,6 +39,7 @@ pub struct Leader {
     name: String,
     started: Instant,
     state: Mutex<State>,
+    term_changed: Notify,
 }
 
 #[derive(Debug)]
@@ -74,6 +76,7 @@ impl Leader {
             name,
             started,
             state,
+            term_changed: Notify::new(),
         })
     }
 
@@ -89,6 +92,11 @@ impl Leader {
     /// The current term, if this server is the leader.
     pub fn term(&self) -> Option<Revision> {
         self.state().leadership.leads(self.now_ms())
+    }
+
+    /// Wakes its only waiter after an election, a resignation and each heartbeat, whether that succeeded or timed out.
+    pub(crate) async fn term_may_have_changed(&self) {
+        self.term_changed.notified().await;
     }
 
     /// The leader's name; empty if unknown.
@@ -178,6 +186,7 @@ impl Leader {
                 state.leader.clone_from(&self.name);
                 tracing::info!(server = self.name, %term, "elected leader");
                 state.leadership.took_over(term, sent_ms);
+                self.term_changed.notify_one();
                 true
             }
             Ok(TxnOutcome::Conflict { .. }) => false,
@@ -209,6 +218,7 @@ impl Leader {
             };
             if !committed {
                 self.state().leadership.lost();
+                self.term_changed.notify_one();
                 tracing::warn!(server = self.name, %term, "leadership lost");
                 return;
             }
@@ -218,6 +228,7 @@ impl Leader {
     /// Ends this server's term. Another server takes over after the election timeout.
     pub(crate) fn resign(&self) {
         self.state().leadership.lost();
+        self.term_changed.notify_one();
         tracing::warn!(
             server = self.name,
             "resigned as leader because the controllers are stalled"
@@ -242,6 +253,7 @@ impl Leader {
             Err(_) => tracing::warn!("leader heartbeat timed out"),
         }
 
+        self.term_changed.notify_one();
         true
     }
 }

@@ -13,10 +13,13 @@ pub mod authz;
 pub mod body;
 pub mod caller;
 pub mod cell;
+pub mod clock;
 pub mod codec;
 mod console;
+pub mod controller;
 mod deletion;
 pub mod error;
+pub mod events;
 mod extensions;
 mod filters;
 #[cfg(test)]
@@ -26,7 +29,6 @@ mod join_tokens;
 pub mod leader;
 pub mod metrics;
 mod middleware;
-pub mod mirror;
 pub mod observed;
 mod openapi;
 pub mod operations;
@@ -54,7 +56,7 @@ pub use extensions::Extensions;
 pub use handlers::issue_application_token;
 pub use policies::check_policies;
 pub use server::{Options, Server, serve};
-pub use state::{App, ServerState, Trust};
+pub use state::{App, Cluster, ServerState, Trust};
 
 /// Key prefixes that a restore must drop, because used or revoked credentials would work again.
 pub const CREDENTIAL_PREFIXES: [&str; 2] = [join_tokens::PREFIX, authn::sessions::PREFIX];

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::admission::Chain;
+use crate::controller::{Runtime, Statistics};
 use crate::error::{Error, chain};
 use crate::extensions::Extensions;
 use crate::openapi::OpenApiDocument;
@@ -111,6 +112,7 @@ impl Server {
             admission,
             workflows,
             tasks,
+            controllers,
             mut state,
         } = extensions;
         let acceptor = Acceptor::new(
@@ -124,6 +126,8 @@ impl Server {
         state.insert(routes.endpoints);
         state.insert(Chain::new(admission));
         state.insert(workflows);
+        let statistics = Statistics::default();
+        state.insert(statistics.clone());
 
         let app =
             ServerState::load(store, election_store, name, address, trust, kinds, state).await?;
@@ -164,6 +168,15 @@ impl Server {
             }),
             lease_thread::handle(),
         );
+
+        let mut runtime = Runtime::new(server.app.clone(), statistics);
+        for (settings, create) in controllers {
+            let app = server.app.clone();
+            runtime.register(settings, Box::new(move || create(&app)));
+        }
+        server
+            .tasks
+            .spawn(runtime.run().map(|never| match never {}));
 
         for (task, run) in tasks {
             server

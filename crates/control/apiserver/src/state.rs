@@ -1,6 +1,6 @@
 //! State shared by all request handlers and background tasks, and their access to the store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,8 +22,9 @@ use dujiang_store::fenced::Fenced;
 use dujiang_store::{Entry, Layered, Resources, Store, Txn, TxnOutcome, resources};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::ControllerState;
+use jiff::Timestamp;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use crate::audit::{AuditLog, Audited};
 use crate::authn::limits::Limits;
@@ -31,8 +32,10 @@ use crate::authn::oidc::OidcClient;
 use crate::authn::passwords::Hasher;
 use crate::cache::ResourceCache;
 use crate::cell::UnitCell;
+use crate::clock::Clock;
 use crate::codec;
 use crate::error::{ApiError, ApiResult, Error};
+use crate::events::Events;
 use crate::leader::{Leader, ms_between};
 use crate::metrics::Metrics;
 use crate::observed::Observed;
@@ -86,6 +89,9 @@ impl Trust {
 /// The handle that handlers and tasks receive.
 pub type App = Arc<ServerState>;
 
+/// The part of the state that controllers use.
+pub type Cluster = ServerState;
+
 /// State of a running server.
 #[derive(Debug)]
 pub struct ServerState {
@@ -95,8 +101,10 @@ pub struct ServerState {
     pub kinds: Registry,
     /// Credentials and access configuration.
     pub trust: Trust,
-    /// Wakes the unit controller.
-    pub wake: Notify,
+    /// Wakes controllers.
+    pub events: Events,
+    /// The time source.
+    pub clock: Clock,
     /// The indexed cache of all resources.
     pub cache: Cache,
     /// Process metrics.
@@ -114,7 +122,6 @@ pub struct ServerState {
     pub(crate) closing: watch::Sender<bool>,
     pub(crate) size: watch::Sender<Option<StoreView>>,
     pub(crate) status_json: watch::Sender<Arc<str>>,
-    pub(crate) status_wake: Notify,
     pub(crate) audit_log: Arc<AuditLog>,
     pub(crate) hasher: Hasher,
     pub(crate) limits: Limits,
@@ -122,9 +129,6 @@ pub struct ServerState {
     pub(crate) peers: reqwest::Client,
     pub(crate) collectors: reqwest::Client,
     pub(crate) agents: reqwest::Client,
-    /// Units with a report that the unit controller has not seen.
-    reported: Mutex<BTreeSet<UnitId>>,
-    report_wake: Notify,
     started: Instant,
     observed: Mutex<Observed>,
     units: Mutex<BTreeMap<UnitId, Arc<UnitCell>>>,
@@ -143,7 +147,8 @@ impl ServerState {
         kinds: Registry,
         extensions: Extensions,
     ) -> Result<App, Error> {
-        let started = Instant::now();
+        let clock = extensions.get::<Clock>().cloned().unwrap_or_default();
+        let started = clock.instant();
         let leader = Leader::new(election_store, name, started);
         let audit_log = Arc::new(AuditLog::new(Arc::clone(&store)));
         let election = Arc::clone(&leader);
@@ -175,8 +180,6 @@ impl ServerState {
                 .build()
                 .map_err(Error::Client)?,
             machine_streams: Arc::new(Semaphore::new(MACHINE_STREAMS_MAX)),
-            reported: Mutex::default(),
-            report_wake: Notify::new(),
             oidc: OidcClient::new(trust.oidc_file.clone(), trust.identity.clone()),
             policies: PolicyLoader::new(trust.access_file.clone()),
             table: watch::Sender::new(Arc::new(routing_table(&cache.snapshot()))),
@@ -185,8 +188,8 @@ impl ServerState {
             closing: watch::Sender::new(false),
             size: watch::Sender::new(None),
             status_json: watch::Sender::new(Arc::from("")),
-            status_wake: Notify::new(),
-            wake: Notify::new(),
+            events: Events::default(),
+            clock,
             metrics: Metrics::default(),
             hasher: Hasher::default(),
             limits: Limits::default(),
@@ -320,9 +323,14 @@ impl ServerState {
         Ok(resource.with_revision(self.commit(txn).await?))
     }
 
+    /// Wall-clock time by [`Self::clock`].
+    pub fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
     /// Milliseconds since startup. The clock may stop during suspend, which only lengthens waits for lease expiry.
     pub fn now_ms(&self) -> u64 {
-        ms_between(self.started, Instant::now())
+        ms_between(self.started, self.clock.instant())
     }
 
     /// Milliseconds since `at`.
@@ -381,18 +389,6 @@ impl ServerState {
     /// The version of the current routing table, which is at least as new as [`Self::cache`].
     pub fn routing_version(&self) -> Revision {
         self.table.borrow().version
-    }
-
-    /// Queues units for the unit controller.
-    pub(crate) fn mark_reported(&self, units: Vec<UnitId>) {
-        lock(&self.reported).extend(units);
-        self.report_wake.notify_one();
-    }
-
-    /// Waits for reports, and returns the units that they concern. Cancel-safe.
-    pub async fn next_reported(&self) -> BTreeSet<UnitId> {
-        self.report_wake.notified().await;
-        std::mem::take(&mut lock(&self.reported))
     }
 
     /// Drops the state of deleted units.

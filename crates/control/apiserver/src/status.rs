@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use dujiang_api::host::Host;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::rpo::CurrentRpo;
@@ -14,22 +15,33 @@ use dujiang_unit::rpo;
 use jiff::Timestamp;
 
 use crate::cache::ResourceCache;
-use crate::state::App;
+use crate::controller::{Action, Controller, Event, Queue};
+use crate::error::{ApiError, ApiResult};
+use crate::state::{App, Cluster};
 use crate::unit_state::ObservedState;
 
 /// Interval between status events.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The name of the [`Publisher`], which each new watcher triggers.
+pub(crate) const PUBLISHER: &str = "status";
+
 /// Serializes the status once per interval for all watchers, while there are any.
-pub(crate) async fn publish(app: App) {
-    loop {
-        if app.status_json.receiver_count() > 0 {
-            match serde_json::to_string(&status(&app)) {
-                Ok(text) => drop(app.status_json.send_replace(Arc::from(text))),
-                Err(error) => tracing::error!(%error, "cannot serialize the status"),
-            }
+pub(crate) struct Publisher(pub(crate) App);
+
+#[async_trait]
+impl Controller for Publisher {
+    fn watch(&self, _: &Cluster, _: &Event, _: &mut Queue) {}
+
+    async fn reconcile(&self, _: &Cluster, _: &str) -> ApiResult<Action> {
+        let Self(app) = self;
+        if app.status_json.receiver_count() == 0 {
+            return Ok(Action::Done);
         }
-        drop(tokio::time::timeout(PUBLISH_INTERVAL, app.status_wake.notified()).await);
+
+        let text = serde_json::to_string(&status(app)).map_err(ApiError::internal)?;
+        app.status_json.send_replace(Arc::from(text));
+        Ok(Action::RequeueAfter(PUBLISH_INTERVAL))
     }
 }
 

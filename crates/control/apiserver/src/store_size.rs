@@ -5,7 +5,7 @@ use std::time::Duration;
 use dujiang_api::status::StoreView;
 use dujiang_store::Size;
 
-use crate::error::chain;
+use crate::controller::Periodic;
 use crate::state::App;
 
 /// Measurement interval.
@@ -16,15 +16,12 @@ const REMEDY: &str =
     "run `dujiang store compact`, and check `dujiang get operations` for the cause";
 
 /// Measures the store periodically.
-pub(crate) async fn run(app: App) {
-    let mut tick = tokio::time::interval(INTERVAL);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tick.tick().await;
-        if let Err(error) = measure(&app).await {
-            tracing::debug!(error = chain(&error), "cannot measure the store");
-        }
-    }
+pub(crate) fn monitor(app: &App) -> Periodic {
+    let app = app.clone();
+    Periodic::new(INTERVAL, move || {
+        let app = app.clone();
+        Box::pin(async move { Ok(measure(&app).await?) })
+    })
 }
 
 /// Measures the store once and logs a change of the alarm.

@@ -6,7 +6,8 @@ use jiff::Timestamp;
 use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
-use crate::error::chain;
+use crate::controller::Periodic;
+use crate::error::ApiError;
 use crate::state::App;
 
 /// A leader resigns if its controllers cannot run for this long. Its heartbeats would otherwise prevent every failover.
@@ -18,18 +19,7 @@ const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 /// Keeps the cache and the routing table current. Returns only after a lasting store failure.
 pub(crate) async fn sync_cache(app: App) -> dujiang_store::Error {
     let update_routes = |_: &ResourceCache, new: &ResourceCache| app.update_routes(new);
-    let wake_controller = async {
-        let mut snapshots = app.cache.watch();
-        while snapshots.changed().await.is_ok() {
-            app.wake.notify_one();
-        }
-        dujiang_store::Error::Closed
-    };
-
-    tokio::select! {
-        error = app.cache.follow(&update_routes) => error,
-        error = wake_controller => error,
-    }
+    app.cache.follow(&update_routes).await
 }
 
 /// Campaigns whenever the leader times out. Runs on the lease thread.
@@ -46,7 +36,6 @@ pub(crate) async fn run_election(app: App) {
         // Before the campaign, so that the first decision already accounts for outstanding leases.
         app.reset_units();
         if app.leader.campaign(record).await {
-            app.wake.notify_one();
             tokio::select! {
                 () = app.leader.send_heartbeats() => {}
                 () = workers_stalled(&app) => app.leader.resign(),
@@ -68,21 +57,19 @@ async fn workers_stalled(app: &App) {
     }
 }
 
-pub(crate) async fn reload_policies(app: App) {
-    loop {
-        sleep(POLICY_RELOAD_INTERVAL).await;
+pub(crate) fn reload_policies(app: &App) -> Periodic {
+    let app = app.clone();
+    Periodic::new(POLICY_RELOAD_INTERVAL, move || {
         let app = app.clone();
-        if let Err(error) = tokio::task::spawn_blocking(move || app.policies.reload()).await {
-            tracing::error!(%error, "cannot reload the policies");
-        }
-    }
+        let reload = tokio::task::spawn_blocking(move || app.policies.reload());
+        Box::pin(async { reload.await.map_err(ApiError::internal) })
+    })
 }
 
-pub(crate) async fn flush_audit_summaries(app: App) {
-    loop {
-        sleep(AUDIT_SUMMARY_INTERVAL).await;
-        if let Err(error) = app.audit_log.flush_summaries(Timestamp::now()).await {
-            tracing::error!(error = chain(&error), "cannot write audit summaries");
-        }
-    }
+pub(crate) fn flush_audit_summaries(app: &App) -> Periodic {
+    let audit_log = app.audit_log.clone();
+    Periodic::new(AUDIT_SUMMARY_INTERVAL, move || {
+        let audit_log = audit_log.clone();
+        Box::pin(async move { Ok(audit_log.flush_summaries(Timestamp::now()).await?) })
+    })
 }

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 
 use crate::cache::ResourceCache;
 use crate::observed::Observed;
-use crate::state::App;
+use crate::state::Cluster;
 
 /// A snapshot of the reports about one unit.
 pub struct ObservedState {
@@ -27,14 +27,14 @@ pub struct ObservedState {
 
 impl ObservedState {
     /// Takes a snapshot of the reports from the hosts on which `unit` has its replicas.
-    pub fn of(app: &App, unit: &Unit) -> Self {
+    pub fn of(app: &Cluster, unit: &Unit) -> Self {
         let cache = app.cache();
         let observed = app.observed();
         let mut state = Self {
             reports: BTreeMap::new(),
             gateways: BTreeMap::new(),
             now_ms: app.now_ms(),
-            wall: Timestamp::now(),
+            wall: app.now(),
             timing: Timing::of(unit.status.timing),
             context: SafetyContext {
                 timing: cache.timing(),
@@ -108,7 +108,7 @@ impl ObservedState {
 /// The gateways' reports about a unit, by data center. A cutover waits for every live gateway; otherwise only the one on
 /// the primary's host matters.
 fn gateways(
-    app: &App,
+    app: &Cluster,
     cache: &ResourceCache,
     observed: &Observed,
     id: &UnitId,
@@ -158,7 +158,7 @@ fn gateways(
 }
 
 /// The data centers that could serve the unit: those in which its host reports, or, without a replica, any host.
-fn serving(app: &App, cache: &ResourceCache, observed: &Observed, unit: &Unit) -> Serving {
+fn serving(app: &Cluster, cache: &ResourceCache, observed: &Observed, unit: &Unit) -> Serving {
     let timing = Timing::of(unit.status.timing);
     let is_fresh = |at| app.age_ms(at) <= timing.fresh_ms;
     let is_available = |dc: &&DcId| {

@@ -1,15 +1,19 @@
 //! Adjusts the number of instances to their load, within the application's bounds and its environment's quota.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::workload::AutoscaleSpec;
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::{App, proxy};
 use dujiang_cache::transaction;
 use dujiang_iaas::{Inventory, admission};
+use dujiang_service::lock;
 use jiff::Timestamp;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -62,27 +66,57 @@ impl Autoscaler {
     }
 }
 
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    let mut autoscalers = BTreeMap::<_, Autoscaler>::new();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let cache = app.cache();
-        autoscalers.retain(|name, _| cache.applications.contains_key(name));
-        for (name, application) in &cache.applications {
-            let Some(spec) = application.spec.autoscale else {
-                continue;
-            };
+/// Samples the load of each application that has autoscaling.
+pub(crate) struct Autoscaling {
+    app: App,
+    autoscalers: Mutex<BTreeMap<String, Autoscaler>>,
+}
 
-            let autoscaler = autoscalers.entry(name.clone()).or_default();
-            let load = load(&app, name.as_str(), spec).await;
-            let needed = autoscaler.decide(spec, application.spec.instances, load, Instant::now());
-            if needed != application.spec.instances && scale(&app, application, needed).await? {
-                *autoscaler = Autoscaler {
-                    scaled_at: Some(Instant::now()),
-                    low: None,
-                };
-            }
+impl Autoscaling {
+    pub(crate) fn new(app: &App) -> Self {
+        Self {
+            app: app.clone(),
+            autoscalers: Mutex::default(),
         }
+    }
+}
+
+#[async_trait]
+impl Controller for Autoscaling {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().applications.keys());
+        }
+        if let Some(id) = event.changed::<ApplicationSpec>() {
+            queue.add_after(id, INTERVAL);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let application = cache.get::<ApplicationSpec>(id);
+        let Some((application, spec)) =
+            application.and_then(|application| Some((application, application.spec.autoscale?)))
+        else {
+            lock(&self.autoscalers).remove(id);
+            return Ok(Action::Done);
+        };
+
+        let current = application.spec.instances;
+        let load = load(&self.app, id, spec).await;
+        let needed = lock(&self.autoscalers)
+            .entry(id.to_owned())
+            .or_default()
+            .decide(spec, current, load, cluster.clock.instant());
+
+        if needed != current && scale(&self.app, application, needed).await? {
+            let scaled = Autoscaler {
+                scaled_at: Some(cluster.clock.instant()),
+                low: None,
+            };
+            lock(&self.autoscalers).insert(id.to_owned(), scaled);
+        }
+        Ok(Action::RequeueAfter(INTERVAL))
     }
 }
 

@@ -2,116 +2,162 @@
 //!
 //! It alone decides which revisions of an application run and serve, from the spec and the `Rollout`.
 
-use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use dujiang_api::instances::{ApplicationStatus, UPDATED};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Condition, ConditionStatus, DcId, Kind as _};
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::{App, admission};
 use dujiang_cache::transaction;
+use dujiang_service::lock;
 use jiff::Timestamp;
 use serde_json::json;
 
 use crate::canary;
 use crate::rollout::{self, HostState};
 
-const INTERVAL: Duration = Duration::from_millis(200);
+/// One reconciliation serves all reports within this time.
+const REPORT_DELAY: Duration = Duration::from_millis(100);
+/// Without reports, a rollout is checked at this interval for its readiness timeout and for hosts that have fallen silent.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let cache = app.cache();
-        for id in cache.applications.keys() {
-            match reconcile(&app, id.as_str()).await {
-                Err(error) if error.0.code == dujiang_api::Code::RevisionConflict => {}
-                result => result?,
+pub(crate) struct Rollouts {
+    app: App,
+    /// The applications that the next report queues again.
+    waiting: Mutex<BTreeSet<String>>,
+}
+
+impl Rollouts {
+    pub(crate) fn new(app: &App) -> Self {
+        Self {
+            app: app.clone(),
+            waiting: Mutex::default(),
+        }
+    }
+
+    async fn next_status(
+        &self,
+        cluster: &Cluster,
+        application: &Application,
+        hosts: &BTreeMap<DcId, Vec<HostState>>,
+    ) -> ApiResult<ApplicationStatus> {
+        if rollout::is_complete(application) {
+            return Ok(application.status.clone());
+        }
+
+        let has_unit = cluster
+            .cache()
+            .referring::<UnitSpec>(&application.key())
+            .next()
+            .is_some();
+        if application.spec.database && !has_unit && !application.spec.suspended {
+            match create_unit(&self.app, application).await {
+                Ok(()) => {}
+                Err(error) if error.0.status >= 500 => return Err(error),
+                Err(error) => {
+                    return Ok(without_database(
+                        application,
+                        &error.0.detail,
+                        cluster.now(),
+                    ));
+                }
+            }
+        }
+
+        Ok(rollout::advance(application, hosts, cluster.now()))
+    }
+}
+
+#[async_trait]
+impl Controller for Rollouts {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        match event {
+            Event::Resync => queue.add_all(cluster.cache().applications.keys()),
+            Event::Changed(_) => {
+                queue.add_all(event.changed::<ApplicationSpec>());
+                queue.add_all(event.changed::<RolloutSpec>());
+            }
+            Event::AgentReport(_) | Event::GatewayReport(_) => {
+                let waiting = std::mem::take(&mut *lock(&self.waiting));
+                for id in waiting {
+                    queue.add_after(id, REPORT_DELAY);
+                }
             }
         }
     }
-}
 
-async fn reconcile(app: &App, id: &str) -> ApiResult<()> {
-    let cache = app.cache();
-    let Some(stored) = cache.get::<ApplicationSpec>(id) else {
-        return Ok(());
-    };
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let Some(stored) = cache.get::<ApplicationSpec>(id) else {
+            return Ok(Action::Done);
+        };
 
-    let wanted = cache.get::<RolloutSpec>(id);
-    if let Some(wanted) = wanted {
-        // An operation can end without its undo, as when the store is restored.
-        let operation = cache.get::<OperationSpec>(&wanted.spec.operation);
-        if operation.is_none_or(|operation| operation.status.state.is_finished()) {
-            let _ = app
-                .store()
-                .delete_if(&wanted.key(), wanted.metadata.revision)
-                .await?;
-            return Ok(());
+        let wanted = cache.get::<RolloutSpec>(id);
+        if let Some(wanted) = wanted {
+            // An operation can end without its undo, as when the store is restored.
+            let operation = cache.get::<OperationSpec>(&wanted.spec.operation);
+            if operation.is_none_or(|operation| operation.status.state.is_finished()) {
+                let _ = cluster
+                    .store()
+                    .delete_if(&wanted.key(), wanted.metadata.revision)
+                    .await?;
+                return Ok(Action::Done);
+            }
         }
-    }
 
-    let has_canary = wanted.is_some() || stored.status.canary.is_some();
-    if rollout::is_complete(stored) && !has_canary && stored.spec.image.is_none() {
-        return Ok(());
-    }
+        // The endpoints of Pods also change outside a rollout.
+        let has_canary = wanted.is_some() || stored.status.canary.is_some();
+        if rollout::is_complete(stored) && !has_canary && stored.spec.image.is_none() {
+            return Ok(Action::Done);
+        }
 
-    let hosts = observe(app, stored);
-    let mut application = stored.clone();
-    canary::apply(&mut application, wanted.map(|wanted| &wanted.spec), |dc| {
-        hosts.contains_key(dc)
-    });
-    if !rollout::is_complete(&application) {
-        application.status = next_status(app, &application, &hosts).await?;
-    }
-    rollout::update_endpoints(&mut application.status, &hosts);
+        let action = if stored.spec.suspended && !has_canary {
+            Action::Done
+        } else {
+            lock(&self.waiting).insert(id.to_owned());
+            Action::RequeueAfter(RECHECK_INTERVAL)
+        };
 
-    if application.status != stored.status {
-        let reason = application
-            .status
-            .conditions
-            .first()
-            .map(|condition| condition.reason.as_str());
-        tracing::info!(application = id, reason, "rollout changed");
-        app.save(application).await?;
+        let hosts = observe(cluster, stored);
+        let mut application = stored.clone();
+        canary::apply(&mut application, wanted.map(|wanted| &wanted.spec), |dc| {
+            hosts.contains_key(dc)
+        });
+        application.status = self.next_status(cluster, &application, &hosts).await?;
+        rollout::update_endpoints(&mut application.status, &hosts);
+
+        if application.status != stored.status {
+            let reason = application
+                .status
+                .conditions
+                .first()
+                .map(|condition| condition.reason.as_str());
+            tracing::info!(application = id, reason, "rollout changed");
+            cluster.save(application).await?;
+        }
+        Ok(action)
     }
-    Ok(())
 }
 
-/// Advances the rollout by one step, unless the application lacks a database that cannot be created.
-async fn next_status(
-    app: &App,
-    application: &Application,
-    hosts: &BTreeMap<DcId, Vec<HostState>>,
-) -> ApiResult<ApplicationStatus> {
-    let has_unit = app
-        .cache()
-        .units
-        .values()
-        .any(|unit| unit.spec.application.as_str() == application.id());
-    let created = if application.spec.database && !has_unit && !application.spec.suspended {
-        create_unit(app, application).await
-    } else {
-        Ok(())
-    };
-
-    let now = Timestamp::now();
-    let reason = match created {
-        Ok(()) => return Ok(rollout::advance(application, hosts, now)),
-        Err(error) if error.0.status >= 500 => return Err(error),
-        Err(error) => format!("cannot create the database: {}", error.0.detail),
-    };
-
+/// The status of an application whose unit was not admitted.
+fn without_database(application: &Application, cause: &str, now: Timestamp) -> ApplicationStatus {
     let mut status = application.status.clone();
-    let previous = status
+    let reason = format!("cannot create the database: {cause}");
+    let since = status
         .conditions
         .first()
-        .filter(|condition| condition.reason == reason);
-    let since = previous.map_or(now, |condition| condition.since);
+        .filter(|condition| condition.reason == reason)
+        .map_or(now, |condition| condition.since);
+
     status.conditions = vec![Condition {
         kind: UPDATED.to_owned(),
         status: ConditionStatus::False,
@@ -119,8 +165,7 @@ async fn next_status(
         since,
     }];
     status.observed_generation = application.metadata.generation;
-
-    Ok(status)
+    status
 }
 
 /// Creates the application's only unit, unless the cache is outdated and it has one.
@@ -145,7 +190,7 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
 }
 
 /// The reporting hosts by data center, each with the application's instances.
-fn observe(app: &App, application: &Application) -> BTreeMap<DcId, Vec<HostState>> {
+fn observe(app: &Cluster, application: &Application) -> BTreeMap<DcId, Vec<HostState>> {
     let table = app.routing_version();
     let observed = app.observed();
     let mut hosts = BTreeMap::<_, Vec<_>>::new();

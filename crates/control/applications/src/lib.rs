@@ -9,6 +9,7 @@ mod rollout;
 
 pub use admission::{Privilege, application_key, encrypt_values, required_privileges, zones};
 use dujiang_apiserver::Extensions;
+use dujiang_apiserver::controller::Settings;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
@@ -16,6 +17,6 @@ pub fn register(extensions: &mut Extensions) {
         .admission
         .push(Box::new(admission::ApplicationAdmission));
     handlers::routes(&mut extensions.routes);
-    extensions.controller("rollout controller", controller::run);
-    extensions.controller("autoscaler", autoscaler::run);
+    extensions.controller(Settings::new("rollouts"), controller::Rollouts::new);
+    extensions.controller(Settings::new("autoscaler"), autoscaler::Autoscaling::new);
 }

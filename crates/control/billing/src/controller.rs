@@ -1,77 +1,130 @@
 //! The metering controller: stores a transition whenever a resource's usage changes, and advances the billing clock.
 
-use std::convert::Infallible;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::mirror::Mirror;
-use dujiang_apiserver::{App, codec};
+use dujiang_apiserver::{Cluster, codec};
+use dujiang_cache::Subscription;
 use dujiang_iaas::Inventory;
 use dujiang_iaas::billing::metering::{BillingClock, Metering, ScanTime, Transition};
+use dujiang_service::lock;
 use dujiang_store::Txn;
-use jiff::Timestamp;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::usage::{self, CLOCK_KEY};
 
-const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The resolution of billing time. One scan serves all changes within it.
+const RESOLUTION_MS: u64 = 1_000;
 /// How often the clock is stored when nothing changes.
 const CHECKPOINT_S: i64 = 60;
 /// Transitions per transaction; each has up to two writes.
 const BATCH: usize = 60;
 
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    let (mut mirror, documents) = Mirror::open(&app, Inventory::KINDS).await?;
-    let mut inventory = Inventory::of(&documents);
-    let mut stored = usage::stored_time(&app).await?;
-    let mut metering = Metering::resume(usage::intervals(&app, None).await?);
-    let clock = BillingClock::start(Timestamp::now(), stored);
-    let started_ms = app.now_ms();
-    let mut previous = stored;
-    let mut has_changed = true;
-    let mut ticks = interval(SCAN_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+/// All resources share the billing clock, so they are reconciled together.
+#[derive(Default)]
+pub(crate) struct UsageRecorder {
+    /// Taken for each scan and returned only after its success, so that a failed one resumes from the store.
+    scanner: Mutex<Option<Scanner>>,
+    /// When the oldest unscanned change arrived.
+    changed_ms: Mutex<Option<u64>>,
+}
 
-    loop {
-        tokio::select! {
-            // Pending changes go first, so that the clock never passes one.
-            biased;
-            updates = mirror.next() => {
-                for update in updates? {
-                    inventory.update(update.plural, &update.name, update.document.as_ref());
-                }
-                has_changed = true;
-                continue;
+#[async_trait]
+impl Controller for UsageRecorder {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add(SINGLETON);
+        } else if event.affects(Inventory::KINDS) {
+            lock(&self.changed_ms).get_or_insert(cluster.now_ms());
+            queue.add_after(SINGLETON, Duration::from_millis(RESOLUTION_MS));
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
+        let changed_ms = lock(&self.changed_ms).take();
+        let scanner = lock(&self.scanner).take();
+        let mut scanner = match scanner {
+            Some(scanner) => scanner.unchanged_until(changed_ms.unwrap_or(cluster.now_ms())),
+            None => Scanner::load(cluster).await?,
+        };
+
+        let action = scanner.scan(cluster).await?;
+        *lock(&self.scanner) = Some(scanner);
+        Ok(action)
+    }
+}
+
+/// The open intervals, and the resources with which they are compared.
+struct Scanner {
+    changes: Subscription,
+    inventory: Inventory,
+    metering: Metering,
+    clock: BillingClock,
+    started_ms: u64,
+    /// The billing time in the store.
+    stored: i64,
+    /// The billing time up to which nothing has changed.
+    previous: i64,
+}
+
+impl Scanner {
+    async fn load(cluster: &Cluster) -> ApiResult<Self> {
+        let stored = usage::stored_time(cluster).await?;
+        let metering = Metering::resume(usage::intervals(cluster, None).await?);
+
+        Ok(Self {
+            changes: cluster.cache.replay(),
+            inventory: Inventory::default(),
+            metering,
+            clock: BillingClock::start(cluster.now(), stored),
+            started_ms: cluster.now_ms(),
+            stored,
+            previous: stored,
+        })
+    }
+
+    /// A removal carries no timestamp and is dated at `previous`, which must therefore cover the time without events.
+    fn unchanged_until(mut self, changed_ms: u64) -> Self {
+        let elapsed_ms = changed_ms.saturating_sub(self.started_ms + RESOLUTION_MS);
+        self.previous = self.previous.max(self.clock.now(elapsed_ms));
+        self
+    }
+
+    async fn scan(&mut self, cluster: &Cluster) -> ApiResult<Action> {
+        // The time is read before the changes, so that the clock never passes one.
+        let time = ScanTime {
+            previous: self.previous,
+            now: self.clock.now(cluster.now_ms() - self.started_ms),
+            wall: cluster.now(),
+        };
+        for change in self.changes.pending() {
+            if Inventory::KINDS.contains(&change.plural()) {
+                self.inventory
+                    .update(change.plural(), change.id(), change.document());
             }
-            _ = ticks.tick() => {}
         }
 
         // A platform that has never had a tenant stores nothing.
-        if stored == 0 && inventory.tenants.is_empty() {
-            continue;
+        if self.stored == 0 && self.inventory.tenants.is_empty() {
+            return Ok(Action::Done);
         }
 
-        let time = ScanTime {
-            previous,
-            now: clock.now(app.now_ms() - started_ms),
-            wall: Timestamp::now(),
-        };
-        let transitions = if std::mem::take(&mut has_changed) {
-            metering.scan(&inventory, time)
-        } else {
-            Vec::new()
-        };
-        if !transitions.is_empty() || time.now - stored >= CHECKPOINT_S {
-            store(&app, &transitions, time.now).await?;
-            stored = time.now;
+        let transitions = self.metering.scan(&self.inventory, time);
+        if !transitions.is_empty() || time.now - self.stored >= CHECKPOINT_S {
+            store(cluster, &transitions, time.now).await?;
+            self.stored = time.now;
         }
+        self.previous = time.now;
 
-        previous = time.now;
+        let checkpoint_in_s = (self.stored + CHECKPOINT_S - time.now).unsigned_abs();
+        Ok(Action::RequeueAfter(Duration::from_secs(checkpoint_in_s)))
     }
 }
 
 /// Each transaction also stores the clock, so that no later change can be dated before one of these.
-async fn store(app: &App, transitions: &[Transition], now: i64) -> ApiResult<()> {
+async fn store(cluster: &Cluster, transitions: &[Transition], now: i64) -> ApiResult<()> {
     let mut start = 0;
     loop {
         let mut txn = Txn::new().put(CLOCK_KEY, codec::encode(&now)?);
@@ -87,7 +140,7 @@ async fn store(app: &App, transitions: &[Transition], now: i64) -> ApiResult<()>
             };
         }
 
-        app.commit(txn).await?;
+        cluster.commit(txn).await?;
         start += BATCH;
         if start >= transitions.len() {
             return Ok(());

@@ -1,19 +1,19 @@
 //! The invoicing controller: issues the invoices of each finished month once, and exports month-to-date costs as metrics.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use dujiang_api::platform::Empty;
 use dujiang_api::{Kind as _, Resource, tenancy};
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::{App, codec};
+use dujiang_apiserver::{Cluster, codec};
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec, TenantSpec};
 use dujiang_iaas::money::Decimal;
 use dujiang_store::Txn;
-use jiff::Timestamp;
 use uuid::Uuid;
 
 use crate::usage;
@@ -26,22 +26,34 @@ const RETENTION_S: i64 = 400 * 86_400;
 /// Adjustments per invoice, which all change in its transaction. Further ones wait for the next invoice.
 const ADJUSTMENTS_MAX: usize = 100;
 
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    loop {
+/// The controller's two keys, which fail independently.
+const INVOICES: &str = "invoices";
+const METRICS: &str = "metrics";
+
+/// Costs grow and months end without any event, so it runs periodically.
+pub(crate) struct Invoicing;
+
+#[async_trait]
+impl Controller for Invoicing {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all([INVOICES, METRICS]);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
         // Intervals are final up to the stored time, so a month that ends before it cannot change.
-        let now = usage::stored_time(&app).await?;
-        if now > 0 {
-            if let Err(error) = close_months(&app, now).await {
-                tracing::error!(error = error.0.detail, "cannot issue invoices");
-            }
-            publish_metrics(&app, now.max(Timestamp::now().as_second())).await?;
+        match usage::stored_time(cluster).await? {
+            0 => {}
+            stored if key == INVOICES => close_months(cluster, stored).await?,
+            stored => publish_metrics(cluster, stored.max(cluster.now().as_second())).await?,
         }
 
-        tokio::time::sleep(INTERVAL).await;
+        Ok(Action::RequeueAfter(INTERVAL))
     }
 }
 
-async fn close_months(app: &App, now: i64) -> ApiResult<()> {
+async fn close_months(app: &Cluster, now: i64) -> ApiResult<()> {
     let mut month = match codec::read(&**app.store(), PROGRESS_KEY).await? {
         Some(progress) => Month::of(progress.value),
         None => Month::of(
@@ -54,6 +66,8 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
         ),
     };
 
+    // One tenant's error must not withhold the invoices of the others, in this month or a later one.
+    let mut failures = BTreeMap::new();
     while month.seconds().end <= now {
         let mut by_payer: BTreeMap<String, Vec<Interval>> = app
             .resources
@@ -64,9 +78,10 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
             .collect();
 
         for interval in usage::intervals(app, None).await? {
-            if interval
-                .end
-                .is_some_and(|end| end < month.seconds().start - RETENTION_S)
+            if failures.is_empty()
+                && interval
+                    .end
+                    .is_some_and(|end| end < month.seconds().start - RETENTION_S)
             {
                 app.commit(Txn::new().delete(interval.key())).await?;
             } else if interval.payer != UNALLOCATED {
@@ -77,23 +92,31 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
             }
         }
 
-        // One tenant's error must not withhold the invoices of the others.
-        let mut result = Ok(());
         for (tenant, intervals) in by_payer {
-            result = issue(app, &tenant, intervals, month).await.and(result);
+            if !failures.contains_key(&tenant)
+                && let Err(error) = issue(app, &tenant, intervals, month).await
+            {
+                failures.insert(tenant, error);
+            }
         }
 
-        result?;
-        app.commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month.seconds().end)?))
-            .await?;
+        if failures.is_empty() {
+            app.commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month.seconds().end)?))
+                .await?;
+        }
         month = Month::of(month.seconds().end);
     }
 
-    Ok(())
+    failures.into_values().next().map_or(Ok(()), Err)
 }
 
 /// Creates a tenant's invoice unless it exists, and marks the adjustments that it includes.
-async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) -> ApiResult<()> {
+async fn issue(
+    app: &Cluster,
+    tenant: &str,
+    intervals: Vec<Interval>,
+    month: Month,
+) -> ApiResult<()> {
     let name = month.invoice_name(tenant);
     if app.store().get(&InvoiceSpec::key(&name)).await?.is_some() {
         return Ok(());
@@ -117,7 +140,7 @@ async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) 
     let mut invoice = Resource::new(name, spec, Empty {});
     let mut txn = Txn::new();
     invoice.metadata.uid = Uuid::new_v4().to_string();
-    invoice.metadata.created_at = Some(Timestamp::now());
+    invoice.metadata.created_at = Some(app.now());
     invoice
         .metadata
         .labels
@@ -133,7 +156,7 @@ async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) 
     Ok(())
 }
 
-async fn publish_metrics(app: &App, now: i64) -> ApiResult<()> {
+async fn publish_metrics(app: &Cluster, now: i64) -> ApiResult<()> {
     let tariff = usage::tariff(app).await?;
     let intervals = usage::intervals(app, None).await?;
     let report =

@@ -8,10 +8,13 @@ mod invoicing;
 mod usage;
 
 use dujiang_apiserver::Extensions;
+use dujiang_apiserver::controller::Settings;
 
 /// Adds the service to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions) {
     handlers::routes(&mut extensions.routes);
-    extensions.controller("metering", controller::run);
-    extensions.controller("invoicing", invoicing::run);
+    extensions.controller(Settings::new("metering"), |_| {
+        controller::UsageRecorder::default()
+    });
+    extensions.controller(Settings::new("invoicing"), |_| invoicing::Invoicing);
 }

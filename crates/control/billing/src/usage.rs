@@ -2,7 +2,7 @@
 
 use dujiang_api::Kind as _;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, codec};
+use dujiang_apiserver::{Cluster, codec};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::billing::rating::Tariff;
@@ -12,7 +12,7 @@ use dujiang_iaas::kinds::PriceListSpec;
 pub(crate) const CLOCK_KEY: &str = "billing/clock";
 
 /// The stored billing time in seconds; 0 before the first scan.
-pub(crate) async fn stored_time(app: &App) -> ApiResult<i64> {
+pub(crate) async fn stored_time(app: &Cluster) -> ApiResult<i64> {
     Ok(codec::read(&**app.store(), CLOCK_KEY)
         .await?
         .unwrap_or_default()
@@ -20,7 +20,7 @@ pub(crate) async fn stored_time(app: &App) -> ApiResult<i64> {
 }
 
 /// The intervals of one payer, or of all. A corrupt one is an error, because skipping it would bill too little.
-pub(crate) async fn intervals(app: &App, payer: Option<&str>) -> ApiResult<Vec<Interval>> {
+pub(crate) async fn intervals(app: &Cluster, payer: Option<&str>) -> ApiResult<Vec<Interval>> {
     let prefix = format!(
         "{}{}",
         Interval::PREFIX,
@@ -38,7 +38,7 @@ pub(crate) async fn intervals(app: &App, payer: Option<&str>) -> ApiResult<Vec<I
     compute(decode).await?
 }
 
-pub(crate) async fn tariff(app: &App) -> ApiResult<Tariff> {
+pub(crate) async fn tariff(app: &Cluster) -> ApiResult<Tariff> {
     Ok(Tariff::new(
         &Inventory::of(&app.documents(&[PriceListSpec::PLURAL], None).await?).price_lists,
     ))

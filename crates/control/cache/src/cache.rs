@@ -110,6 +110,11 @@ impl Cache {
         Subscription::new(self.watch())
     }
 
+    /// Like [`Self::subscribe`], but starts with the creation of every existing record.
+    pub fn replay(&self) -> Subscription {
+        self.subscribe().rewound()
+    }
+
     /// Recorded queries of [`Self::current`].
     pub async fn read(&self) -> Result<Reader> {
         self.current().await.map(Reader::new)

@@ -67,6 +67,11 @@ pub struct Change {
 }
 
 impl Change {
+    /// The resource as it was written; `None` if it was removed or is corrupt.
+    pub fn document(&self) -> Option<&Document> {
+        self.new.as_ref()?.document()
+    }
+
     /// The part of the key before its first slash.
     pub fn plural(&self) -> &str {
         split_key(&self.key).0

@@ -1,6 +1,6 @@
 //! An immutable snapshot of all resources, with its indexes and the typed views that leases, routing and failover use.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -42,8 +42,6 @@ const RECORD_PREFIXES: &[&str] = &[
     SEEDED_STANDARDS_KEY,
     USERS_PREFIX,
 ];
-/// Far more operations than can finish between two polls of the cache.
-const FINISHED_MAX: usize = 256;
 
 type Result = std::result::Result<(), Box<dyn std::error::Error>>;
 
@@ -85,8 +83,6 @@ pub struct ResourceCache {
     pub backends: SharedMap<String, BackendRoute>,
     /// Unfinished operations.
     pub operations: SharedMap<OperationId, Operation>,
-    /// Recently finished operations, oldest first.
-    pub finished: VecDeque<OperationId>,
     /// Decoding errors by key. These records are absent above, so that no controller acts on them.
     pub unreadable: BTreeMap<String, String>,
     /// The last restore of the store.
@@ -352,9 +348,6 @@ impl ResourceCache {
                     .is_some_and(|operation| operation.status.state.is_finished())
                 {
                     self.operations.remove(&id);
-                    self.finished.push_back(id);
-                    self.finished
-                        .drain(..self.finished.len().saturating_sub(FINISHED_MAX));
                 }
             }
             Some((_, name)) if key.starts_with(USERS_PREFIX) => {

@@ -20,6 +20,11 @@ impl Subscription {
         Self { seen, snapshots }
     }
 
+    pub(crate) fn rewound(mut self) -> Self {
+        self.seen = Arc::default();
+        self
+    }
+
     /// The state after the changes that have been returned so far.
     pub fn snapshot(&self) -> Arc<ResourceCache> {
         Arc::clone(&self.seen)

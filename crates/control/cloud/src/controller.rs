@@ -1,141 +1,138 @@
-//! The cloud controller: runs at most one reconciliation per object, when its inputs change and periodically.
+//! The cloud controller: reconciles an object when its inputs change, and periodically, because engines can drift.
+//!
+//! Keys are store keys. A separate planning key finds the objects whose inputs have changed.
 
-use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::ConditionStatus;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::mirror::Mirror;
+use async_trait::async_trait;
+use dujiang_api::{Code, ConditionStatus, Kind as _};
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::{App, Cluster};
+use dujiang_cache::Subscription;
 use dujiang_iaas::Inventory;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use dujiang_iaas::kinds::{ProjectSpec, TenantSpec};
+use dujiang_service::lock;
 
-use crate::reconcile::{self, Key, Outcome};
+use crate::reconcile::{self, Outcome};
 
-/// Concurrent reconciliations per pool, so that a hung engine delays no other.
-const CONCURRENCY: usize = 8;
+pub(crate) const NAME: &str = "cloud";
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 const WAITING_INTERVAL: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// The pause between plans relative to their duration, which limits them to a tenth of one CPU.
+const PAUSE_FACTOR: u32 = 9;
+/// The kinds that depend neither on an engine nor on time.
+const DERIVED_KINDS: [&str; 2] = [TenantSpec::PLURAL, ProjectSpec::PLURAL];
 
-/// The queue state of one object.
-struct Entry {
-    /// The pool whose engine it uses; empty for none.
+pub(crate) struct Cloud {
+    app: App,
+    inventory: Mutex<(Subscription, Arc<Inventory>)>,
+    plan: Mutex<Plan>,
+}
+
+#[derive(Default)]
+struct Plan {
+    objects: BTreeMap<String, Dependencies>,
+    duration: Duration,
+}
+
+#[derive(PartialEq, Eq)]
+struct Dependencies {
+    /// The pool whose engine the object uses; empty for none.
     pool: String,
-    /// A summary of what the reconciliation depends on.
+    /// A summary of the other resources that its reconciliation reads.
     inputs: String,
-    due: Instant,
-    /// Whether the inputs have changed since the running reconciliation started.
-    is_stale: bool,
-    is_running: bool,
-    failures: u32,
 }
 
-impl Entry {
-    fn finish(&mut self, outcome: Outcome) {
-        self.failures = if outcome == Outcome::Failed {
-            self.failures + 1
-        } else {
-            0
-        };
+impl Cloud {
+    pub(crate) fn new(app: &App) -> Self {
+        Self {
+            app: app.clone(),
+            inventory: Mutex::new((app.cache.replay(), Arc::default())),
+            plan: Mutex::default(),
+        }
+    }
 
-        let delay = match outcome {
-            _ if self.is_stale => Duration::ZERO,
-            Outcome::Settled => RESYNC_INTERVAL,
-            Outcome::Waiting => WAITING_INTERVAL,
-            Outcome::Failed => BACKOFF_MAX.min(WAITING_INTERVAL * (1 << self.failures.min(6))),
-        };
-        self.due = Instant::now() + delay;
-        self.is_running = false;
+    /// The inventory as of the latest cache snapshot.
+    fn inventory(&self) -> Arc<Inventory> {
+        let (changes, inventory) = &mut *lock(&self.inventory);
+        for change in changes.pending() {
+            if Inventory::KINDS.contains(&change.plural()) {
+                Arc::make_mut(inventory).update(change.plural(), change.id(), change.document());
+            }
+        }
+        Arc::clone(inventory)
+    }
+
+    /// Queues new objects, and those whose inputs have changed.
+    async fn plan(&self, cluster: &Cluster) -> ApiResult<Action> {
+        let started = cluster.clock.instant();
+        let inventory = self.inventory();
+        publish_metrics(cluster, &inventory);
+
+        let objects = tokio::task::spawn_blocking(move || reconcile::objects(&inventory));
+        let objects = objects.await.map_err(ApiError::internal)?;
+
+        let mut plan = lock(&self.plan);
+        let mut previous = std::mem::take(&mut plan.objects);
+        for ((plural, id), pool, inputs) in objects {
+            let key = format!("{plural}/{id}");
+            let dependencies = Dependencies { pool, inputs };
+            if previous.remove(&key).as_ref() != Some(&dependencies) {
+                cluster.events.trigger(NAME, &key);
+            }
+            plan.objects.insert(key, dependencies);
+        }
+
+        plan.duration = cluster.clock.since(started);
+        Ok(Action::Done)
     }
 }
 
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    let (mut mirror, documents) = Mirror::open(&app, Inventory::KINDS).await?;
-    let mut inventory = Arc::new(Inventory::of(&documents));
-    let mut queue = BTreeMap::<Key, Entry>::new();
-    let mut tasks = JoinSet::new();
-    let mut keys = HashMap::new();
-    let mut has_changed = true;
-
-    loop {
-        if std::mem::take(&mut has_changed) {
-            enqueue(&mut queue, &inventory);
-            publish_metrics(&app, &inventory);
-        }
-
-        let now = Instant::now();
-        let mut load = BTreeMap::<String, usize>::new();
-        for entry in queue.values().filter(|entry| entry.is_running) {
-            *load.entry(entry.pool.clone()).or_default() += 1;
-        }
-
-        let mut next = now + RESYNC_INTERVAL;
-        for (key, entry) in queue.iter_mut().filter(|(_, entry)| !entry.is_running) {
-            let load = load.entry(entry.pool.clone()).or_default();
-            if entry.due > now {
-                next = next.min(entry.due);
-            } else if *load < CONCURRENCY {
-                *load = *load + 1;
-                entry.is_running = true;
-                entry.is_stale = false;
-                keys.insert(
-                    tasks
-                        .spawn(reconcile::run(app.clone(), inventory.clone(), key.clone()))
-                        .id(),
-                    key.clone(),
-                );
-            }
-        }
-
-        tokio::select! {
-            updates = mirror.next() => {
-                for update in updates? {
-                    Arc::make_mut(&mut inventory).update(update.plural, &update.name, update.document.as_ref());
-                }
-                has_changed = true;
-            }
-            Some(result) = tasks.join_next_with_id() => {
-                let (id, outcome) = result.unwrap_or_else(|error| (error.id(), Outcome::Failed));
-                if let Some(entry) = keys.remove(&id).and_then(|key| queue.get_mut(&key)) {
-                    entry.finish(outcome);
-                }
-            }
-            () = sleep_until(next) => {}
+#[async_trait]
+impl Controller for Cloud {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.affects(Inventory::KINDS) {
+            queue.add_after(SINGLETON, lock(&self.plan).duration * PAUSE_FACTOR);
         }
     }
-}
 
-/// Makes new and changed objects due, and forgets removed ones.
-fn enqueue(queue: &mut BTreeMap<Key, Entry>, inventory: &Inventory) {
-    let mut previous = std::mem::take(queue);
-    let due = Instant::now();
-    for (key, pool, inputs) in reconcile::objects(inventory) {
-        let entry = match previous.remove(&key) {
-            Some(entry) if entry.inputs == inputs => entry,
-            old => {
-                let is_running = old.is_some_and(|old| old.is_running);
-                Entry {
-                    pool,
-                    inputs,
-                    due,
-                    is_stale: true,
-                    is_running,
-                    failures: 0,
-                }
-            }
+    fn partition(&self, _: &Cluster, key: &str) -> String {
+        let plan = lock(&self.plan);
+        let pool = plan.objects.get(key).map(|object| object.pool.as_str());
+        pool.unwrap_or(SINGLETON).to_owned()
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        let Some((plural, id)) = key.split_once('/') else {
+            return self.plan(cluster).await;
         };
-        queue.insert(key, entry);
-    }
 
-    queue.extend(previous.into_iter().filter(|(_, entry)| entry.is_running));
+        let outcome = reconcile::run(self.app.clone(), self.inventory(), plural, id).await?;
+        let cache = cluster.cache();
+        let Some(document) = cache.document(plural, id) else {
+            return Ok(Action::Done);
+        };
+
+        match outcome {
+            Outcome::Settled if DERIVED_KINDS.contains(&plural) => Ok(Action::Done),
+            Outcome::Settled => Ok(Action::RequeueAfter(RESYNC_INTERVAL)),
+            Outcome::Waiting => Ok(Action::RequeueAfter(WAITING_INTERVAL)),
+            Outcome::Failed => {
+                let reason = document.status["conditions"][0]["reason"].as_str();
+                Err(ApiError::new(
+                    Code::Rejected,
+                    reason.unwrap_or("see the resource's status"),
+                ))
+            }
+        }
+    }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "metrics are floating point")]
-fn publish_metrics(app: &App, inventory: &Inventory) {
+fn publish_metrics(app: &Cluster, inventory: &Inventory) {
     let mut ready = Vec::new();
     let mut capacity = Vec::new();
     let mut allocated = Vec::new();

@@ -11,6 +11,7 @@ mod upload;
 mod workflows;
 
 use dujiang_apiserver::Extensions;
+use dujiang_apiserver::controller::Settings;
 use dujiang_pki::EngineIdentity;
 
 /// Adds the service to an API server. `identity` authenticates it to Incus.
@@ -23,5 +24,5 @@ pub fn register(extensions: &mut Extensions, identity: EngineIdentity) {
     handlers::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);
     extensions.state(incus::Engines::new(identity));
-    extensions.controller("cloud controller", controller::run);
+    extensions.controller(Settings::new(controller::NAME), controller::Cloud::new);
 }

@@ -7,6 +7,7 @@ mod evaluation;
 mod scan;
 
 use dujiang_apiserver::Extensions;
+use dujiang_apiserver::controller::Settings;
 pub use evaluation::{
     RunningSubjects, evaluate, reject_blocking, rulebook, subjects_of_resource, team_and_zone,
 };
@@ -19,5 +20,5 @@ pub fn register(extensions: &mut Extensions, running: RunningSubjects) {
         .push(Box::new(admission::StandardsAdmission));
     scan::routes(&mut extensions.routes);
     extensions.state(running);
-    extensions.controller("compliance scan", scan::run);
+    extensions.controller(Settings::new("standards"), |app| scan::Scanner(app.clone()));
 }

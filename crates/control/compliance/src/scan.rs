@@ -1,12 +1,15 @@
 //! The periodic scan of everything that runs, its daily trend, and the scorecards endpoint. It also publishes the built-in standards.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use axum::Json;
 use axum::extract::{Extension, State};
 use dujiang_access::Action;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::visibility::Visibility;
@@ -65,21 +68,38 @@ async fn get_scorecards(
     Ok(Json(teams))
 }
 
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    seed(&app).await?;
-    loop {
-        // The first scan of a new platform waits for its resources.
-        let is_empty = app.cache().applications.is_empty();
-        if !is_empty {
-            record(&app, &scan(&app, &Visibility::All).await?).await?;
+/// The controller's two keys.
+const SEED: &str = "seed";
+const SCAN: &str = "scan";
+/// A new application is scanned after this time, in which its other resources follow.
+const FIRST_SCAN_DELAY: Duration = Duration::from_secs(15);
+
+/// Waivers expire without any event, so it scans periodically while there are applications.
+pub(crate) struct Scanner(pub(crate) App);
+
+#[async_trait]
+impl Controller for Scanner {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all([SEED, SCAN]);
+        } else if event.changed::<ApplicationSpec>().is_some()
+            && event.previous::<ApplicationSpec>().is_none()
+        {
+            queue.add_after(SCAN, FIRST_SCAN_DELAY);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        if key == SEED {
+            seed(&self.0).await?;
+            return Ok(Action::Done);
+        }
+        if cluster.cache().applications.is_empty() {
+            return Ok(Action::Done);
         }
 
-        tokio::time::sleep(if is_empty {
-            SCAN_INTERVAL / 20
-        } else {
-            SCAN_INTERVAL
-        })
-        .await;
+        record(&self.0, &scan(&self.0, &Visibility::All).await?).await?;
+        Ok(Action::RequeueAfter(SCAN_INTERVAL))
     }
 }
 

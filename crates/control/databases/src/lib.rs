@@ -12,6 +12,7 @@ mod workflows;
 
 pub use agents::schema_states;
 use dujiang_apiserver::Extensions;
+use dujiang_apiserver::controller::Settings;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
@@ -20,5 +21,5 @@ pub fn register(extensions: &mut Extensions) {
         .push(Box::new(admission::AppliedMigrations));
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
-    extensions.controller("test restore scheduler", scheduler::run);
+    extensions.controller(Settings::new("test-restores"), scheduler::TestRestores::new);
 }

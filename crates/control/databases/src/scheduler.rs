@@ -1,19 +1,22 @@
 //! Starts a test restore for each unit whose last one is older than its repository's interval, one unit at a time.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
-use dujiang_api::UnitId;
+use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::{Kind as _, UnitId};
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_apiserver::state::App;
 use dujiang_database::operation::VerifyBackup;
 use dujiang_database::report::DatabaseView;
+use dujiang_service::lock;
 use jiff::{SignedDuration, Timestamp};
-use tokio::time::{Instant, sleep};
 
 use crate::agents;
 
@@ -21,22 +24,44 @@ const INTERVAL: Duration = Duration::from_secs(300);
 /// Time before a unit's failed test restore is repeated.
 const RETRY: Duration = Duration::from_secs(6 * 3600);
 
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    let mut attempts = BTreeMap::<UnitId, Instant>::new();
-    loop {
-        sleep(INTERVAL).await;
-        let repositories = app.resources.list::<BackupRepositorySpec>().await?;
-        let cache = app.cache();
-        if repositories.is_empty()
-            || cache
-                .operations
-                .values()
-                .any(|operation| operation.spec.is::<VerifyBackup>())
+pub(crate) struct TestRestores {
+    app: App,
+    /// When each unit's recent test restore was started.
+    attempts: Mutex<BTreeMap<UnitId, Instant>>,
+}
+
+impl TestRestores {
+    pub(crate) fn new(app: &App) -> Self {
+        Self {
+            app: app.clone(),
+            attempts: Mutex::default(),
+        }
+    }
+}
+
+#[async_trait]
+impl Controller for TestRestores {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.affects(&[BackupRepositorySpec::PLURAL]) {
+            queue.add_after(SINGLETON, INTERVAL);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let repositories: Vec<_> = cache.list::<BackupRepositorySpec>().collect();
+        if repositories.is_empty() {
+            return Ok(Action::Done);
+        }
+        if cache
+            .operations
+            .values()
+            .any(|operation| operation.spec.is::<VerifyBackup>())
         {
-            continue;
+            return Ok(Action::RequeueAfter(INTERVAL));
         }
 
-        attempts.retain(|_, at| at.elapsed() < RETRY);
+        lock(&self.attempts).retain(|_, at| cluster.clock.since(*at) < RETRY);
         let due_at = |view: &DatabaseView| {
             let repository = repositories
                 .iter()
@@ -55,22 +80,25 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
         };
 
         let units: Vec<_> = cache.units.values().cloned().collect();
-        let views = agents::views(&app, &units)
+        let views = agents::views(&self.app, &units)
             .await?
             .into_iter()
-            .filter(|(id, _)| !attempts.contains_key(id));
+            .filter(|(id, _)| !lock(&self.attempts).contains_key(id));
         let earliest = views
             .filter_map(|(id, view)| Some((due_at(&view)?, id)))
             .min();
 
-        if let Some((_, database)) = earliest.filter(|(at, _)| *at <= Timestamp::now()) {
+        if let Some((_, database)) = earliest.filter(|(at, _)| *at <= cluster.now()) {
             let summary = format!("scheduled test restore of {database}");
-            attempts.insert(database.clone(), Instant::now());
-            app.save(controller_operation(
-                OperationSpec::new(&VerifyBackup { database }),
-                &summary,
-            ))
-            .await?;
+            lock(&self.attempts).insert(database.clone(), cluster.clock.instant());
+            cluster
+                .save(controller_operation(
+                    OperationSpec::new(&VerifyBackup { database }),
+                    &summary,
+                ))
+                .await?;
         }
+
+        Ok(Action::RequeueAfter(INTERVAL))
     }
 }

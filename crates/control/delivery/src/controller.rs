@@ -1,15 +1,15 @@
-//! The delivery controller: polls repositories, promotes automatically, records failed operations and prunes releases.
+//! The delivery controllers: they poll repositories, promote automatically, record failed operations and prune releases.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use async_trait::async_trait;
 use axum::http::Method;
+use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::{Kind as _, OperationId};
 use dujiang_apiserver::App;
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::mirror::Mirror;
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_release::build::BuildProgress;
 use dujiang_release::dora::{DEPLOYMENTS_MAX, DeliveryMetrics, Deployment};
@@ -20,95 +20,167 @@ use dujiang_release::pipeline::{Pipeline, PipelineSpec};
 use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord, pipeline_of};
 use dujiang_store::Txn;
 use jiff::Timestamp;
-use tokio::task::{AbortHandle, JoinSet};
 
 use crate::admission::releases_in_use;
 use crate::support::result_of;
 use crate::{artifacts, source};
 
-const INTERVAL: Duration = Duration::from_millis(500);
+/// Deployments leave the metrics' window without any event.
+const METRICS_INTERVAL: Duration = Duration::from_secs(3_600);
+/// A new leader repeats the commit statuses of runs this recent, which its predecessor may not have sent.
+const RESEND_WINDOW: Duration = Duration::from_secs(600);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
 /// Releases kept for each pipeline, besides those that run or that a rollback needs.
 const RETAINED: u32 = 50;
 /// Releases marked as superseded in one transaction.
 const BATCH: usize = 32;
 
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    let (mut mirror, _) = Mirror::open(&app, &[PipelineSpec::PLURAL, ReleaseSpec::PLURAL]).await?;
-    let mut pipelines = Vec::new();
-    let mut has_changed = true;
-    let mut pruned_at = Instant::now();
-    let mut recorded = BTreeSet::<OperationId>::new();
-    let mut tasks = JoinSet::new();
-    let mut polls = BTreeMap::<String, (Instant, AbortHandle)>::new();
+/// Promotes the releases of each pipeline's automatic stages, and publishes the delivery metrics.
+pub(crate) struct Promotions;
 
-    loop {
-        if has_changed {
-            pipelines = app.resources.list::<PipelineSpec>().await?;
-            let releases = app.resources.list::<ReleaseSpec>().await?;
-            for pipeline in &pipelines {
-                promote_automatically(&app, pipeline.clone(), &releases).await?;
-            }
-            publish_metrics(&app, &pipelines);
+#[async_trait]
+impl Controller for Promotions {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().list::<PipelineSpec>().map(Pipeline::id));
         }
+        queue.add_all(event.changed::<PipelineSpec>());
+        queue.add_all(
+            event
+                .written::<ReleaseSpec>()
+                .map(|release| &release.spec.pipeline),
+        );
 
-        while tasks.try_join_next().is_some() {}
-        polls.retain(|name, _| pipelines.iter().any(|pipeline| pipeline.name() == name));
-        for (name, seconds) in pipelines.iter().filter_map(|pipeline| {
-            Some((
-                pipeline.metadata.name.clone(),
-                pipeline.spec.source.as_ref()?.poll_s?,
-            ))
-        }) {
-            if polls.get(&name).is_none_or(|(at, task)| {
-                task.is_finished() && at.elapsed().as_secs() >= seconds.into()
-            }) {
-                let app = app.clone();
-                let pipeline = name.clone();
-
-                // A failure is in the pipeline's status.
-                polls.insert(
-                    name,
-                    (
-                        Instant::now(),
-                        tasks.spawn(async move { drop(source::poll(&app, &pipeline).await) }),
-                    ),
-                );
-            }
+        if event.affects(&[PipelineSpec::PLURAL]) {
+            queue.add(SINGLETON);
         }
-
-        let finished = app.cache().finished.clone();
-        recorded.retain(|id| finished.contains(id));
-        for id in finished
-            .into_iter()
-            .filter(|id| !pipelines.is_empty() && recorded.insert(id.clone()))
-            .collect::<Vec<_>>()
-        {
-            match app.resources.get::<OperationSpec>(id.as_str()).await? {
-                Some(run) if run.spec.is::<RunPipeline>() => {
-                    drop(tasks.spawn(conclude_run(app.clone(), run)));
-                }
-                Some(operation) => record_failure(&app, &operation).await?,
-                None => {}
-            }
-        }
-
-        if pruned_at.elapsed() > PRUNE_INTERVAL {
-            pruned_at = Instant::now();
-            prune(&app, &pipelines).await?;
-        }
-
-        has_changed = tokio::time::timeout(INTERVAL, mirror.next())
-            .await
-            .ok()
-            .transpose()?
-            .is_some();
     }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        if key == SINGLETON {
+            publish_metrics(cluster, cache.list::<PipelineSpec>().as_slice());
+            return Ok(Action::RequeueAfter(METRICS_INTERVAL));
+        }
+
+        if let Some(pipeline) = cache.get::<PipelineSpec>(key) {
+            let releases: Vec<Release> = cache
+                .list::<ReleaseSpec>()
+                .filter(|release| release.spec.pipeline == key)
+                .cloned()
+                .collect();
+            promote_automatically(cluster, pipeline.clone(), &releases).await?;
+        }
+        Ok(Action::Done)
+    }
+}
+
+/// Looks for new commits in the repository of each pipeline that has a polling interval.
+pub(crate) struct SourcePolling(pub(crate) App);
+
+#[async_trait]
+impl Controller for SourcePolling {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().list::<PipelineSpec>().map(Pipeline::id));
+        }
+
+        let previous = event.previous::<PipelineSpec>();
+        if let Some(pipeline) = event.written::<PipelineSpec>()
+            && previous.is_none_or(|previous| previous.spec.source != pipeline.spec.source)
+        {
+            queue.add(pipeline.id());
+        }
+    }
+
+    fn partition(&self, cluster: &Cluster, id: &str) -> String {
+        scope_of(cluster, PipelineSpec::PLURAL, id)
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let poll_s = cluster
+            .cache()
+            .get::<PipelineSpec>(id)
+            .and_then(|pipeline| pipeline.spec.source.as_ref()?.poll_s);
+        let Some(poll_s) = poll_s else {
+            return Ok(Action::Done);
+        };
+
+        // A failure is in the pipeline's status, and the team has chosen how often to try.
+        drop(source::poll(&self.0, id).await);
+        Ok(Action::RequeueAfter(Duration::from_secs(poll_s.into())))
+    }
+}
+
+/// Acts on each finished pipeline run and rollout.
+pub(crate) struct Outcomes(pub(crate) App);
+
+#[async_trait]
+impl Controller for Outcomes {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().list::<OperationSpec>().map(Operation::id));
+        }
+
+        let written = event.written::<OperationSpec>();
+        queue.add_all(
+            written
+                .filter(|operation| operation.status.state.is_finished())
+                .map(Operation::id),
+        );
+    }
+
+    fn partition(&self, cluster: &Cluster, id: &str) -> String {
+        scope_of(cluster, OperationSpec::PLURAL, id)
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let operation = cluster.cache().get::<OperationSpec>(id).cloned();
+        let Some(operation) = operation.filter(|operation| operation.status.state.is_finished())
+        else {
+            return Ok(Action::Done);
+        };
+
+        let finished_at = operation.status.events.last().map(|event| event.at);
+        if !operation.spec.is::<RunPipeline>() {
+            record_failure(cluster, &operation).await?;
+        } else if finished_at > Some(cluster.now() - RESEND_WINDOW) {
+            conclude_run(self.0.clone(), operation).await;
+        }
+        Ok(Action::Done)
+    }
+}
+
+/// Deletes old releases, and files that belong to none.
+pub(crate) struct Retention(pub(crate) App);
+
+#[async_trait]
+impl Controller for Retention {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_after(SINGLETON, PRUNE_INTERVAL);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
+        let pipelines = cluster.resources.list::<PipelineSpec>().await?;
+        prune(&self.0, &pipelines).await?;
+        Ok(Action::RequeueAfter(PRUNE_INTERVAL))
+    }
+}
+
+/// The partition of work that calls a team's Git server, so that one that hangs delays no other team.
+fn scope_of(cluster: &Cluster, plural: &str, id: &str) -> String {
+    let cache = cluster.cache();
+    let scope = cache
+        .document(plural, id)
+        .map(|document| document.scope().to_string());
+    scope.unwrap_or_default()
 }
 
 /// Starts the rollout of the newest eligible release in each automatic stage, and marks those that it passes over.
 async fn promote_automatically(
-    app: &App,
+    app: &Cluster,
     mut pipeline: Pipeline,
     releases: &[Release],
 ) -> ApiResult<()> {
@@ -217,7 +289,7 @@ async fn conclude_run(app: App, run: Operation) {
 }
 
 /// Records a rollout that started and failed. Its workflow records one that succeeds.
-async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
+async fn record_failure(app: &Cluster, operation: &Operation) -> ApiResult<()> {
     let failure = operation
         .status
         .events
@@ -291,7 +363,7 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts and seconds are small")]
-fn publish_metrics(app: &App, pipelines: &[Pipeline]) {
+fn publish_metrics(app: &Cluster, pipelines: &[&Pipeline]) {
     type Field = fn(&DeliveryMetrics) -> Option<f64>;
     let gauges: [(&str, &str, Field); 4] = [
         (
@@ -326,8 +398,11 @@ fn publish_metrics(app: &App, pipelines: &[Pipeline]) {
                 ))?,
             ))
         };
-        app.metrics
-            .set_gauge(name, help, pipelines.iter().filter_map(sample).collect());
+        app.metrics.set_gauge(
+            name,
+            help,
+            pipelines.iter().copied().filter_map(sample).collect(),
+        );
     }
 }
 

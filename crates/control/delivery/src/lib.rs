@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 pub use artifacts::ArtifactStore;
 use dujiang_apiserver::Extensions;
+use dujiang_apiserver::controller::Settings;
 
 /// Adds the service, and the compliance service on which it depends, to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
@@ -26,5 +27,14 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
     extensions.state(Arc::new(store));
-    extensions.controller("delivery controller", controller::run);
+    extensions.controller(Settings::new("promotions"), |_| controller::Promotions);
+    extensions.controller(Settings::new("source-polling"), |app| {
+        controller::SourcePolling(app.clone())
+    });
+    extensions.controller(Settings::new("delivery-outcomes"), |app| {
+        controller::Outcomes(app.clone())
+    });
+    extensions.controller(Settings::new("release-retention"), |app| {
+        controller::Retention(app.clone())
+    });
 }

@@ -4,98 +4,138 @@
 //! failover pre-empts a move.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use dujiang_api::host::HostSpec;
 use dujiang_api::operation::{CurrentStep, Operation, OperationSpec, OperationStatus};
-use dujiang_api::unit::Unit;
-use dujiang_api::{Revision, UnitId};
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::{Kind as _, Revision, UnitId};
+use dujiang_apiserver::Cluster;
 use dujiang_apiserver::cell::UnitCell;
-use dujiang_apiserver::error::chain;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::leader;
-use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
 use dujiang_store::{Txn, TxnOutcome, resources};
+use dujiang_unit::Timing;
 use dujiang_unit::controller::{Change, ControllerState, Decision, Effect, View, decide};
-use tokio::time::Instant;
 
-/// Reconciliation interval; small compared with every timeout of the state machine.
+/// How often a unit is checked while a timeout is running; small compared with every timeout of the state machine.
 const TICK: Duration = Duration::from_millis(100);
-/// The pause after a pass over all units, relative to its duration. It leaves time for lease renewals in a large fleet.
-const PAUSE_FACTOR: u32 = 9;
 /// The workflow step during which the state machine owns an operation.
 pub(crate) const CUTOVER_STEP: &str = "cutover";
 
-/// Reconciles a unit on each report about it, and all units on every write and tick, until the server stops.
-pub(crate) async fn run(app: App) {
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+/// No unit waits for another unit or for the cache: a decision on a stale record fails its revision check.
+pub(crate) const SETTINGS: Settings = Settings::new("units")
+    .concurrency(usize::MAX)
+    .tolerating_stale_cache()
+    .backoff_max(TICK);
 
-    let mut next_pass = Instant::now();
-    loop {
-        let all = async {
-            if Instant::now() < next_pass {
-                tokio::time::sleep_until(next_pass).await;
-            }
-            tokio::select! {
-                _ = tick.tick() => {}
-                () = app.wake.notified() => {}
-            }
-        };
+/// Holds the cluster for commits, which outlive a cancelled reconciliation.
+pub(crate) struct Units(pub(crate) Arc<Cluster>);
 
-        let reported = tokio::select! {
-            () = all => None,
-            units = app.next_reported() => Some(units),
-        };
-        let Some(term) = app.leader.term() else {
-            continue;
-        };
-
-        let cache = app.cache();
-        let started = Instant::now();
-        if let Some(units) = reported {
-            for (id, unit) in units.iter().filter_map(|id| cache.units.get_key_value(id)) {
-                reconcile(&app, term, id, unit);
-            }
-            continue;
+#[async_trait]
+impl Controller for Units {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        queue.add_all(event.changed::<UnitSpec>());
+        if event.affects(&[DataCenterSpec::PLURAL]) {
+            queue.add_all(cluster.cache().units.keys());
         }
 
-        app.retain_units(&cache);
-        app.observed().retain(&cache);
-        for (id, unit) in &cache.units {
-            reconcile(&app, term, id, unit);
+        match event {
+            Event::AgentReport(host) => {
+                if let Some(seen) = cluster.observed().agents.get(host) {
+                    queue.add_all(seen.report.units.keys());
+                }
+            }
+            Event::GatewayReport(host) => {
+                if let Some(seen) = cluster.observed().gateways.get(host) {
+                    queue.add_all(seen.report.in_flight.keys());
+                }
+            }
+            Event::Changed(change) if change.new.is_some() => {}
+            Event::Changed(_) | Event::Resync => {
+                if event.affects(&[UnitSpec::PLURAL, HostSpec::PLURAL, DataCenterSpec::PLURAL]) {
+                    let cache = cluster.cache();
+                    cluster.retain_units(&cache);
+                    cluster.observed().retain(&cache);
+                }
+            }
+        }
+    }
+
+    /// Decides one transition and commits it. A failed commit is decided again.
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        let id = UnitId::new(key).ok();
+        let Some(id) = id.filter(|id| cluster.cache().units.contains_key(id)) else {
+            return Ok(Action::Done);
+        };
+
+        // The term is read first, so that a cell from an earlier term is never used for a write in this one.
+        let Some(term) = cluster.leader.term() else {
+            return Ok(Action::RequeueAfter(TICK));
+        };
+        let cell = cluster.unit(&id);
+        let lock = cell.lock().await;
+
+        let cache = cluster.cache();
+        let Some(unit) = cache.units.get(&id) else {
+            return Ok(Action::Done);
+        };
+        if cell.is_newer_than(unit.metadata.revision) {
+            // The cache lacks this server's last write; its arrival queues the unit.
+            return Ok(Action::RequeueAfter(TICK));
         }
 
-        next_pass = Instant::now() + TICK.min(started.elapsed() * PAUSE_FACTOR);
+        // Observe inside the cell's lock, so that the time and the reports are not older than the last lease grant.
+        let decision = cell.decide(|state| {
+            decide_isolated(&ObservedState::of(cluster, unit).view(unit, None), state)
+        });
+        let change = match decision {
+            Decision::Change(change) => change,
+            Decision::Keep { reason } => {
+                if cell.set_waiting(&reason) {
+                    tracing::info!(unit = %id, phase = %unit.status.phase, epoch = %unit.status.epoch, reason, "waiting");
+                }
+                return Ok(Action::RequeueAfter(next_check(cluster, &cell, unit)));
+            }
+        };
+
+        // The cell must learn the outcome even if this call is cancelled, or it could grant a lease that the write revokes.
+        let cluster = Arc::clone(&self.0);
+        let unit = unit.clone();
+        let committed = tokio::spawn(async move {
+            let _lock = lock;
+            commit(&cluster, term, &cell, unit, &change).await
+        });
+        committed.await.map_err(ApiError::internal)??;
+
+        Ok(Action::RequeueAfter(TICK))
     }
 }
 
-/// Decides one unit's transition and commits it in the background. A failed commit is decided again.
-fn reconcile(app: &App, term: Revision, id: &UnitId, unit: &Unit) {
-    let cell = app.unit(id);
-    let Some(lock) = cell.try_lock() else { return };
-    if cell.is_newer_than(unit.metadata.revision) {
-        // The cache lacks this server's last write; its update wakes the controller.
-        return;
-    }
+/// The time until a unit is checked without an event, since a failure shows only as the absence of reports.
+///
+/// It stays below `fresh_ms`: the state machine takes a longer gap for a pause of the controller, and restarts its timeouts.
+fn next_check(cluster: &Cluster, cell: &UnitCell, unit: &Unit) -> Duration {
+    let timing = Timing::of(unit.status.timing);
+    let lease_age_ms = cluster
+        .now_ms()
+        .saturating_sub(cell.controller_state().last_grant_ms);
+    let is_quiet = match unit.status.phase {
+        Phase::Initializing => true,
+        // `Timing` guarantees that such a lease outlasts the next check.
+        Phase::Serving => lease_age_ms < timing.fresh_ms && unit.status.handover().is_none(),
+        _ => false,
+    };
 
-    // Observe inside the cell's lock, so that the time and the reports are not older than the last lease grant.
-    match cell
-        .decide(|state| decide_isolated(&ObservedState::of(app, unit).view(unit, None), state))
-    {
-        Decision::Keep { reason } => {
-            if cell.set_waiting(&reason) {
-                tracing::info!(unit = %id, phase = %unit.status.phase, epoch = %unit.status.epoch, reason, "waiting");
-            }
-        }
-        Decision::Change(change) => {
-            let app = app.clone();
-            let unit = unit.clone();
-            tokio::spawn(async move {
-                commit(&app, term, &cell, unit, &change).await;
-                drop(lock);
-                app.wake.notify_one();
-            });
-        }
+    if is_quiet {
+        Duration::from_millis(timing.renew_ms)
+    } else {
+        TICK
     }
 }
 
@@ -109,45 +149,46 @@ fn decide_isolated(view: &View, state: &mut ControllerState) -> Decision {
     })
 }
 
-async fn commit(app: &App, term: Revision, cell: &UnitCell, unit: Unit, change: &Change) {
+async fn commit(
+    cluster: &Cluster,
+    term: Revision,
+    cell: &UnitCell,
+    unit: Unit,
+    change: &Change,
+) -> ApiResult<()> {
     let new = Unit {
         status: change.status.clone(),
         ..unit.clone()
     };
     let modified = new.status != unit.status;
-    match write(app, term, &new, modified, &change.operations).await {
+    match write(cluster, term, &new, modified, &change.operations).await {
         Ok(TxnOutcome::Committed(revision)) => {
             cell.finish_write(Some(if modified {
                 new.with_revision(revision)
             } else {
                 new
             }));
-            app.metrics.changes.inc();
+            cluster.metrics.changes.inc();
             cell.set_waiting(&change.status.reason);
             log(&unit, change, revision);
         }
         Ok(TxnOutcome::Conflict { key, .. }) => {
             cell.finish_write(None);
-            app.metrics.conflicts.inc();
+            cluster.metrics.conflicts.inc();
             tracing::debug!(unit = unit.name(), key, "revision conflict; retrying");
         }
         Err(error) => {
             cell.finish_write(None);
-            tracing::warn!(
-                unit = unit.name(),
-                error = chain(&error),
-                "cannot commit a transition"
-            );
-
-            // Back off from a store that fails immediately.
-            tokio::time::sleep(TICK).await;
+            return Err(ApiError::of_write(&error));
         }
     }
+
+    Ok(())
 }
 
 /// Writes the unit and its operations atomically, provided that the unit's revision and the leader's term still hold.
 async fn write(
-    app: &App,
+    cluster: &Cluster,
     term: Revision,
     unit: &Unit,
     modified: bool,
@@ -161,7 +202,7 @@ async fn write(
     txn.checks.extend(leader::term_check(term));
 
     for effect in effects {
-        let stored = app
+        let stored = cluster
             .resources
             .get::<OperationSpec>(effect.id.as_str())
             .await?;
@@ -174,7 +215,7 @@ async fn write(
         txn.save(&operation)?;
     }
 
-    app.store().transact(txn).await
+    cluster.store().transact(txn).await
 }
 
 fn new_failover(effect: &Effect) -> Option<Operation> {

@@ -13,6 +13,7 @@ mod workflows;
 use std::sync::Arc;
 
 use dujiang_apiserver::Extensions;
+use dujiang_apiserver::controller::Settings;
 pub use evidence::archive::Signing;
 
 /// The API server's built-in extensions plus this service.
@@ -26,10 +27,16 @@ pub fn extensions(signing: Signing) -> Extensions {
     extensions
         .admission
         .push(Box::new(placement::InitialPlacement));
-    extensions.controller("placement", placement::run);
-    extensions.task("unit controller", controller::run);
-    extensions.task("evidence recorder", evidence::recorder::run);
-    extensions.task("evidence retention", evidence::archive::prune_periodically);
+    extensions.controller(controller::SETTINGS, |app| controller::Units(app.clone()));
+    extensions.controller(Settings::new("replica-placement").concurrency(1), |_| {
+        placement::ReplicaPlacement::default()
+    });
+    extensions.controller(evidence::recorder::SETTINGS, |app| {
+        evidence::recorder::Recorder::new(app)
+    });
+    extensions.controller(Settings::new("evidence-retention"), |_| {
+        evidence::archive::Retention
+    });
 
     extensions
 }

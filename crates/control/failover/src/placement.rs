@@ -1,6 +1,7 @@
 //! Assigns replicas to hosts: those of a new unit during admission, and all others in the background.
 
-use std::convert::Infallible;
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -8,18 +9,24 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::{PLACED, Phase, Unit, UnitSpec};
 use dujiang_api::{Condition, ConditionStatus, DcId, Kind as _, UnitId};
+use dujiang_apiserver::Cluster;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::cache::ResourceCache;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
 use dujiang_cache::transaction;
+use dujiang_service::lock;
 use dujiang_unit::controller::UNKNOWN_EPOCH;
 use dujiang_unit::placement::Scheduler;
 use jiff::Timestamp;
 use serde_json::json;
 
-const INTERVAL: Duration = Duration::from_millis(200);
+/// Any report or change may make room for a waiting replica. This bounds the rate of attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// With many waiting units, the delay grows by this much for each.
+const RETRY_SPACING: Duration = Duration::from_millis(20);
 
 /// Places the replicas of a new unit.
 pub(crate) struct InitialPlacement;
@@ -43,56 +50,69 @@ impl AdmissionStep for InitialPlacement {
     }
 }
 
-/// Places waiting replicas while this server is the leader.
-pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let units = units_to_place(&app);
-        if !units.is_empty() {
-            place_stored(&app, &units).await?;
+/// Places the replicas that have no host. Concurrent placements would only conflict with each other.
+#[derive(Default)]
+pub(crate) struct ReplicaPlacement {
+    /// The units that the next event queues again.
+    waiting: Mutex<BTreeSet<UnitId>>,
+}
+
+#[async_trait]
+impl Controller for ReplicaPlacement {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().units.keys());
+        }
+        queue.add_all(event.changed::<UnitSpec>());
+
+        let waiting = std::mem::take(&mut *lock(&self.waiting));
+        let delay =
+            RETRY_DELAY.max(RETRY_SPACING * u32::try_from(waiting.len()).unwrap_or(u32::MAX));
+        for id in waiting {
+            queue.add_after(id, delay);
         }
     }
-}
 
-/// The units whose placement would change according to the cache. The decision is repeated on the stored resources.
-fn units_to_place(app: &App) -> Vec<UnitId> {
-    let cache = app.cache();
-    let mut waiting = cache
-        .units
-        .iter()
-        .filter(|(_, unit)| unplaced(unit).next().is_some())
-        .peekable();
-    if waiting.peek().is_none() {
-        return Vec::new();
-    }
-
-    let mut scheduler = cached_scheduler(app, &cache);
-    let changing = waiting.filter(|(_, unit)| place(app, &mut scheduler, &mut Unit::clone(unit)));
-    changing.map(|(id, _)| id.clone()).collect()
-}
-
-async fn place_stored(app: &App, units: &[UnitId]) -> ApiResult<()> {
-    transaction(|| async {
-    let mut scheduler = stored_scheduler(app).await?;
-    for id in units {
-        let _unit_lock = app.unit(id).lock().await;
-        let Some(mut unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else {
-            continue;
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        let id = UnitId::new(key).map_err(ApiError::internal)?;
+        let cache = cluster.cache();
+        let Some(unit) = cache
+            .units
+            .get(&id)
+            .filter(|unit| unplaced(unit).next().is_some())
+        else {
+            return Ok(Action::Done);
         };
+        lock(&self.waiting).insert(id.clone());
 
-        if place(app, &mut scheduler, &mut unit) {
-            tracing::info!(unit = %id, placement = %json!(unit.status.placement), "placement changed");
-            app.save(unit).await?;
+        // A forecast avoids blocking the unit's controller for nothing.
+        if place(
+            cluster,
+            &mut cached_scheduler(cluster, &cache),
+            &mut unit.clone(),
+        ) {
+            transaction(|| place_stored(cluster, &id)).await?;
         }
+        Ok(Action::Done)
     }
+}
 
+async fn place_stored(cluster: &Cluster, id: &UnitId) -> ApiResult<()> {
+    let _unit_lock = cluster.unit(id).lock().await;
+    let mut scheduler = stored_scheduler(cluster).await?;
+    let Some(mut unit) = cluster.resources.get::<UnitSpec>(id.as_str()).await? else {
+        return Ok(());
+    };
+
+    if place(cluster, &mut scheduler, &mut unit) {
+        tracing::info!(unit = %id, placement = %json!(unit.status.placement), "placement changed");
+        cluster.save(unit).await?;
+    }
     Ok(())
-    })
-    .await
 }
 
 /// A scheduler for forecasts.
-pub(crate) fn cached_scheduler(app: &App, cache: &ResourceCache) -> Scheduler {
+pub(crate) fn cached_scheduler(app: &Cluster, cache: &ResourceCache) -> Scheduler {
     let ResourceCache {
         datacenters,
         hosts,
@@ -108,7 +128,7 @@ pub(crate) fn cached_scheduler(app: &App, cache: &ResourceCache) -> Scheduler {
 }
 
 /// A scheduler for decisions. The caller's transaction conflicts if a host is cordoned or filled meanwhile.
-async fn stored_scheduler(app: &App) -> ApiResult<Scheduler> {
+async fn stored_scheduler(app: &Cluster) -> ApiResult<Scheduler> {
     let reader = app.cache.read().await?;
     Ok(Scheduler::new(
         reader.list::<DataCenterSpec>(),
@@ -126,7 +146,7 @@ fn unplaced(unit: &Unit) -> impl Iterator<Item = &DcId> {
 }
 
 /// Places every replica that can be placed, and records why the others cannot. Returns whether the status changed.
-fn place(app: &App, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
+fn place(app: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
     if !may_place(app, unit) {
         return false;
     }
@@ -159,7 +179,7 @@ fn place(app: &App, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
 
 /// A running primary must first learn that the replica has left its former host. Otherwise it could extend its lease
 /// with that host's promise, while the replica on the new host is promoted.
-fn may_place(app: &App, unit: &Unit) -> bool {
+fn may_place(app: &Cluster, unit: &Unit) -> bool {
     let status = &unit.status;
     status.phase == Phase::Initializing
         || status.epoch == UNKNOWN_EPOCH

@@ -10,6 +10,7 @@ pub mod backup;
 pub mod bindings;
 pub mod canary;
 pub mod config;
+pub mod controller;
 pub mod database_access;
 mod decoded;
 pub mod diff;

@@ -1,5 +1,7 @@
 //! Fault injection for workflow tests: fails and repeats every step, and repeats every undo.
 
+use std::collections::VecDeque;
+
 use dujiang_api::operation::{Operation, OperationState};
 use jiff::Timestamp;
 
@@ -18,14 +20,24 @@ enum Fault {
     Crash,
 }
 
-struct FaultyDriver<D> {
-    inner: D,
-    fault: Option<(&'static str, Fault)>,
+const FAULTS: [Fault; 3] = [Fault::FailBefore, Fault::FailAfter, Fault::Crash];
+
+struct FaultyDriver<'a, D> {
+    inner: &'a mut D,
+    /// The faults that are still to come, in order.
+    faults: VecDeque<(&'static str, Fault)>,
     crashed: bool,
     saved: Operation,
 }
 
-impl<D: Driver> Driver for FaultyDriver<D> {
+impl<D> FaultyDriver<'_, D> {
+    /// Consumes the next fault if it is this one.
+    fn injects(&mut self, step: &'static str, fault: Fault) -> bool {
+        self.faults.front() == Some(&(step, fault)) && self.faults.pop_front().is_some()
+    }
+}
+
+impl<D: Driver> Driver for FaultyDriver<'_, D> {
     type Step = D::Step;
     type Error = String;
 
@@ -38,11 +50,7 @@ impl<D: Driver> Driver for FaultyDriver<D> {
         step: &Step<D::Step>,
         operation: &mut Operation,
     ) -> Result<Progress, String> {
-        if self
-            .fault
-            .take_if(|fault| *fault == (step.name, Fault::FailBefore))
-            .is_some()
-        {
+        if self.injects(step.name, Fault::FailBefore) {
             return Err("injected failure".to_owned());
         }
 
@@ -51,13 +59,11 @@ impl<D: Driver> Driver for FaultyDriver<D> {
             .run(step, operation)
             .await
             .map_err(|error| error.to_string())?;
-        match self
-            .fault
-            .take_if(|(name, _)| *name == step.name && progress == Progress::Done)
-        {
-            Some((_, Fault::Crash)) => self.crashed = true,
-            Some(_) => return Err("injected failure".to_owned()),
-            None => {}
+        if progress == Progress::Done {
+            if self.injects(step.name, Fault::FailAfter) {
+                return Err("injected failure".to_owned());
+            }
+            self.crashed = self.injects(step.name, Fault::Crash);
         }
 
         Ok(progress)
@@ -104,41 +110,88 @@ pub async fn check_every_step<D: Driver>(
     mut setup: impl AsyncFnMut() -> (D, Operation),
     mut verify: impl AsyncFnMut(D, Operation),
 ) {
-    let mut irreversible = false;
-    for step in steps {
-        irreversible |= step.irreversible;
-        for fault in [Fault::FailBefore, Fault::FailAfter, Fault::Crash] {
-            let (inner, saved) = setup().await;
-            let mut driver = FaultyDriver {
-                inner,
-                fault: Some((step.name, fault)),
-                crashed: false,
-                saved,
-            };
-            let mut result = Ok(());
+    for plan in FaultPlan::separate(steps) {
+        let (mut driver, operation) = setup().await;
+        let finished = plan.run(steps, &mut driver, operation).await;
+        verify(driver, finished).await;
+    }
+}
 
-            for _ in 0..ROUNDS_MAX {
-                let mut operation = driver.saved.clone();
-                if operation.status.state.is_finished() {
-                    break;
-                }
-                result = drive(steps, &mut driver, &mut operation).await;
-            }
+/// The faults to inject into one operation, and its expected outcome.
+#[derive(Debug)]
+pub struct FaultPlan {
+    faults: Vec<(&'static str, Fault)>,
+    succeeds: bool,
+}
 
-            let succeeds = irreversible || fault == Fault::Crash;
-            let expected = if succeeds {
-                OperationState::Succeeded
-            } else {
-                OperationState::Failed
-            };
-            let case = format!("{fault:?} at {}: {result:?}, {:?}", step.name, driver.saved);
-            assert_eq!(
-                (driver.fault, driver.saved.status.state),
-                (None, expected),
-                "{case}"
-            );
-
-            verify(driver.inner, driver.saved).await;
+impl FaultPlan {
+    /// One plan for each fault at each step.
+    fn separate<S>(steps: &[Step<S>]) -> Vec<Self> {
+        let mut plans = Vec::new();
+        let mut irreversible = false;
+        for step in steps {
+            irreversible |= step.irreversible;
+            plans.extend(FAULTS.map(|fault| Self {
+                faults: vec![(step.name, fault)],
+                succeeds: irreversible || fault == Fault::Crash,
+            }));
         }
+
+        plans
+    }
+
+    /// The faults of [`check_every_step`], arranged to share one fixture. Every plan but the last is rolled back. The last
+    /// has all the faults that an operation must survive, and so also shows that the rollbacks left no obstacle.
+    pub fn sequence<S>(steps: &[Step<S>]) -> Vec<Self> {
+        let (survivable, mut plans): (Vec<_>, Vec<_>) = Self::separate(steps)
+            .into_iter()
+            .partition(|plan| plan.succeeds);
+        plans.push(Self {
+            faults: survivable
+                .into_iter()
+                .flat_map(|plan| plan.faults)
+                .collect(),
+            succeeds: true,
+        });
+
+        plans
+    }
+
+    /// Drives an approved operation to its end, and returns it. Panics if a fault is not reached or the outcome is wrong.
+    pub async fn run<D: Driver>(
+        &self,
+        steps: &[Step<D::Step>],
+        driver: &mut D,
+        operation: Operation,
+    ) -> Operation {
+        let mut driver = FaultyDriver {
+            inner: driver,
+            faults: self.faults.iter().copied().collect(),
+            crashed: false,
+            saved: operation,
+        };
+        let mut result = Ok(());
+
+        for _ in 0..ROUNDS_MAX {
+            let mut operation = driver.saved.clone();
+            if operation.status.state.is_finished() {
+                break;
+            }
+            result = drive(steps, &mut driver, &mut operation).await;
+        }
+
+        let expected = if self.succeeds {
+            OperationState::Succeeded
+        } else {
+            OperationState::Failed
+        };
+        assert_eq!(
+            (driver.faults.front(), driver.saved.status.state),
+            (None, expected),
+            "{self:?}: {result:?}, {:?}",
+            driver.saved
+        );
+
+        driver.saved
     }
 }

@@ -14,6 +14,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
+use crate::controller::Statistics;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
@@ -72,7 +73,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     let ages = Gauges::<f64>::default();
     for (host, agent) in &app.observed().agents {
         ages.get_or_create(&vec![("name", host.to_string())])
-            .set(agent.at.elapsed().as_secs_f64());
+            .set(app.clock.since(agent.at).as_secs_f64());
     }
 
     registry.register(
@@ -81,6 +82,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         ages,
     );
     operation_gauges(&mut registry, &app);
+    app.extension::<Statistics>().export(&mut registry);
     unit_gauges(&mut registry, &status);
     lag_gauges(&mut registry, &status);
 

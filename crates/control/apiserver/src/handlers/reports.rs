@@ -45,7 +45,6 @@ pub(super) async fn agent(
     }
 
     let renew = report.renew.clone();
-    let units = report.units.keys().cloned().collect();
     let term = app.leader.term();
     let pending = |_| app.preflight().pending_for(&host, &report, Instant::now());
     let preflight = term.and_then(pending);
@@ -53,7 +52,7 @@ pub(super) async fn agent(
     // A reordered report is stale and renews no lease.
     let current = {
         let mut observed = app.observed();
-        let current = observed.agent(&host, report, Instant::now());
+        let current = observed.agent(&host, report, app.clock.instant());
         if current {
             observed.update_progress(&host, &app.cache(), app.now_ms());
         }
@@ -62,7 +61,7 @@ pub(super) async fn agent(
 
     let mut leases = BTreeMap::new();
     if current {
-        app.mark_reported(units);
+        app.events.agent_reported(&host);
         // Followers record reports but grant nothing. Grants run concurrently, so that no unit delays
         // another.
         let renewals = renew.into_iter().filter(|_| term.is_some());
@@ -162,9 +161,9 @@ pub(super) async fn gateway(
     Json(request): Json<GatewayReportRequest>,
 ) -> ApiResult<StatusCode> {
     let (host, _) = known_host(&app, &host)?;
-    let held = request.report.in_flight.keys().cloned().collect();
-    app.observed().gateway(host, request.report, Instant::now());
-    app.mark_reported(held);
+    app.observed()
+        .gateway(host.clone(), request.report, app.clock.instant());
+    app.events.gateway_reported(&host);
     Ok(StatusCode::NO_CONTENT)
 }
 

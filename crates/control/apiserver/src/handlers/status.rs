@@ -12,6 +12,7 @@ use dujiang_service::http::Disconnect;
 use serde::Deserialize;
 
 use crate::caller::Caller;
+use crate::controller::SINGLETON;
 use crate::error::{ApiError, ApiResult, store_unreachable};
 use crate::state::App;
 use crate::stream::{Closed, encode, respond};
@@ -89,7 +90,7 @@ pub(super) async fn watch_status(
     let visibility = visibility(&app, &caller).await;
     let server = app.clone();
     let mut snapshots = app.status_json.subscribe();
-    app.status_wake.notify_one();
+    app.events.trigger(status::PUBLISHER, SINGLETON);
     respond(&app, &caller, disconnect, |sender| async move {
         loop {
             tokio::select! {

@@ -1,15 +1,19 @@
 //! Runs workflows in the API server: their registry, admission, four-eyes approval, execution and retention.
 
 mod administration;
+mod controller;
 mod handlers;
+mod retention;
 mod runner;
 mod submission;
 mod workflow;
 
 pub(crate) use administration::{built_in, defer_write};
+pub use controller::CONTROLLER;
+pub(crate) use controller::Runner;
 pub(crate) use handlers::routes;
+pub(crate) use retention::Retention;
 pub use runner::ServerDriver;
-pub(crate) use runner::run;
 pub use submission::{Submitted, child_operation, controller_operation, require_person, submit};
 pub(crate) use workflow::action_for;
 pub use workflow::{Admission, Context, Execution, Workflow, Workflows};

@@ -1,28 +1,20 @@
-//! The leader's background task for operations: drives their steps, expires them, and prunes old ones.
+//! Runs the steps of a registered workflow against the store.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_api::Code;
-use dujiang_api::operation::Operation;
+use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_cache::Transaction;
 use dujiang_workflow::{Driver, Progress, Step};
 use jiff::Timestamp;
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
-use super::submission;
-use super::workflow::{Context, Execution, Registration, lookup};
+use super::workflow::{Context, Registration, lookup};
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
-/// Interval at which waiting steps are retried.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of one attempt at a step.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Finished operations retained: years of history in a few MiB.
-const FINISHED_MAX: usize = 2_000;
-const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs a registered workflow against the store. Each step's writes commit atomically with its completion.
 pub struct ServerDriver {
@@ -48,6 +40,21 @@ impl ServerDriver {
         ))
     }
 
+    /// The spec for these parameters, with their defaults and target. Fails if they are invalid.
+    pub fn spec(&self, params: &serde_json::Value) -> ApiResult<OperationSpec> {
+        self.entry.workflow.decode(params)
+    }
+
+    /// The delay that the last step has asked for; see [`Context::retry_after`].
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.ctx.retry_after
+    }
+
+    /// Whether the last commit was refused because of a concurrent write.
+    pub(super) fn has_conflicted(&self) -> bool {
+        self.transaction.has_conflicted()
+    }
+
     fn reset(&mut self, undoing: bool) {
         self.ctx = Context::new(&self.ctx.app);
         self.transaction = Transaction::new();
@@ -60,7 +67,7 @@ impl Driver for ServerDriver {
     type Error = String;
 
     fn now(&self) -> Timestamp {
-        Timestamp::now()
+        self.ctx.app.now()
     }
 
     async fn run(
@@ -129,130 +136,5 @@ impl Driver for ServerDriver {
             .run(self.ctx.commit(operation))
             .await
             .map_err(|error| error.0.detail)
-    }
-}
-
-/// Runs until the server stops.
-pub(crate) async fn run(app: App) {
-    tokio::join!(reconcile_all(&app), prune_periodically(&app));
-}
-
-/// Runs at most one task per operation. A task that started from a stale copy fails its revision check.
-async fn reconcile_all(app: &App) {
-    let mut tasks = JoinSet::new();
-    let mut running = BTreeMap::<_, AbortHandle>::new();
-    let mut changes = app.cache.watch();
-    loop {
-        let _ = timeout(RETRY_INTERVAL, changes.changed()).await;
-        while tasks.try_join_next().is_some() {}
-        running.retain(|_, task| !task.is_finished());
-        if app.leader.term().is_none() {
-            tasks.abort_all();
-            continue;
-        }
-
-        for (id, operation) in &app.cache().operations {
-            running
-                .entry(id.clone())
-                .or_insert_with(|| tasks.spawn(reconcile(app.clone(), operation.clone())));
-        }
-    }
-}
-
-async fn reconcile(app: App, mut operation: Operation) {
-    let Ok((mut driver, steps)) = ServerDriver::new(&app, &operation.spec.kind) else {
-        return;
-    };
-
-    let result = if dujiang_workflow::expire(&mut operation.status, Timestamp::now()) {
-        driver.save(&mut operation).await
-    } else if driver.entry.execution == Execution::Remote {
-        Ok(())
-    } else {
-        dujiang_workflow::drive(&steps, &mut driver, &mut operation).await
-    };
-
-    if let Err(error) = result {
-        tracing::warn!(
-            operation = operation.name(),
-            error,
-            "operation did not advance"
-        );
-    }
-
-    drop(driver);
-    // Wait for the cache to catch up, or the next task would repeat a completed step.
-    let _ = app.cache.reach(operation.metadata.revision).await;
-}
-
-async fn prune_periodically(app: &App) {
-    let mut tick = interval(PRUNE_INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tick.tick().await;
-        if app.leader.term().is_some()
-            && let Err(error) = prune(app).await
-        {
-            tracing::warn!(error = error.0.detail, "cannot delete old operations");
-        }
-    }
-}
-
-async fn prune(app: &App) -> ApiResult<()> {
-    for operation in surplus(submission::list(app).await?, FINISHED_MAX) {
-        // Finished operations never change, so a conflict means that it is already deleted.
-        let _ = app
-            .store()
-            .delete_if(&operation.key(), operation.metadata.revision)
-            .await?;
-    }
-    Ok(())
-}
-
-/// The finished operations other than the newest `keep`.
-fn surplus(mut operations: Vec<Operation>, keep: usize) -> Vec<Operation> {
-    operations.retain(|operation| operation.status.state.is_finished());
-    operations.sort_by_key(|operation| operation.metadata.revision);
-    operations.truncate(operations.len().saturating_sub(keep));
-    operations
-}
-
-#[cfg(test)]
-mod tests {
-    use dujiang_api::operation::OperationState::{Failed, Pending, Running, Succeeded};
-    use dujiang_api::operation::{Drain, OperationSpec, OperationStatus};
-    use dujiang_api::{DcId, Revision};
-
-    use super::*;
-
-    #[test]
-    fn prunes_only_oldest_finished() {
-        let spec = OperationSpec::new(&Drain {
-            dc: DcId::new("a").unwrap(),
-        });
-        let all = [
-            (5, Succeeded),
-            (1, Running),
-            (2, Pending),
-            (3, Failed),
-            (4, Succeeded),
-        ]
-        .map(|(revision, state)| {
-            let status = OperationStatus {
-                state,
-                ..OperationStatus::default()
-            };
-            Operation::new("op", spec.clone(), status).with_revision(Revision(revision))
-        });
-
-        let revisions = |keep| {
-            surplus(all.to_vec(), keep)
-                .iter()
-                .map(|operation| operation.metadata.revision.0)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(revisions(3), Vec::<u64>::new());
-        assert_eq!(revisions(1), [3, 4]);
-        assert_eq!(revisions(0), [3, 4, 5]);
     }
 }

@@ -2,8 +2,8 @@
 
 use dujiang_api::diff::Diff;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
-use dujiang_api::{Code, Kind as _, tenancy};
-use dujiang_store::{Txn, resources};
+use dujiang_api::{Code, tenancy};
+use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Rejection};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -249,16 +249,6 @@ pub fn require_person(caller: &Caller) -> ApiResult<()> {
         ));
     }
     Ok(())
-}
-
-/// Reads all operations from the store. Corrupt ones are skipped so that they cannot block new requests.
-pub(super) async fn list(app: &App) -> ApiResult<Vec<Operation>> {
-    let listing = app.store().list(&OperationSpec::key("")).await?;
-    Ok(listing
-        .entries
-        .iter()
-        .filter_map(|entry| resources::decode(entry).ok())
-        .collect())
 }
 
 /// The key of the requester's password share.

@@ -130,6 +130,8 @@ pub struct Context {
     pub app: App,
     /// Writes that commit atomically with the operation's progress.
     pub txn: Txn,
+    /// Set by a step that waits for something outside the cluster: it runs again after this time, and not on events.
+    pub retry_after: Option<Duration>,
     /// A secret for the caller. On approval, the step first finds the requester's here.
     pub password_share: Option<String>,
     /// During an undo, the operation's UID.
@@ -147,6 +149,7 @@ impl Context {
             app: app.clone(),
             txn: Txn::new(),
             is_approval: false,
+            retry_after: None,
             password_share: None,
             operation_uid: String::new(),
             operation_result: None,

@@ -1,7 +1,7 @@
 //! Minimal fake agents and gateways for three data centers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dujiang_api::health::ReplicaHealth;
 use dujiang_api::operation::Operation;
@@ -12,7 +12,7 @@ use dujiang_api::{DcId, Epoch, Lsn, Position, UnitId};
 use reqwest::Method;
 use serde_json::json;
 
-use crate::server::{DEADLINE, TestServer, unit};
+use crate::server::{DEADLINE, TIME_STEP, TestServer, unit};
 
 pub(crate) const UNIT: &str = "unit-1";
 
@@ -70,7 +70,7 @@ impl Fleet {
         self.sequence += 1;
         for dc in self.alive.clone() {
             let report = self.report(&dc, &unit);
-            let sent_at = Instant::now();
+            let sent_at = server.clock.instant();
             let sent = server
                 .request(Method::POST, &format!("/v1/agents/{dc}/report"))
                 .json(&report)
@@ -228,7 +228,7 @@ impl Fleet {
                 self.seen
             );
 
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            server.pass(TIME_STEP).await;
         }
     }
 

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use dujiang_api::Problem;
 use dujiang_api::platform::{Application, TimingProfile};
 use dujiang_api::protocol::Secret;
+use dujiang_apiserver::clock::Clock;
+use dujiang_apiserver::controller;
 use dujiang_apiserver::{Extensions, Server, Trust};
 use dujiang_delivery::ArtifactStore;
 use dujiang_evidence::{SignatureAlgorithm, Signer};
@@ -26,6 +28,9 @@ use crate::recording_store::RecordingStore;
 /// A generous timeout for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
+/// A step of the paused clock that is short compared with every timeout.
+pub(crate) const TIME_STEP: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ANY_PORT: &str = "127.0.0.1:0";
 
 static ENGINE_IDENTITY: LazyLock<EngineIdentity> =
@@ -41,6 +46,7 @@ fn signing() -> Signing {
 pub(crate) struct TestServer {
     control: Option<Server>,
     store: String,
+    pub(crate) clock: Clock,
     /// Directory of the embedded store.
     _dir: Option<tempfile::TempDir>,
     /// The OIDC configuration file.
@@ -62,9 +68,13 @@ pub(crate) struct TestServer {
 impl TestServer {
     /// Starts a server on an embedded store.
     pub(crate) async fn start() -> Self {
+        Self::on_clock(Clock::default()).await
+    }
+
+    pub(crate) async fn on_clock(clock: Clock) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = format!("redb:{}", dir.path().join("store.redb").display());
-        Self::on_store(store, Some(dir), TestCa::default()).await
+        Self::new(store, Some(dir), TestCa::default(), clock).await
     }
 
     /// Starts a server on the given store.
@@ -72,6 +82,15 @@ impl TestServer {
         store: String,
         dir: Option<tempfile::TempDir>,
         store_ca: TestCa,
+    ) -> Self {
+        Self::new(store, dir, store_ca, Clock::default()).await
+    }
+
+    async fn new(
+        store: String,
+        dir: Option<tempfile::TempDir>,
+        store_ca: TestCa,
+        clock: Clock,
     ) -> Self {
         let ca = TestCa::default();
         let client = client_as(&ca, "operator/tester");
@@ -87,6 +106,7 @@ impl TestServer {
         let mut server = Self {
             control: None,
             store,
+            clock,
             _dir: dir,
             oidc_file,
             access_file,
@@ -114,6 +134,39 @@ impl TestServer {
         let server = Self::start().await;
         server.make_platform_with(TimingProfile::Fast).await;
         server
+    }
+
+    /// Like [`Self::with_platform`], on a clock that only [`Self::advance`] moves.
+    pub(crate) async fn paused() -> Self {
+        Self::paused_with(TimingProfile::Patient).await
+    }
+
+    pub(crate) async fn paused_with(timing: TimingProfile) -> Self {
+        let server = Self::on_clock(Clock::paused()).await;
+        server.make_platform_with(timing).await;
+        server
+    }
+
+    /// Waits until the controllers have reacted to everything so far, and only timers remain.
+    pub(crate) async fn settle(&self) {
+        let settled = tokio::time::timeout(DEADLINE, controller::settle(self.app())).await;
+        settled.expect("the controllers keep running").unwrap();
+    }
+
+    /// Moves the paused clock in one jump, and lets the controllers react.
+    pub(crate) async fn advance(&self, duration: Duration) {
+        self.settle().await;
+        self.clock.advance(duration);
+        self.settle().await;
+    }
+
+    /// Lets time pass between two checks of a condition: `duration` on a paused clock, otherwise a moment.
+    pub(crate) async fn pass(&self, duration: Duration) {
+        if self.clock.is_paused() {
+            self.advance(duration).await;
+        } else {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub(crate) async fn make_platform(&self) {
@@ -195,6 +248,7 @@ impl TestServer {
             &mut extensions,
             ArtifactStore::new(artifacts, ReleaseKey::generate().unwrap()),
         );
+        extensions.state(self.clock.clone());
         (self.extend)(&mut extensions);
 
         let ca = self.ca.ca();
@@ -241,6 +295,7 @@ impl TestServer {
         let mut server = Self {
             control: None,
             store,
+            clock: self.clock.clone(),
             _dir: None,
             oidc_file,
             access_file,
@@ -384,7 +439,7 @@ impl TestServer {
                 return value;
             }
             assert!(started.elapsed() < DEADLINE, "{path} remains {value}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            self.pass(TIME_STEP).await;
         }
     }
 

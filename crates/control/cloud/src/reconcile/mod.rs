@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use dujiang_api::{Kind, Object};
 use dujiang_apiserver::App;
+use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::inventory::Table;
 use dujiang_iaas::kinds::{
     EnvironmentSpec, ExternalSystemSpec, ImageSpec, MachineSpec, NetworkSpec, PoolSpec,
@@ -110,12 +111,17 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
 }
 
 /// Reconciles one object.
-pub(crate) async fn run(app: App, inventory: Arc<Inventory>, (plural, name): Key) -> Outcome {
+pub(crate) async fn run(
+    app: App,
+    inventory: Arc<Inventory>,
+    plural: &str,
+    id: &str,
+) -> ApiResult<Outcome> {
     let ctx = &Context { app, inventory };
     macro_rules! dispatch {
         ($($kind:ty, $table:ident => $reconcile:path;)*) => {
             match plural {
-                $(<$kind>::PLURAL => match ctx.inventory.$table.get(&name) {
+                $(<$kind>::PLURAL => match ctx.inventory.$table.get(id) {
                     Some(object) => Box::pin($reconcile(ctx, object)).await,
                     None => Ok(Outcome::Settled),
                 },)*
@@ -124,7 +130,7 @@ pub(crate) async fn run(app: App, inventory: Arc<Inventory>, (plural, name): Key
         };
     }
 
-    let result = dispatch! {
+    dispatch! {
         PoolSpec, pools => pool::reconcile;
         ImageSpec, images => pool::reconcile_image;
         NetworkSpec, networks => network::reconcile;
@@ -135,15 +141,5 @@ pub(crate) async fn run(app: App, inventory: Arc<Inventory>, (plural, name): Key
         TenantSpec, tenants => scope::update_usage;
         ProjectSpec, projects => scope::update_usage;
         EnvironmentSpec, environments => scope::reconcile_environment;
-    };
-
-    result.unwrap_or_else(|error| {
-        tracing::warn!(
-            kind = plural,
-            name,
-            error = error.0.detail,
-            "reconciliation failed"
-        );
-        Outcome::Failed
-    })
+    }
 }

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::{Code, Revision};
-use dujiang_apiserver::error::{ApiError, ApiResult, chain};
-use dujiang_apiserver::state::App;
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_evidence::{Envelope, Kind, Link, Outcome, Report, Signer};
 use dujiang_store::{Entry, Txn, TxnOutcome};
 use serde::de::DeserializeOwned;
@@ -17,8 +20,9 @@ pub(super) const PREFIX: &str = "evidence/";
 /// Holds the link to the newest report.
 const HEAD_KEY: &str = "evidence-head";
 /// Reports retained, at about 8 KiB each. `dujiang evidence export` preserves older ones.
-const RETAINED_MAX: usize = 1_000;
-const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const RETAINED_MAX: usize = 1_000;
+/// One pass serves all operations, and so all reports, within this time.
+const PRUNE_DELAY: Duration = Duration::from_secs(60);
 /// Attempts to append under contention.
 const ATTEMPTS: usize = 8;
 
@@ -31,7 +35,7 @@ pub struct Signing {
     pub platform: String,
 }
 
-pub(super) fn signing(app: &App) -> &Signing {
+pub(super) fn signing(app: &Cluster) -> &Signing {
     app.extension::<Arc<Signing>>()
 }
 
@@ -40,7 +44,7 @@ pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
 }
 
 /// Adds the platform's name and versions to a report, signs it and appends it to the chain.
-pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope> {
+pub(super) async fn append(app: &Cluster, mut report: Report) -> ApiResult<Envelope> {
     let signing = signing(app);
     report.platform.clone_from(&signing.platform);
     report.versions.extend(app.observed().versions());
@@ -94,7 +98,7 @@ pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope>
 }
 
 /// All reports, by id.
-pub(super) async fn list(app: &App) -> ApiResult<BTreeMap<String, Envelope>> {
+pub(super) async fn list(app: &Cluster) -> ApiResult<BTreeMap<String, Envelope>> {
     let entries = app.store().list(PREFIX).await?.entries;
     entries
         .iter()
@@ -102,7 +106,7 @@ pub(super) async fn list(app: &App) -> ApiResult<BTreeMap<String, Envelope>> {
         .collect()
 }
 
-pub(super) async fn get(app: &App, id: &str) -> ApiResult<Option<Envelope>> {
+pub(super) async fn get(app: &Cluster, id: &str) -> ApiResult<Option<Envelope>> {
     if dujiang_api::OperationId::new(id).is_err() {
         return Ok(None);
     }
@@ -119,19 +123,24 @@ fn decode<T: DeserializeOwned>(entry: &Entry) -> ApiResult<T> {
         .map_err(|error| internal(format!("{}: {error}", entry.key)))
 }
 
-/// Enforces the retention limit until the server stops.
-pub(crate) async fn prune_periodically(app: App) {
-    loop {
-        if app.leader.term().is_some()
-            && let Err(error) = prune(&app).await
-        {
-            tracing::warn!(error = chain(&error), "cannot delete old reports");
+/// Enforces the retention limit.
+pub(crate) struct Retention;
+
+#[async_trait]
+impl Controller for Retention {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() || event.changed::<OperationSpec>().is_some() {
+            queue.add_after(SINGLETON, PRUNE_DELAY);
         }
-        tokio::time::sleep(PRUNE_INTERVAL).await;
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
+        prune(cluster).await?;
+        Ok(Action::Done)
     }
 }
 
-async fn prune(app: &App) -> dujiang_store::Result<()> {
+async fn prune(app: &Cluster) -> dujiang_store::Result<()> {
     let mut entries = app.store().list(PREFIX).await?.entries;
     entries.sort_by_key(|entry| entry.created);
     entries.truncate(entries.len().saturating_sub(RETAINED_MAX));

@@ -1,134 +1,118 @@
-//! The leader's background task that writes a report for each finished operation.
+//! The evidence controller: writes a report for each finished operation.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::sync::Mutex;
+use std::time::Duration;
 
+use async_trait::async_trait;
 use dujiang_api::operation::{Failover, Operation, OperationSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, DcId, Kind as _, OperationId, Revision};
-use dujiang_apiserver::error::{ApiError, ApiResult, chain};
+use dujiang_api::{Code, DcId, OperationId, Revision};
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Workflows;
-use dujiang_apiserver::state::App;
-use dujiang_store::resources;
+use dujiang_service::lock;
 use jiff::Timestamp;
 
 use super::{archive, compose};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay after an operation finishes, during which gateways report their cutover statistics.
 const SETTLE_DELAY: Duration = Duration::from_secs(4);
 
-/// The recorder's state within one leader term.
-#[derive(Default)]
-struct Recorder {
-    term: Option<Revision>,
-    /// Unfinished operations, with the old home's last report before each.
-    active: BTreeMap<OperationId, Option<Timestamp>>,
-    /// Finished operations without a report, with the time they were queued.
-    queue: BTreeMap<OperationId, (Instant, Option<Timestamp>)>,
-    /// Recently finished operations that need no further work.
-    recorded: BTreeSet<OperationId>,
-}
+const NAME: &str = "evidence";
+/// Reports form one hash chain, so concurrent ones would only conflict.
+pub(crate) const SETTINGS: Settings = Settings::new(NAME).concurrency(1);
 
-/// Runs until the server stops.
-pub(crate) async fn run(app: App) {
-    let mut recorder = Recorder::default();
-    loop {
-        match app.leader.term() {
-            None => recorder = Recorder::default(),
-            term if term == recorder.term => {
-                recorder.scan(&app);
-                recorder.flush(&app).await;
-            }
-            term => match Recorder::load(&app).await {
-                Ok(loaded) => recorder = Recorder { term, ..loaded },
-                Err(error) => tracing::warn!(error = chain(&error), "cannot list operations"),
-            },
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+pub(crate) struct Recorder {
+    /// Operations that finish after this revision cause an event.
+    started: Revision,
+    /// By failover, the old home's last report before it. That is forgotten when the home returns.
+    last_home_reports: Mutex<BTreeMap<String, Timestamp>>,
 }
 
 impl Recorder {
-    /// Queues the finished operations for which the previous leader wrote no report.
-    async fn load(app: &App) -> dujiang_store::Result<Self> {
-        let mut recorder = Self {
-            recorded: app.cache().finished.iter().cloned().collect(),
-            ..Self::default()
+    pub(crate) fn new(cluster: &Cluster) -> Self {
+        Self {
+            started: cluster.cache().revision,
+            last_home_reports: Mutex::default(),
+        }
+    }
+}
+
+#[async_trait]
+impl Controller for Recorder {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_after(SINGLETON, SETTLE_DELAY);
+        }
+
+        let Some(operation) = event.written::<OperationSpec>() else {
+            return;
         };
-        let reports = app.store().list(archive::PREFIX).await?.entries;
-        let reports: BTreeSet<&str> = reports
-            .iter()
-            .map(|entry| &entry.key[archive::PREFIX.len()..])
-            .collect();
-
-        for entry in app.store().list(&OperationSpec::key("")).await?.entries {
-            if let Ok(operation) = resources::decode::<OperationSpec>(&entry)
-                && operation.status.state.is_finished()
-                && !reports.contains(operation.name())
-                && let Ok(id) = OperationId::new(operation.name())
-            {
-                recorder.queue.insert(id, (Instant::now(), None));
-            }
+        if let Some(at) = last_home_report(cluster, operation) {
+            lock(&self.last_home_reports).insert(operation.id().to_owned(), at);
         }
-
-        recorder.scan(app);
-        Ok(recorder)
+        if operation.status.state.is_finished() {
+            queue.add_after(operation.id(), SETTLE_DELAY);
+        }
     }
 
-    fn scan(&mut self, app: &App) {
-        let cache = app.cache();
-        for (id, operation) in &cache.operations {
-            self.active
-                .entry(id.clone())
-                .or_insert_with(|| last_home_report(app, operation));
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        if key == SINGLETON {
+            return queue_backlog(cluster, self.started).await;
         }
 
-        for id in cache
-            .finished
-            .iter()
-            .filter(|id| !self.recorded.contains(*id))
+        let id = OperationId::new(key).map_err(ApiError::internal)?;
+        let last_report = lock(&self.last_home_reports).get(key).copied();
+        if let Err(error) = record(cluster, &id, last_report).await
+            && error.0.code != Code::AlreadyExists
         {
-            self.queue
-                .entry(id.clone())
-                .or_insert((Instant::now(), self.active.remove(id).flatten()));
+            return Err(error);
         }
 
-        self.active
-            .retain(|id, _| cache.operations.contains_key(id));
-        self.recorded.retain(|id| cache.finished.contains(id));
+        lock(&self.last_home_reports).remove(key);
+        Ok(Action::Done)
     }
+}
 
-    async fn flush(&mut self, app: &App) {
-        for (id, (queued, last_report)) in self.queue.clone() {
-            if queued.elapsed() < SETTLE_DELAY {
-                continue;
-            }
+/// Queues the operations that had finished by `revision`, and for which no earlier leader wrote a report.
+async fn queue_backlog(cluster: &Cluster, revision: Revision) -> ApiResult<Action> {
+    let reports = cluster.store().list(archive::PREFIX).await?.entries;
+    let reported: BTreeSet<&str> = reports
+        .iter()
+        .map(|entry| &entry.key[archive::PREFIX.len()..])
+        .collect();
 
-            if let Err(ApiError(problem)) = record(app, &id, last_report).await
-                && problem.code != Code::AlreadyExists
-            {
-                tracing::error!(operation = %id, error = problem.detail, "cannot write evidence");
-                if problem.code != Code::Internal {
-                    continue;
-                }
-            }
+    // Operations are retained longer than reports, and a pruned report must not be signed again.
+    let oldest = reports.iter().map(|entry| entry.created).min();
+    let pruned_before = oldest
+        .filter(|_| reports.len() >= archive::RETAINED_MAX)
+        .unwrap_or_default();
 
-            self.queue.remove(&id);
-            self.recorded.insert(id);
+    let workflows = cluster.extension::<Workflows>();
+    for operation in cluster.cache().list::<OperationSpec>() {
+        if operation.status.state.is_finished()
+            && workflows.yields_evidence(&operation.spec.kind)
+            && (pruned_before..=revision).contains(&operation.metadata.revision)
+            && !reported.contains(operation.id())
+        {
+            cluster.events.trigger(NAME, operation.id());
         }
     }
+
+    Ok(Action::Done)
 }
 
 /// When the old home last reported before a failover. Unknown once it has reported again.
-fn last_home_report(app: &App, operation: &Operation) -> Option<Timestamp> {
+fn last_home_report(app: &Cluster, operation: &Operation) -> Option<Timestamp> {
     let Failover { unit, from } = operation.spec.parse()?;
     let host = app.cache().units.get(&unit)?.status.host_in(&from)?.clone();
-    let at = Timestamp::now() - app.observed().agents.get(&host)?.at.elapsed();
+    let at = app.now() - app.clock.since(app.observed().agents.get(&host)?.at);
     (at <= operation.status.events.first()?.at).then_some(at)
 }
 
-async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> ApiResult<()> {
+async fn record(app: &Cluster, id: &OperationId, last_report: Option<Timestamp>) -> ApiResult<()> {
     let Some(operation) = app.resources.get::<OperationSpec>(id.as_str()).await? else {
         return Ok(());
     };
@@ -165,7 +149,7 @@ async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> 
         }
     }
 
-    archive::append(app, compose::report(&operation, facts, Timestamp::now())).await?;
+    archive::append(app, compose::report(&operation, facts, app.now())).await?;
     tracing::info!(operation = %id, "evidence written");
     Ok(())
 }

@@ -1,0 +1,128 @@
+//! The operations controller: drives the steps of unfinished operations, and expires those that never start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::{Code, Revision};
+use dujiang_service::lock;
+use dujiang_workflow::Driver as _;
+
+use super::runner::ServerDriver;
+use super::workflow::{Execution, lookup};
+use crate::controller::{Action, Controller, Event, Queue, Settings};
+use crate::error::{ApiError, ApiResult};
+use crate::state::{App, Cluster};
+
+/// The name of the operations controller.
+pub const CONTROLLER: &str = "operations";
+/// Steps do not declare what they wait for, so any event wakes them. This bounds their rate in a large fleet.
+const WAKE_DELAY: Duration = Duration::from_millis(25);
+/// Without events, a waiting step is repeated at this interval, so that it notices its deadlines.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) struct Runner {
+    /// Workflows act for a user, so they get the whole server.
+    app: App,
+    /// The operations that the next event wakes.
+    waiting: Mutex<BTreeSet<String>>,
+    /// Until when a step has asked not to be repeated. A later revision, such as a cancellation, ends the delay.
+    delayed: Mutex<BTreeMap<String, (Revision, Instant)>>,
+}
+
+impl Runner {
+    /// An operation may be holding client requests, so it waits for no other, and is retried soon.
+    pub(crate) const SETTINGS: Settings = Settings::new(CONTROLLER)
+        .concurrency(usize::MAX)
+        .backoff_max(RECHECK_INTERVAL);
+
+    pub(crate) fn new(app: &App) -> Self {
+        Self {
+            app: app.clone(),
+            waiting: Mutex::default(),
+            delayed: Mutex::default(),
+        }
+    }
+
+    fn remaining_delay(&self, operation: &Operation) -> Option<Duration> {
+        let (revision, until) = *lock(&self.delayed).get(operation.id())?;
+        let remaining = until.saturating_duration_since(self.app.clock.instant());
+        (revision == operation.metadata.revision && !remaining.is_zero()).then_some(remaining)
+    }
+
+    async fn advance(&self, mut operation: Operation) -> ApiResult<Action> {
+        let clock = &self.app.clock;
+        let (mut driver, steps) = ServerDriver::new(&self.app, &operation.spec.kind)?;
+        if dujiang_workflow::expire(&mut operation.status, clock.now()) {
+            let saved = driver.save(&mut operation).await;
+            return saved
+                .map(|()| Action::Done)
+                .map_err(|detail| failure(&driver, detail));
+        }
+
+        if operation.status.state == OperationState::Awaiting
+            && let Some(approval) = &operation.status.approval
+        {
+            return Ok(Action::RequeueAfter(clock.until(approval.expires_at)));
+        }
+
+        if lookup(&self.app, &operation.spec.kind)?.execution == Execution::Remote {
+            return Ok(match operation.status.state {
+                OperationState::Pending => Action::RequeueAfter(RECHECK_INTERVAL),
+                _ => Action::Done,
+            });
+        }
+
+        // Before the attempt, so that an event during it is not missed.
+        lock(&self.waiting).insert(operation.id().to_owned());
+        let driven = dujiang_workflow::drive(&steps, &mut driver, &mut operation).await;
+        driven.map_err(|detail| failure(&driver, detail))?;
+
+        let Some(delay) = driver.retry_after() else {
+            return Ok(Action::RequeueAfter(RECHECK_INTERVAL));
+        };
+        let until = (operation.metadata.revision, clock.instant() + delay);
+        lock(&self.delayed).insert(operation.id().to_owned(), until);
+        Ok(Action::RequeueAfter(delay))
+    }
+}
+
+fn failure(driver: &ServerDriver, detail: String) -> ApiError {
+    let code = if driver.has_conflicted() {
+        Code::RevisionConflict
+    } else {
+        Code::Rejected
+    };
+    ApiError::new(code, detail)
+}
+
+#[async_trait]
+impl Controller for Runner {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().operations.keys());
+        }
+        queue.add_all(event.changed::<OperationSpec>());
+
+        let waiting = std::mem::take(&mut *lock(&self.waiting));
+        for id in waiting {
+            queue.add_after(id, WAKE_DELAY);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let operation = cluster.cache().get::<OperationSpec>(id).cloned();
+        let Some(operation) = operation.filter(|operation| !operation.status.state.is_finished())
+        else {
+            lock(&self.delayed).remove(id);
+            return Ok(Action::Done);
+        };
+
+        match self.remaining_delay(&operation) {
+            Some(remaining) => Ok(Action::RequeueAfter(remaining)),
+            None => self.advance(operation).await,
+        }
+    }
+}

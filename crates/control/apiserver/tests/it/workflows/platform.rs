@@ -1,0 +1,232 @@
+//! Fault injection into the workflows of the failover service and of the API server itself.
+
+use async_trait::async_trait;
+use dujiang_api::operation::Operation;
+use dujiang_api::platform::TimingProfile;
+use dujiang_api::unit::{LastFailover, UnitSpec};
+use dujiang_api::{Epoch, HostId};
+use dujiang_iaas::kinds::EnvironmentSpec;
+use dujiang_store::Txn;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::harness::{Case, cases, stored};
+use crate::fleet::{Fleet, UNIT, dc, drain_of, operations, serving};
+use crate::server::{TestServer, data_center, host};
+use crate::tenants::make_cloud;
+
+const UNIT_KEY: &str = "units/unit-1";
+
+cases! { setup:
+    move_unit => "move",
+    failover => "failover",
+    force_promote => "force-promote",
+    suspend_sync => "suspend-sync",
+    allow_failover => "allow-failover",
+    request_rebuild => "request-rebuild",
+    drain => "drain",
+    undrain => "undrain",
+    cordon_host => "cordon-host",
+    drain_host => "drain-host",
+    uncordon_host => "uncordon-host",
+    delete => "delete",
+    apply => "apply",
+    undelete => "undelete",
+    change_user => "change-user",
+    join => "join",
+}
+
+struct PlatformCase {
+    server: TestServer,
+    fleet: Fleet,
+    params: Value,
+    /// Store key and JSON pointer of the value that the workflow changes.
+    effect: (&'static str, &'static str),
+    /// The operation, if a controller has created it.
+    started: Option<Operation>,
+}
+
+async fn setup(kind: &str) -> PlatformCase {
+    PlatformCase::new(kind).await
+}
+
+impl PlatformCase {
+    /// Establishes a workflow's preconditions.
+    async fn new(kind: &str) -> Self {
+        let server = TestServer::paused_with(TimingProfile::Fast).await;
+        let mut fleet = serving(&server).await;
+        let app = server.app();
+        let now = app.now();
+        let home = (UNIT_KEY, "/status/home");
+        let (params, effect) = match kind {
+            "move" => (json!({"unit": UNIT, "to": "b"}), home),
+            "failover" => {
+                fleet.alive.remove(&dc("a"));
+                fleet
+                    .until(&server, "electing", |unit| unit.status.epoch > Epoch(1))
+                    .await;
+                (json!({}), (UNIT_KEY, "/status/phase"))
+            }
+            "force-promote" => {
+                fleet.alive = [dc("b")].into();
+                let is_stale = |name| {
+                    app.age_ms(app.observed().agents[&HostId::from(&dc(name))].at)
+                        > app.timing().fresh_ms
+                };
+                fleet
+                    .until(&server, "unreachable", |_| is_stale("a") && is_stale("c"))
+                    .await;
+
+                (json!({"unit": UNIT, "to": "b"}), home)
+            }
+            "suspend-sync" => {
+                fleet.alive = [dc("a")].into();
+                fleet.tick(&server).await;
+                (json!({"unit": UNIT}), (UNIT_KEY, "/status/claims"))
+            }
+            "allow-failover" => {
+                let mut unit = app.require::<UnitSpec>(UNIT).await.unwrap();
+                unit.status.last_failover = Some(LastFailover {
+                    at: now,
+                    from: dc("c"),
+                    consecutive: 1,
+                });
+                app.save(unit).await.unwrap();
+
+                (json!({"unit": UNIT}), (UNIT_KEY, "/status/last_failover"))
+            }
+            "request-rebuild" => (
+                json!({"unit": UNIT, "dc": "b"}),
+                (UNIT_KEY, "/status/rebuild"),
+            ),
+            "drain" => (json!({"dc": "a"}), ("datacenters/a", "/status/drained")),
+            "undrain" => {
+                server
+                    .request(Method::POST, "/v1/operations")
+                    .json(&drain_of("a"))
+                    .send()
+                    .await
+                    .unwrap();
+                (json!({"dc": "a"}), ("datacenters/a", "/status/drained"))
+            }
+            "cordon-host" => (json!({"host": "a"}), ("hosts/a", "/status/phase")),
+            // A rolled back drain leaves its host cordoned.
+            "drain-host" | "uncordon-host" => {
+                server
+                    .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
+                    .await;
+
+                let cordon = json!({"type": "cordon-host", "params": {"host": "a2"}});
+                server
+                    .request(Method::POST, "/v1/operations")
+                    .json(&cordon)
+                    .send()
+                    .await
+                    .unwrap();
+
+                (json!({"host": "a2"}), ("hosts/a2", "/status/phase"))
+            }
+            "delete" => {
+                server.put("/v1/datacenters/d", &data_center(14)).await;
+                (
+                    json!({"kind": "datacenters", "object": "d"}),
+                    ("datacenters/d", ""),
+                )
+            }
+            "apply" => (
+                json!({"kind": "datacenters", "object": "d", "document": data_center(14)}),
+                ("datacenters/d", ""),
+            ),
+            "undelete" => {
+                make_cloud(&server).await;
+                server
+                    .put(
+                        "/v1/environments/emei-web-prod",
+                        &json!({"spec": {"zone": "internal"}}),
+                    )
+                    .await;
+
+                let system = json!({"spec": {"address": "127.0.0.1", "health_port": 1}});
+                server
+                    .put("/v1/externalsystems/emei-web-prod-host", &system)
+                    .await;
+
+                let mut environment = app
+                    .require::<EnvironmentSpec>("emei-web-prod")
+                    .await
+                    .unwrap();
+                environment.metadata.deleted_at = Some(now);
+                app.save(environment).await.unwrap();
+                (
+                    json!({"kind": "environments", "object": "emei-web-prod"}),
+                    ("environments/emei-web-prod", "/metadata/deleted_at"),
+                )
+            }
+            "change-user" => {
+                server
+                    .put("/v1/users/li", &json!({"roles": ["member"]}))
+                    .await;
+                (
+                    json!({"user": "li", "change": {"to": "delete"}}),
+                    ("users/li", ""),
+                )
+            }
+            "join" => {
+                let token = json!({"id": "t-1", "host": "a", "created_by": "li", "created_at": now, "expires_at": now,
+                    "pending_approval": "op-1"});
+                app.commit(Txn::new().put("tokens/t-1", token.to_string()))
+                    .await
+                    .unwrap();
+                (
+                    json!({"host": "a", "token": "t-1"}),
+                    ("tokens/t-1", "/pending_approval"),
+                )
+            }
+            _ => panic!("add a test case for the workflow {kind}"),
+        };
+
+        let started = operations(&server)
+            .await
+            .into_iter()
+            .find(|operation| operation.spec.kind == kind);
+        Self {
+            server,
+            fleet,
+            params,
+            effect,
+            started,
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Case for PlatformCase {
+    fn server(&self) -> &TestServer {
+        &self.server
+    }
+
+    async fn prepare(&mut self) -> Value {
+        self.params.clone()
+    }
+
+    fn started(&mut self) -> Option<Operation> {
+        self.started.take()
+    }
+
+    async fn tick(&mut self) {
+        self.fleet.tick(&self.server).await;
+    }
+
+    async fn effect(&self) -> Option<Value> {
+        let (key, pointer) = self.effect;
+        stored(&self.server, key, pointer).await
+    }
+
+    async fn verify(&mut self, operation: &Operation) {
+        let events = &operation.status.events;
+        assert!(
+            events.windows(2).all(|pair| pair[0].name != pair[1].name),
+            "{events:?}"
+        );
+    }
+}
