@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::FieldErrors;
+use dujiang_api::{FieldErrors, Scope};
 use jiff::Timestamp;
 
 use crate::files::{FileKind, SourceOptions, document, subjects_of_file};
@@ -45,7 +45,7 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
 
         let options = SourceOptions {
             zone: standard.zones.first().cloned(),
-            environment: Some(id.to_owned()),
+            environment: Scope::PLATFORM.resolve(id).ok().map(|(scope, _)| scope),
             previous_openapi,
             ..SourceOptions::default()
         };

@@ -5,7 +5,8 @@ use std::sync::{Arc, LazyLock};
 
 use dujiang_api::migration::Migration;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{Kind as _, Registry};
+use dujiang_api::scope::name_of;
+use dujiang_api::{Kind as _, Registry, Scope};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
 use dujiang_yaml::stringify_numbers;
 use jiff::Timestamp;
@@ -25,12 +26,12 @@ const MANIFEST_LISTS: [(&str, Option<&str>); 3] = [
 /// What the files themselves do not say.
 #[derive(Debug, Clone, Default)]
 pub struct SourceOptions {
-    /// The name to which waivers refer. By default, that of the project.
+    /// The name, or the id of the pipeline, to which waivers refer. By default, that of the project.
     pub name: Option<String>,
     /// The zone of subjects that have no `zone` label. By default, `internal`.
     pub zone: Option<String>,
     /// The environment whose tenant's standards apply. By default, that of the project.
-    pub environment: Option<String>,
+    pub environment: Option<Scope>,
     /// The text of the OpenAPI document that consumers use.
     pub previous_openapi: Option<String>,
 }
@@ -73,7 +74,8 @@ pub fn subjects_of_files(
     let options = SourceOptions {
         name: options
             .name
-            .clone()
+            .as_deref()
+            .map(|id| name_of(id).to_owned())
             .or_else(|| Some(project.as_ref()?.name.to_string())),
         environment: options.environment.clone().or_else(|| project?.environment),
         ..options.clone()
@@ -182,7 +184,12 @@ fn resource(
     };
 
     let document = kind
-        .decode(name, input, None, Timestamp::UNIX_EPOCH)
+        .decode(
+            &kind.scope_of(input).id_of(name),
+            input,
+            None,
+            Timestamp::UNIX_EPOCH,
+        )
         .map_err(|error| (None, format!("{name}: {error}")))?;
     let mut subjects = Subject::of_resource(&document, None);
     for subject in subjects
@@ -288,8 +295,8 @@ fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
             return Err((None, format!("{prefix} is not a mapping")));
         };
 
-        let [name, own_kind, _] =
-            ["name", "kind", "launcher"].map(|field| spec.remove(field).unwrap_or_default());
+        let [name, own_kind, ..] = ["name", "kind", "scope", "launcher"]
+            .map(|field| spec.remove(field).unwrap_or_default());
         spec.extend(region.map(|region| ("region".to_owned(), region)));
         for field in ["args", "env", "slots"] {
             spec.entry(field)

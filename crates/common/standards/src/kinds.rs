@@ -6,7 +6,7 @@ use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
 use dujiang_api::validation::join;
 use dujiang_api::{
-    AccessClass, FieldErrors, Kind, Object, Reference, Registry, ResourceSet, ScopeLevel, tenancy,
+    AccessClass, FieldErrors, Kind, Object, Reference, Registry, ResourceSet, Scope, ScopeLevel,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -239,7 +239,7 @@ impl Kind for StandardSpec {
     }
 }
 
-/// A further standard of one tenant, project or environment, named `SCOPE-NAME`. The group's standards still apply.
+/// A further standard of one tenant, project or environment. The group's standards still apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TenantStandardSpec(pub StandardSpec);
 
@@ -249,13 +249,7 @@ impl Kind for TenantStandardSpec {
     const KIND: &'static str = "TenantStandard";
     const PLURAL: &'static str = "tenantstandards";
     const COLUMNS: &'static [(&'static str, &'static str)] = COLUMNS;
-    const RELATED: &'static [&'static str] = &[
-        "tenants",
-        "projects",
-        "environments",
-        Self::PLURAL,
-        StandardSpec::PLURAL,
-    ];
+    const RELATED: &'static [&'static str] = &["tenants", "projects", "environments", Self::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Any;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
     const DELETABLE_IF_CORRUPT: bool = true;
@@ -274,31 +268,18 @@ impl Kind for TenantStandardSpec {
             .0
             .validate_change(old.map(|old| &old.spec.0), errors);
 
-        let is_unique = tenancy::parent(new.name()).is_some()
-            && others.document(StandardSpec::KIND, new.name()).is_none();
+        let own = others
+            .documents(Self::KIND)
+            .filter(|other| !other.is_foreign_to(new.scope()));
         errors.require(
-            is_unique,
-            "metadata.name",
-            "must be SCOPE-NAME, such as emei-naming, and differ from the group's standards",
-        );
-        errors.require(
-            others.documents(Self::KIND).count() < PER_TENANT_MAX,
+            own.count() < PER_TENANT_MAX,
             "",
             format!("a tenant has at most {PER_TENANT_MAX} standards"),
         );
     }
 
     fn references(standard: &Object<Self>) -> Vec<Reference> {
-        let reference = |scope: &str| {
-            let kind = ["Tenant", "Project", "Environment"].get(scope.matches('-').count())?;
-            Some(Reference {
-                field: "metadata.name",
-                kind,
-                name: scope.to_owned(),
-            })
-        };
-        tenancy::parent(standard.name())
-            .and_then(reference)
+        Reference::to_scope("metadata.scope", standard.scope())
             .into_iter()
             .collect()
     }
@@ -308,9 +289,10 @@ impl Kind for TenantStandardSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WaiverSpec {
-    /// The standard.
+    /// The name of a standard of the group, or `SCOPE/NAME` of one of the tenant.
     pub standard: String,
-    /// The names of the exempt resources, and of the pipelines whose source is exempt.
+    /// The names of the exempt resources, and of the pipelines whose source is exempt. A name applies throughout the
+    /// waiver's project, and `SCOPE/NAME` in one of its environments.
     pub subjects: Vec<String>,
     /// Why they cannot comply yet.
     pub reason: String,
@@ -339,7 +321,8 @@ impl Kind for WaiverSpec {
         ("Expires", "/spec/expires_at"),
         ("Approver", "/status/approved_by"),
     ];
-    const RELATED: &'static [&'static str] = &[StandardSpec::PLURAL, TenantStandardSpec::PLURAL];
+    const RELATED: &'static [&'static str] =
+        &[StandardSpec::PLURAL, TenantStandardSpec::PLURAL, "projects"];
     const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
     const DELETABLE_IF_CORRUPT: bool = true;
@@ -350,15 +333,32 @@ impl Kind for WaiverSpec {
         WaiverStatus::default()
     }
 
+    fn references(waiver: &Object<Self>) -> Vec<Reference> {
+        Reference::to_scope("metadata.scope", waiver.scope())
+            .into_iter()
+            .collect()
+    }
+
     fn validate(
         new: &Object<Self>,
         _: Option<&Object<Self>>,
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let exists = [StandardSpec::KIND, TenantStandardSpec::KIND]
-            .iter()
-            .any(|kind| others.document(kind, &new.spec.standard).is_some());
+        let exists = Scope::PLATFORM
+            .resolve(&new.spec.standard)
+            .is_ok_and(|(scope, name)| {
+                let kind = if scope.is_platform() {
+                    StandardSpec::KIND
+                } else {
+                    TenantStandardSpec::KIND
+                };
+                others
+                    .document(kind, &scope.id_of(name))
+                    .is_some_and(|standard| {
+                        *standard.scope() == scope && !standard.is_foreign_to(new.scope())
+                    })
+            });
         errors.require(
             exists,
             "spec.standard",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use dujiang_api::tenancy;
+use dujiang_api::{Scope, ScopeLevel};
 use dujiang_service::isolated;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -29,9 +29,9 @@ const MESSAGE_CHARS_MAX: usize = 500;
 pub struct Rulebook {
     /// The group's standards by ID.
     pub standards: BTreeMap<String, StandardSpec>,
-    /// The tenants' standards by name.
+    /// The tenants' standards by `SCOPE/NAME`.
     pub tenant_standards: BTreeMap<String, StandardSpec>,
-    /// Waivers by name, including expired ones.
+    /// Waivers by `SCOPE/NAME`, or by name in the built-in project, including expired ones.
     pub waivers: BTreeMap<String, WaiverSpec>,
     /// Set for a trial of a tenant's standards, which needs none of the group's.
     #[serde(skip)]
@@ -181,9 +181,10 @@ impl Rulebook {
         input["name"] = json!(subject.name);
         input["zone"] = json!(subject.zone);
 
-        let is_owner = |name: &str| {
-            tenancy::parent(name)
-                .is_some_and(|scope| tenancy::is_within(&subject.owner_scope, scope))
+        let is_owner = |path: &str| {
+            Scope::PLATFORM
+                .resolve(path)
+                .is_ok_and(|(scope, _)| scope.contains(&subject.owner_scope))
         };
         let own = self
             .tenant_standards
@@ -208,16 +209,14 @@ impl Rulebook {
                 Rule::compile(&spec.rule)
                     .and_then(|rule| rule.evaluate(&input, &converted, GROUP_TIME_MAX))
             };
-            let covers = |spec: &WaiverSpec| {
-                spec.standard == *id
-                    && now < spec.expires_at
-                    && spec.subjects.contains(&subject.name)
+            let covers = |path: &str, spec: &WaiverSpec| {
+                spec.standard == *id && now < spec.expires_at && exempts(path, spec, subject)
             };
 
             let waiver = self
                 .waivers
                 .iter()
-                .find(|(_, it)| covers(it))
+                .find(|(path, waiver)| covers(path, waiver))
                 .map(|(name, _)| name.clone());
             let is_error = result.is_err();
             let violations = result.unwrap_or_else(|cause| {
@@ -256,6 +255,24 @@ impl Rulebook {
                 ));
         }
     }
+}
+
+/// Whether the waiver at `path` names the subject. Those of the built-in project also cover what lies in no project.
+fn exempts(path: &str, waiver: &WaiverSpec, subject: &Subject) -> bool {
+    let Ok((project, _)) = Scope::built_in()
+        .truncate(ScopeLevel::Project)
+        .resolve(path)
+    else {
+        return false;
+    };
+
+    let owner = &subject.owner_scope;
+    let is_in_reach =
+        project.contains(owner) || project.is_built_in() && owner.level() < ScopeLevel::Project;
+    let is_named = waiver.subjects.contains(&subject.name)
+        || waiver.subjects.contains(&owner.path_of(&subject.name));
+
+    is_in_reach && is_named
 }
 
 fn input_error(subject: &Subject, line: Option<usize>, message: &str) -> Finding {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dujiang_api::migration::{Migration, MigrationSetSpec};
-use dujiang_api::{Document, Kind as _};
+use dujiang_api::{Document, Kind as _, Scope};
 use dujiang_iaas::money::Money;
 use dujiang_yaml::{Positions, line_at};
 use serde_json::{Value, json};
@@ -38,8 +38,8 @@ pub struct Subject {
     pub name: String,
     /// Its zone.
     pub zone: String,
-    /// The tenant or environment that contains it; empty for the platform's own.
-    pub owner_scope: String,
+    /// The scope that contains it.
+    pub owner_scope: Scope,
     /// The team whose scorecard it counts toward.
     pub team: String,
     /// Its file, if it has one.
@@ -69,7 +69,7 @@ impl Subject {
             kind,
             name,
             zone,
-            owner_scope: String::new(),
+            owner_scope: Scope::PLATFORM,
             team: String::new(),
             file: None,
             source: None,

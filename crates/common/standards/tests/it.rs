@@ -216,6 +216,30 @@ fn waiver_covers_one_subject_until_it_expires() {
 }
 
 #[test]
+fn waiver_covers_only_its_own_project() {
+    let mut rulebook = custom("Application", &rule("true"));
+    let waiver = WaiverSpec {
+        standard: "custom".to_owned(),
+        subjects: vec!["shop".to_owned(), "leshan/web/dev/shop".to_owned()],
+        reason: String::new(),
+        expires_at: Timestamp::MAX,
+    };
+    rulebook
+        .waivers
+        .insert("emei/web/waiver".to_owned(), waiver);
+
+    for (environment, is_violation) in [
+        ("emei/web/dev", false),
+        ("leshan/web/dev", true),
+        ("union/core/production", true),
+    ] {
+        let project = format!("{PROJECT}environment: {environment}\n");
+        let findings = check_at(&rulebook, "dujiang.yaml", &project, 0);
+        assert_eq!(findings[0].is_violation(), is_violation, "{environment}");
+    }
+}
+
+#[test]
 fn amounts_are_exact_at_a_limit() {
     // 2^53 + 1 minor units, which a double cannot represent.
     let rulebook = custom("Tenant", &rule("input.budget_minor + 1 > 9007199254740993"));

@@ -1,4 +1,4 @@
-//! Stores typed resources as JSON under `PLURAL/NAME`, with optimistic concurrency on their revision.
+//! Stores typed resources as JSON under `PLURAL/ID`, with optimistic concurrency on their revision.
 
 use std::sync::Arc;
 
@@ -26,16 +26,16 @@ impl Resources {
     }
 
     /// Reads one resource.
-    pub async fn get<K: Kind>(&self, name: &str) -> Result<Option<Object<K>>> {
+    pub async fn get<K: Kind>(&self, id: &str) -> Result<Option<Object<K>>> {
         self.store
-            .get(&K::key(name))
+            .get(&K::key(id))
             .await?
             .as_ref()
             .map(decode)
             .transpose()
     }
 
-    /// Reads all resources of a kind, sorted by name. Fails if one is corrupt.
+    /// Reads all resources of a kind, sorted by id. Fails if one is corrupt.
     pub async fn list<K: Kind>(&self) -> Result<Vec<Object<K>>> {
         self.store
             .list(&K::key(""))
@@ -85,11 +85,11 @@ pub fn encode<S: Serialize, T: Serialize>(resource: &Resource<S, T>) -> Result<B
     let json = serde_json::to_vec(&stored.with_revision(Revision(0)));
 
     json.map(Bytes::from).map_err(|error| Error::Invalid {
-        detail: format!("{}: {error}", resource.name()),
+        detail: format!("{}: {error}", resource.id()),
     })
 }
 
-/// Deserializes an entry and sets the resource's revision. Fails if its kind or name does not match the key.
+/// Deserializes an entry and sets the resource's revision. Fails if its kind or id does not match the key.
 pub fn decode<K: Kind>(entry: &Entry) -> Result<Object<K>> {
     let corrupt = |detail: String| Error::Corrupt {
         key: entry.key.clone(),
@@ -102,7 +102,7 @@ pub fn decode<K: Kind>(entry: &Entry) -> Result<Object<K>> {
         return Err(corrupt(format!(
             "it contains {} {}",
             resource.kind,
-            resource.name()
+            resource.id()
         )));
     }
 

@@ -25,6 +25,7 @@ use crate::cache::RESTORE_KEY;
 use crate::caller::Caller;
 use crate::deletion;
 use crate::error::{ApiError, ApiResult};
+use crate::scopes::{self, RequestScope};
 use crate::state::App;
 
 /// A write under admission.
@@ -34,7 +35,7 @@ pub struct AdmissionRequest<'a> {
     pub caller: &'a Caller,
     /// The resource's kind.
     pub kind: &'a DynKind,
-    /// The resource's name.
+    /// The resource's id.
     pub name: &'a str,
     /// The stored resource; `None` for a creation.
     pub old: Option<Document>,
@@ -207,7 +208,7 @@ pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> Ap
         .kinds
         .find(&document.kind)
         .ok_or_else(|| ApiError::new(Code::Internal, "the kind is not registered"))?;
-    let name = &document.metadata.name.clone();
+    let name = &document.id().to_owned();
     let new = Some(document);
     admit(
         app,
@@ -243,7 +244,17 @@ pub fn new_object<K: Kind>(name: &str, spec: K) -> Object<K> {
 
 /// Admits a controller's creation or update, and returns its transaction.
 pub async fn prepare(app: &App, plural: &str, name: &str, input: &Value) -> ApiResult<Txn> {
-    prepare_write(app, plural, name, Some(input)).await
+    let mut input = input.clone();
+    scopes::default_scope(
+        app,
+        app.kind(plural)?,
+        name,
+        &RequestScope(None),
+        &mut input,
+    )
+    .await?;
+
+    prepare_write(app, plural, name, Some(&input)).await
 }
 
 /// Admits and commits a deletion on behalf of a controller, within its transaction. Fails with 409 if the resource has dependents.
@@ -361,7 +372,11 @@ impl AdmissionStep for Validation {
         } = &*request;
 
         if let Some(new) = new {
-            let mut others = app.resource_set(kind.related, kind, name).await?;
+            if old.is_none() {
+                scopes::check_creation(app, new).await?;
+            }
+
+            let mut others = app.resource_set(kind.related).await?;
             others.remove(&kind.info.kind, name);
             app.kinds.validate(kind, new, old.as_ref(), &others)?;
         }

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Entry, Head, difference};
 use dujiang_access::quota::{AuditQuota, quota_key};
-use dujiang_api::Code;
+use dujiang_api::{Code, Scope};
 use dujiang_service::lock;
 use dujiang_store::{Error, Result, Store, StoreLayer, Txn, TxnOutcome, Write};
 use jiff::Timestamp;
@@ -210,6 +210,7 @@ pub(crate) fn event(
         from: from.to_string(),
         action: action.to_string(),
         object: object.to_owned(),
+        scope: Scope::PLATFORM,
         before: Value::Null,
         after: Value::Null,
         approval: None,
@@ -345,6 +346,7 @@ mod tests {
             from: "127.0.0.1".to_owned(),
             action: "audit.read".to_owned(),
             object: "audit".to_owned(),
+            scope: Scope::PLATFORM,
             before: Value::Null,
             after: Value::Null,
             approval: None,

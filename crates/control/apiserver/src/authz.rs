@@ -1,4 +1,4 @@
-//! Authorization: resolves the data centers, zone and tenant of a request's target and evaluates the policies.
+//! Authorization: resolves the scope, data centers and zone of a request's target and evaluates the policies.
 //!
 //! Attributes come from the store and not from the cache, because a unit may have just left a data center.
 
@@ -7,78 +7,195 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{FromRequest, Request};
 use dujiang_access::policy::Object;
 use dujiang_access::{Action, Grant};
-use dujiang_api::operation::OperationSpec;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
-use dujiang_api::{AccessClass, AuthzAttributes, Code, Document, DynKind, Kind, tenancy};
+use dujiang_api::operation::Target;
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::scope::SCOPE_KINDS;
+use dujiang_api::{AccessClass, AuthzAttributes, Code, Document, DynKind, Kind, Scope, ScopeLevel};
 use dujiang_pki::SpiffeId;
 use serde::de::DeserializeOwned;
 
 use crate::body::{AuthorizationPending, RawJson};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
+use crate::scopes::{self, RequestScope};
 use crate::state::App;
-use crate::visibility::{Visibility, owned_name};
+use crate::visibility::Visibility;
 
 const ZONE_LABEL: &str = "zone";
-const TENANT_LABEL: &str = "tenant";
 
 /// The attributes of the object that a request acts on.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AuthzResource {
-    scope: AuthzAttributes,
+    attributes: AuthzAttributes,
+    /// See [`Document::inner_scope`].
+    inner_scope: Scope,
     labels: BTreeMap<String, String>,
+    exists: bool,
 }
 
 impl AuthzResource {
     pub(crate) fn of(kind: &DynKind, document: &Document) -> Self {
         Self {
-            scope: (kind.attributes)(document),
+            attributes: AuthzAttributes {
+                scope: document.scope().clone(),
+                ..(kind.attributes)(document)
+            },
+            inner_scope: document.inner_scope(),
             labels: document.metadata.labels.clone(),
+            exists: true,
         }
     }
 
-    async fn load(app: &App, plural: &str, name: &str) -> ApiResult<Option<Self>> {
-        let Some(kind) = app.kinds.get(plural) else {
-            return Ok(None);
+    /// The object that a request describes.
+    fn described(attributes: AuthzAttributes) -> Self {
+        Self {
+            inner_scope: attributes.scope.clone(),
+            attributes,
+            ..Self::default()
+        }
+    }
+
+    /// A missing resource has the scope that it would have, so that a denial does not reveal whether it exists. What is
+    /// not a resource belongs to the platform.
+    async fn load(app: &App, plural: &str, id: &str, requested: &RequestScope) -> ApiResult<Self> {
+        let Some(kind) = app.kinds.get(plural).filter(|_| !id.is_empty()) else {
+            return Ok(Self::default());
         };
-        Ok(app
-            .document(kind, name)
-            .await?
-            .map(|document| Self::of(kind, &document)))
+
+        if let Some(document) = app.document(kind, id).await? {
+            return Ok(Self::of(kind, &document));
+        }
+
+        let placeholder = scopes::placeholder(app, kind, id, requested);
+        Ok(Self {
+            exists: false,
+            ..Self::of(kind, &placeholder)
+        })
     }
 
-    /// Merges in the attributes of the scope's target.
+    /// Merges in the attributes of its target.
     async fn resolve(mut self, app: &App) -> ApiResult<Self> {
-        if let Some((plural, name)) = self
-            .scope
-            .target
-            .take()
-            .as_ref()
-            .and_then(|key| key.split_once('/'))
-            && let Some(target) = Self::load(app, plural, name).await?
+        let key = self.attributes.target.take().unwrap_or_default();
+        let Some((plural, id)) = key.split_once('/') else {
+            return Ok(self);
+        };
+
+        let likely = RequestScope(Some(self.inner_scope.clone()));
+        let target = Self::load(app, plural, id, &likely).await?;
+        self.labels.extend(target.labels);
+        self.attributes
+            .data_centers
+            .extend(target.attributes.data_centers);
+
+        if !self.exists {
+            self.attributes.scope = target.attributes.scope;
+            self.inner_scope = target.inner_scope;
+        } else if app
+            .kinds
+            .get(plural)
+            .is_some_and(|kind| kind.access == AccessClass::TenantAccount)
         {
-            self.labels.extend(target.labels);
-            self.scope.data_centers.extend(target.scope.data_centers);
-            self.scope.application = self.scope.application.or(target.scope.application);
+            // A tenant sees the operations on its quota and charges, but does not decide on them.
+            self.attributes.scope = Scope::PLATFORM;
+        } else if defines_scope(plural) {
+            self.attributes.scope = target.attributes.scope;
         }
+
         Ok(self)
     }
 
-    /// The object's own label, or else that of the named resource.
-    async fn label(
-        &self,
-        app: &App,
-        label: &str,
-        plural: &str,
-        name: Option<&str>,
-    ) -> ApiResult<Option<String>> {
-        match (self.labels.get(label), name) {
-            (None, Some(name)) => Ok(Self::load(app, plural, name)
-                .await?
-                .and_then(|mut other| other.labels.remove(label))),
-            (own, _) => Ok(own.cloned()),
+    /// The scope that a grant must contain. Changing a scope takes a role in the enclosing one, so that administrators
+    /// cannot raise their own quota.
+    fn scope_for(&self, action: Action) -> &Scope {
+        match action {
+            Action::ResourcesWrite
+            | Action::ResourcesDelete
+            | Action::WorkloadsRestore
+            | Action::OperationsCreate
+            | Action::OperationsApprove
+            | Action::OperationsReject => &self.attributes.scope,
+            _ => &self.inner_scope,
         }
     }
+
+    /// Its own zone label, or else that of each of its data centers.
+    async fn zones(&self, app: &App) -> ApiResult<BTreeSet<Option<String>>> {
+        let own = self.labels.get(ZONE_LABEL);
+        if own.is_some() || self.attributes.data_centers.is_empty() {
+            return Ok([own.cloned()].into());
+        }
+
+        let mut zones = BTreeSet::new();
+        for dc in &self.attributes.data_centers {
+            let mut data_center = Self::load(
+                app,
+                DataCenterSpec::PLURAL,
+                dc.as_str(),
+                &RequestScope(None),
+            )
+            .await?;
+            zones.insert(data_center.labels.remove(ZONE_LABEL));
+        }
+
+        Ok(zones)
+    }
+}
+
+fn defines_scope(plural: &str) -> bool {
+    SCOPE_KINDS.iter().any(|(_, known)| *known == plural)
+}
+
+/// Whether a role in a tenant can apply to some resource of the kind.
+fn concerns_tenants(kind: &DynKind) -> bool {
+    kind.info.level != ScopeLevel::Platform
+        || kind.access == AccessClass::Catalog
+        || defines_scope(&kind.info.plural)
+}
+
+/// The caller's grants that apply in `scope`.
+fn grants_in(caller: &Caller, scope: &Scope) -> BTreeSet<Grant> {
+    caller
+        .grants
+        .iter()
+        .filter(|grant| grant.scope.contains(scope))
+        .cloned()
+        .collect()
+}
+
+/// Whether the caller may perform the action on some resource of the kind.
+pub(crate) fn is_offered(app: &App, caller: &Caller, action: Action, kind: &DynKind) -> bool {
+    let grants = if concerns_tenants(kind) {
+        caller.grants.clone()
+    } else {
+        grants_in(caller, &Scope::PLATFORM)
+    };
+
+    app.policies
+        .get()
+        .authorize_any_scope(
+            &caller.name,
+            &grants,
+            action,
+            &kind.info.plural,
+            kind.access,
+        )
+        .is_ok()
+}
+
+/// The scope of an operation on `target`, which need not exist yet.
+pub(crate) async fn scope_of_target(app: &App, target: &Target) -> ApiResult<Scope> {
+    // The parameters can hold a document that the scope's users must not read.
+    if app
+        .kinds
+        .get(&target.kind)
+        .is_none_or(|kind| kind.access == AccessClass::Restricted)
+    {
+        return Ok(Scope::PLATFORM);
+    }
+
+    let resource =
+        AuthzResource::load(app, &target.kind, &target.name, &RequestScope(None)).await?;
+    Ok(resource.inner_scope)
 }
 
 /// A caller's action on a kind of object.
@@ -88,7 +205,7 @@ pub(crate) struct AuthzRequest {
     pub(crate) action: Action,
     /// The plural of the object's kind.
     pub(crate) kind: String,
-    /// The object's name, if the path has one.
+    /// The object's id, if the path has one.
     pub(crate) name: String,
 }
 
@@ -99,9 +216,15 @@ impl AuthzRequest {
             .map_or(AccessClass::Platform, |kind| kind.access)
     }
 
-    /// Authorizes the action on the object that the path names. If there is none and the check is `deferred`, the
-    /// caller needs the permission in at least one scope.
-    pub(crate) async fn authorize_path(&self, app: &App, deferred: bool) -> ApiResult<()> {
+    /// Authorizes the action on the object that the path names, and returns the scope of its audit entry.
+    ///
+    /// If the object does not exist and the check is `deferred`, it suffices that the body may yet be permitted.
+    pub(crate) async fn authorize_path(
+        &self,
+        app: &App,
+        requested: &RequestScope,
+        deferred: bool,
+    ) -> ApiResult<Scope> {
         let Self {
             caller,
             action,
@@ -109,35 +232,51 @@ impl AuthzRequest {
             name,
         } = self;
         if caller.machine.is_some() {
-            return self.authorize(app, AuthzResource::default()).await;
+            self.authorize(app, AuthzResource::default()).await?;
+            return Ok(Scope::PLATFORM);
         }
 
-        let resource = AuthzResource::load(app, kind, name).await?;
-        // A tenant's resource is authorized by its name, so that the response does not reveal whether it exists.
-        if deferred && resource.is_none() && !self.class(app).is_tenant_owned() {
-            return Ok(app.policies.get().authorize_any_scope(
-                &caller.name,
-                &caller.grants,
-                *action,
-                kind,
-                self.class(app),
-            )?);
-        }
-
-        let resource = resource.unwrap_or_default();
-        let is_own = match action {
-            Action::AccessTokensRead | Action::AccessTokensWrite => *name == caller.name,
-            Action::OperationsReject => resource.scope.requested_by.as_ref() == Some(&caller.name),
-            _ => false,
+        let resource = AuthzResource::load(app, kind, name, requested).await?;
+        let class = self.class(app);
+        let scope = if class == AccessClass::Restricted {
+            Scope::PLATFORM
+        } else {
+            resource.inner_scope.clone()
         };
 
+        if deferred && !resource.exists {
+            let grants = if name.is_empty() {
+                caller.grants.clone()
+            } else {
+                grants_in(caller, resource.scope_for(*action))
+            };
+
+            // A denial comes from below, in the same words as for a resource that exists.
+            if app
+                .policies
+                .get()
+                .authorize_any_scope(&caller.name, &grants, *action, kind, class)
+                .is_ok()
+            {
+                return Ok(scope);
+            }
+        }
+
         // Any user with access to the platform may manage their own tokens and withdraw their own requests.
-        Self {
+        let is_own = match action {
+            Action::AccessTokensRead | Action::AccessTokensWrite => *name == caller.name,
+            Action::OperationsReject => {
+                resource.attributes.requested_by.as_ref() == Some(&caller.name)
+            }
+            _ => false,
+        };
+        let request = Self {
             action: if is_own { Action::StatusRead } else { *action },
             ..self.clone()
-        }
-        .authorize(app, resource)
-        .await
+        };
+
+        request.authorize(app, resource).await?;
+        Ok(scope)
     }
 
     /// The part of the collection on which the action is permitted. Fails if there is none.
@@ -152,20 +291,20 @@ impl AuthzRequest {
             kind,
             ..
         } = self;
-        let class = match app.kinds.get(kind) {
-            Some(registered) if kind != OperationSpec::PLURAL => registered.access,
-            // Operations, watches, costs and the audit log mix the items of all tenants.
-            _ => AccessClass::TenantAccount,
-        };
+        if app
+            .kinds
+            .get(kind)
+            .is_some_and(|kind| !concerns_tenants(kind))
+        {
+            return Err(denial);
+        }
 
-        let is_permitted = |scope: &&str| {
-            let tenant = Some(tenancy::tenant(scope).to_owned());
-            let owner = Some((*scope).to_owned());
+        let is_permitted = |scope: &&Scope| {
             let object = Object {
                 kind: kind.clone(),
-                class,
-                tenant,
-                owner,
+                class: self.class(app),
+                tenant: scope.tenant().map(str::to_owned),
+                scope: (*scope).clone(),
                 ..Object::default()
             };
 
@@ -175,12 +314,12 @@ impl AuthzRequest {
                 .is_ok()
         };
 
-        let scopes: Vec<String> = caller
+        let scopes: Vec<Scope> = caller
             .grants
             .iter()
             .filter_map(Grant::tenant_scope)
             .filter(is_permitted)
-            .map(str::to_owned)
+            .cloned()
             .collect();
 
         if scopes.is_empty() {
@@ -198,7 +337,7 @@ impl AuthzRequest {
             kind,
             name,
         } = self;
-        let mut class = self.class(app);
+        let class = self.class(app);
 
         if let Some(machine) = &caller.machine {
             if !matches!(class, AccessClass::Platform | AccessClass::Workload) {
@@ -211,74 +350,35 @@ impl AuthzRequest {
                 .map_err(|reason| ApiError::new(Code::Forbidden, reason));
         }
 
-        let key = resource
-            .scope
-            .target
-            .clone()
-            .unwrap_or_else(|| format!("{kind}/{name}"));
-        let owned = owned_name(&app.kinds, &key).filter(|name| !name.is_empty());
-        if owned.is_some() && kind == OperationSpec::PLURAL {
-            class = AccessClass::TenantAccount;
-        }
-
-        // Changing a scope takes a role in the enclosing one, so that administrators cannot raise their own quota.
-        let is_change = matches!(
-            action,
-            Action::ResourcesWrite | Action::ResourcesDelete | Action::WorkloadsRestore
-        );
-        let owner = if is_change {
-            owned.and_then(tenancy::parent)
-        } else {
-            owned
-        };
-
         let resource = resource.resolve(app).await?;
-        let AuthzAttributes {
-            data_centers,
-            application,
-            ..
-        } = &resource.scope;
-        let application = application.as_ref().map(AsRef::as_ref);
-        let tenant = match owned {
-            Some(name) => Some(tenancy::tenant(name).to_owned()),
-            None => {
-                resource
-                    .label(app, TENANT_LABEL, ApplicationSpec::PLURAL, application)
-                    .await?
-            }
+        let zones = resource.zones(app).await?;
+        let mut object = Object {
+            kind: kind.clone(),
+            class,
+            name: name.clone(),
+            data_centers: resource.attributes.data_centers.clone(),
+            zone: None,
+            tenant: resource.inner_scope.tenant().map(str::to_owned),
+            scope: resource.scope_for(*action).clone(),
         };
 
-        let mut zones = BTreeSet::new();
-        for dc in data_centers {
-            zones.insert(
-                resource
-                    .label(app, ZONE_LABEL, DataCenterSpec::PLURAL, Some(dc.as_str()))
-                    .await?,
-            );
-        }
-
-        if zones.is_empty() {
-            zones.insert(resource.labels.get(ZONE_LABEL).cloned());
-        }
-
+        let policies = app.policies.get();
         for zone in zones {
-            let kind = kind.clone();
-            let name = name.clone();
-            let data_centers = data_centers.clone();
-            let tenant = tenant.clone();
-            let object = Object {
-                kind,
-                name,
-                data_centers,
-                zone,
-                tenant,
-                class,
-                owner: owner.map(str::to_owned),
-            };
+            object.zone = zone;
+            policies.authorize(&caller.name, &caller.grants, *action, &object)?;
+        }
 
-            app.policies
-                .get()
-                .authorize(&caller.name, &caller.grants, *action, &object)?;
+        // This precedes validation, which would reveal what exists there.
+        if let Some(other) = resource
+            .attributes
+            .other_scope
+            .filter(|_| *action == Action::ResourcesWrite)
+        {
+            object.tenant = other.tenant().map(str::to_owned);
+            object.scope = other;
+            policies.authorize(&caller.name, &caller.grants, *action, &object).map_err(|denial| {
+ApiError::new(Code::Forbidden, format!("it refers to {}, where {denial}; ask someone with a role in both scopes", object.scope))
+})?;
         }
 
         Ok(())
@@ -292,7 +392,7 @@ pub async fn authorize(
     action: Action,
     kind: &str,
     name: &str,
-    scope: &AuthzAttributes,
+    attributes: &AuthzAttributes,
 ) -> ApiResult<()> {
     let request = AuthzRequest {
         caller: caller.clone(),
@@ -301,18 +401,12 @@ pub async fn authorize(
         name: name.to_owned(),
     };
     request
-        .authorize(
-            app,
-            AuthzResource {
-                scope: scope.clone(),
-                labels: BTreeMap::new(),
-            },
-        )
+        .authorize(app, AuthzResource::described(attributes.clone()))
         .await
 }
 
 /// The resources of a kind that the caller may read. `kind` is a plural.
-pub(crate) async fn visibility(app: &App, caller: &Caller, kind: &str) -> ApiResult<Visibility> {
+pub async fn visibility(app: &App, caller: &Caller, kind: &str) -> ApiResult<Visibility> {
     let caller = caller.clone();
     let action = Action::ResourcesRead;
     let kind = kind.to_owned();
@@ -333,17 +427,14 @@ pub struct UnauthorizedBody {
 }
 
 impl UnauthorizedBody {
-    /// Parses the body and authorizes the scope that it names.
+    /// Parses the body and authorizes the object that it names.
     pub async fn authorize<T: DeserializeOwned>(
         self,
         app: &App,
-        scope: impl FnOnce(&T) -> ApiResult<AuthzAttributes>,
+        describe: impl FnOnce(&T) -> ApiResult<AuthzAttributes>,
     ) -> ApiResult<T> {
         let body = self.body.parse()?;
-        let resource = AuthzResource {
-            scope: scope(&body)?,
-            labels: BTreeMap::new(),
-        };
+        let resource = AuthzResource::described(describe(&body)?);
         self.request.authorize(app, resource).await.map(|()| body)
     }
 
@@ -351,17 +442,14 @@ impl UnauthorizedBody {
     pub async fn authorize_only_in<T: DeserializeOwned>(
         self,
         app: &App,
-        scope: impl FnOnce(&T) -> ApiResult<AuthzAttributes>,
+        describe: impl FnOnce(&T) -> ApiResult<AuthzAttributes>,
     ) -> ApiResult<T> {
         let body = self.body.parse()?;
-        let scope = scope(&body)?;
-        let mut resource = AuthzResource {
-            scope: scope.clone(),
-            labels: BTreeMap::new(),
-        }
-        .resolve(app)
-        .await?;
-        resource.scope.data_centers = scope.data_centers;
+        let attributes = describe(&body)?;
+        let mut resource = AuthzResource::described(attributes.clone())
+            .resolve(app)
+            .await?;
+        resource.attributes.data_centers = attributes.data_centers;
 
         self.request.authorize(app, resource).await.map(|()| body)
     }

@@ -7,7 +7,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use dujiang_access::audit::AuthMethod;
 use dujiang_access::{Action, Grant, Role};
-use dujiang_api::Code;
+use dujiang_api::{Code, Scope};
 use dujiang_pki::{self as pki, Peer, SpiffeId};
 use dujiang_service::http::ClientAddr;
 use jiff::Timestamp;
@@ -182,6 +182,13 @@ impl Caller {
     /// Whether the caller administers the platform.
     pub fn is_administrator(&self) -> bool {
         self.grants.contains(&Role::Administrator.into())
+    }
+
+    /// Whether the caller holds a role that is not limited to a tenant.
+    pub fn is_staff(&self) -> bool {
+        self.grants
+            .iter()
+            .any(|grant| grant.covers(&Scope::PLATFORM))
     }
 
     /// Whether the caller is a service account.

@@ -15,7 +15,7 @@ pub(crate) async fn validate(app: &App, kind: &DynKind, document: &Document) -> 
         .iter()
         .map(|kind| kind.info.plural.as_str())
         .collect();
-    let others = app.resource_set(&plurals, kind, document.name()).await?;
+    let others = app.resource_set(&plurals).await?;
 
     app.kinds
         .validate_deletion(kind, document, &others)
@@ -38,7 +38,7 @@ pub(crate) fn is_complete(document: &Document) -> bool {
 
 /// The transaction that stores a resource, or removes it if its deletion is complete.
 pub(crate) fn store_or_remove(kind: &DynKind, document: &Document) -> ApiResult<Txn> {
-    let key = kind.key(document.name());
+    let key = kind.key(document.id());
     let txn = Txn::new().check(&*key, document.metadata.revision);
     Ok(if is_complete(document) {
         txn.delete(key)

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use axum::response::{IntoResponse, Response};
 use dujiang_access::policy::Denial;
 pub use dujiang_api::error::chain;
+use dujiang_api::scope::without_tags;
 use dujiang_api::{Code, FieldError, Problem};
 
 /// A fatal server error.
@@ -146,7 +147,13 @@ impl From<Denial> for ApiError {
 }
 
 impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
+    fn into_response(mut self) -> Response {
+        // Users know resources by name.
+        self.0.detail = without_tags(&self.0.detail);
+        for error in &mut self.0.errors {
+            error.message = without_tags(&error.message);
+        }
+
         let mut response = dujiang_service::http::problem_response(&self.0);
         response.extensions_mut().insert(ProblemCode(self.0.code));
         response

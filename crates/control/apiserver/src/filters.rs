@@ -11,18 +11,19 @@ use axum::middleware::Next;
 use axum::response::Response;
 use dujiang_access::audit::{AuditEvent, STARTED, redact};
 use dujiang_access::{Action, AuditLevel};
-use dujiang_api::Code;
+use dujiang_api::{Code, Scope, ScopeLevel};
 use dujiang_store::Txn;
 use futures_util::StreamExt as _;
 use jiff::Timestamp;
 
 use crate::audit::{self, AuditContext};
 use crate::authn::sessions;
-use crate::authz::AuthzRequest;
+use crate::authz::{AuthzRequest, scope_of_target};
 use crate::body::{self, AuthorizationPending};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, ProblemCode, chain};
 use crate::router::{Endpoint, Endpoints, Mode, UPLOAD_SUFFIX};
+use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::{operations, proxy};
 
@@ -71,43 +72,47 @@ pub(crate) async fn filter(
         return Ok(next.run(Request::from_parts(parts, body)).await);
     };
 
+    let requested: RequestScope = parts.extensions.get().cloned().unwrap_or_default();
+    let mut target_scope = None;
+
     // A workflow with its own action is authorized and audited as that action on its target.
     if deferred && action == Action::OperationsCreate {
         let bytes = body::read(body).await?;
-        if let Some((own, target)) =
-            operations::action_for(&app, &bytes).filter(|(own, _)| *own != action)
-        {
-            object = format!("{}/{}", target.kind, target.name);
-            action = own;
-            kind = target.kind;
-            name = target.name;
+        match operations::action_for(&app, &requested, &bytes) {
+            Some((own, target)) if own != action => {
+                object = format!("{}/{}", target.kind, target.name);
+                action = own;
+                kind = target.kind;
+                name = target.name;
+            }
+            Some((_, target)) => target_scope = Some(scope_of_target(&app, &target).await?),
+            None => {}
         }
 
         body = bytes.into();
     }
 
-    let event = audit::event(&caller.name, caller.via, caller.from, action, &object);
+    let mut event = audit::event(&caller.name, caller.via, caller.from, action, &object);
     let authz = AuthzRequest {
         caller: caller.clone(),
         action,
         kind,
         name,
     };
-    let authorized = match caller.check_credentials(&app, &parts, action) {
-        Ok(()) if mode == Mode::Filtered => authz
-            .visibility(&app)
-            .await
-            .map(|visibility| drop(parts.extensions.insert(visibility))),
-        Ok(()) => authz.authorize_path(&app, deferred).await,
-        denied => denied,
+    let scope = match authorize(&app, &authz, mode, &requested, &mut parts).await {
+        Ok(scope) => target_scope.unwrap_or(scope),
+        Err(error) => {
+            tracing::warn!(user = caller.name, %action, path = event.object, reason = error.0.detail, "request denied");
+            if action.audit_level() != AuditLevel::None && error.0.status < 500 {
+                audit_denial(&app, event, &error.0.code).await;
+            }
+            return Err(error);
+        }
     };
 
-    if let Err(error) = authorized {
-        tracing::warn!(user = caller.name, %action, path = event.object, reason = error.0.detail, "request denied");
-        if action.audit_level() != AuditLevel::None && error.0.status < 500 {
-            audit_denial(&app, event, &error.0.code).await;
-        }
-        return Err(error);
+    // A deferred request may still be an outsider's, whose name the scope's users must not learn.
+    if caller.grants.iter().any(|grant| grant.covers(&scope)) {
+        event.scope = scope;
     }
 
     if deferred {
@@ -116,7 +121,7 @@ pub(crate) async fn filter(
     }
 
     parts.extensions.insert(caller.clone());
-    let request = Request::from_parts(parts, body);
+    let mut request = Request::from_parts(parts, body);
     if !request.method().is_safe()
         && !FOLLOWER_ACTIONS.contains(&action)
         && app.leader.term().is_none()
@@ -129,6 +134,7 @@ pub(crate) async fn filter(
         return proxy::to_leader(&app, caller.from, request).await;
     }
 
+    scopes::remove_parameter(request.uri_mut())?;
     let response = run_audited(&app, action, event, request, next).await?;
     let media_type = response.headers().get(header::CONTENT_TYPE);
     let is_stream =
@@ -142,6 +148,35 @@ pub(crate) async fn filter(
         }),
         None => response,
     })
+}
+
+/// Authorizes a request, and returns the scope of its target. A filtered route gets its `Visibility`.
+async fn authorize(
+    app: &App,
+    request: &AuthzRequest,
+    mode: Mode,
+    requested: &RequestScope,
+    parts: &mut Parts,
+) -> ApiResult<Scope> {
+    request
+        .caller
+        .check_credentials(app, parts, request.action)?;
+    if mode != Mode::Filtered {
+        return request
+            .authorize_path(app, requested, mode == Mode::Deferred)
+            .await;
+    }
+
+    let level = app
+        .kinds
+        .get(&request.kind)
+        .map_or(ScopeLevel::Any, |kind| kind.info.level);
+    let visibility = request.visibility(app).await?;
+    parts
+        .extensions
+        .insert(visibility.within(&requested.subtree(level))?);
+
+    Ok(Scope::PLATFORM)
 }
 
 /// The kind and name in a path, percent-decoded as for the handler, so that no other spelling bypasses a policy.

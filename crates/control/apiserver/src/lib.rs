@@ -39,6 +39,7 @@ pub mod proxy;
 mod revocation;
 pub mod router;
 mod routing;
+pub mod scopes;
 mod server;
 pub mod state;
 mod status;

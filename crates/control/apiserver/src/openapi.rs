@@ -8,11 +8,23 @@ use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 use dujiang_api::kind::collect_schemas;
 use dujiang_api::operation::UserChange;
 use dujiang_api::resource::Deleted;
-use dujiang_api::{Problem, Registry};
+use dujiang_api::{Problem, Registry, ScopeLevel};
 use serde_json::{Value, json};
 use utoipa::openapi::OpenApi;
 
 use crate::state::App;
+
+/// The first segments of the paths that select by scope, besides the plurals of kinds.
+const SCOPED_COLLECTIONS: [&str; 8] = [
+    "{kind}",
+    "audit",
+    "billing",
+    "compliance",
+    "databases",
+    "flows",
+    "logs",
+    "watch",
+];
 
 /// The serialized document.
 #[derive(Clone)]
@@ -96,6 +108,10 @@ fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &R
         parameter["schema"]["enum"] = kinds.iter().map(|kind| kind.info.plural.as_str()).collect();
     }
 
+    if takes_scope(path, kinds) {
+        add_scope_parameter(operation);
+    }
+
     let mut content = json!({PROBLEM_MEDIA_TYPE: {"schema": schema_ref("Problem")}});
     // Prometheus and Alertmanager have their own error formats.
     if path.starts_with("/api/") {
@@ -118,6 +134,26 @@ fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &R
             );
         }
     }
+}
+
+/// Whether the `scope` parameter has an effect on a route. All others accept and ignore it.
+fn takes_scope(path: &str, kinds: &Registry) -> bool {
+    let collection = path.split('/').nth(2).unwrap_or_default();
+    SCOPED_COLLECTIONS.contains(&collection)
+        || kinds
+            .get(collection)
+            .is_some_and(|kind| kind.info.level != ScopeLevel::Platform)
+}
+
+fn add_scope_parameter(operation: &mut Value) {
+    let description = "The scope in which names are resolved; by default union/core/production. \
+                       For a collection, the subtree to return; by default all that the caller may see.";
+    let mut parameters = operation["parameters"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    parameters.push(json!({"name": "scope", "in": "query", "required": false, "description": description, "schema": {"type": "string"}}));
+    operation["parameters"] = parameters.into();
 }
 
 /// Returns this document.

@@ -84,7 +84,7 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
 }
 
 fn application_route(cache: &ResourceCache, application: &Application) -> ApplicationRoute {
-    let name = application.name();
+    let name = application.id();
     let spec = &application.spec;
     let hosts = cache
         .hosts
@@ -131,28 +131,29 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
 
 /// The subscribers of the application's APIs, and the applications of its environment that declare it as a service.
 fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
-    let name = application.name();
-    let environment = &application.spec.environment;
+    let name = application.id();
+    let environment = application.scope();
     let subscribers = cache.subscriptions.values().filter_map(|subscription| {
         let SubscriptionSpec {
-            api,
             application,
             key_sha256,
             requests_per_second,
+            ..
         } = &subscription.spec;
+        let api = subscription.api_id();
         let spec = &cache
             .apis
-            .get(api)
+            .get(&api)
             .filter(|api| api.spec.application.as_str() == name)?
             .spec;
 
         Some(Grant {
             caller: application
                 .as_ref()
-                .map_or(subscription.name(), AppId::as_str)
+                .map_or(subscription.id(), AppId::as_str)
                 .to_owned(),
             key_sha256: key_sha256.clone(),
-            api: api.clone(),
+            api,
             prefixes: spec.prefixes.clone(),
             requests_per_second: Some(*requests_per_second),
             sunset: spec
@@ -161,18 +162,19 @@ fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
         })
     });
 
+    // The built-in environment is the default of unrelated teams, so calls within it need a subscription too.
     let neighbors = cache.applications.values().filter(|other| {
-        environment.is_some()
-            && other.spec.environment == *environment
+        !environment.is_built_in()
+            && other.scope() == environment
             && other
                 .spec
                 .services
                 .iter()
-                .any(|service| service.as_str() == name)
+                .any(|service| service.as_str() == application.name())
     });
 
     let everything = |other: &Application| Grant {
-        caller: other.name().to_owned(),
+        caller: other.id().to_owned(),
         prefixes: vec!["/".to_owned()],
         ..Grant::default()
     };

@@ -21,7 +21,7 @@ use crate::error::{Error, chain};
 use crate::extensions::Extensions;
 use crate::openapi::OpenApiDocument;
 use crate::state::{App, ServerState, Trust};
-use crate::{console, filters, middleware, tasks};
+use crate::{console, filters, middleware, scopes, tasks};
 
 /// Every host keeps about four connections open: a watch and reports, from its agent and from its gateway.
 const API_LIMITS: Limits = Limits {
@@ -144,6 +144,10 @@ impl Server {
             .layer(from_fn(middleware::as_problem))
             .layer(from_fn_with_state(app.clone(), middleware::access_log))
             .with_state(app.clone());
+        // Only a layer around the whole router runs before a route is chosen.
+        let router = Router::new()
+            .fallback_service(router)
+            .layer(from_fn_with_state(app.clone(), scopes::resolve_path));
 
         let mut server = Self {
             app,

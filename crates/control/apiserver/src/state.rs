@@ -12,7 +12,7 @@ use dujiang_api::ids::check_name;
 use dujiang_api::protocol::Secret;
 use dujiang_api::status::StoreView;
 use dujiang_api::{
-    Code, Document, DynKind, HostId, Kind, Object, Registry, ResourceSet, Revision, UnitId, tenancy,
+    Code, Document, DynKind, HostId, Kind, Object, Registry, ResourceSet, Revision, UnitId,
 };
 use dujiang_cache::{Cache, TransactionalStore};
 use dujiang_pki::{AllowedPeers, CertificateAuthority, Identity, Role, TokenIssuer, http_client};
@@ -252,18 +252,13 @@ impl ServerState {
     ) -> ApiResult<Vec<Document>> {
         let mut documents = Vec::new();
         for plural in plurals {
-            let tenant = tenant.filter(|_| {
-                self.kinds
-                    .get(plural)
-                    .is_some_and(|kind| kind.access.is_tenant_owned())
-            });
-            let listing = self
-                .store()
-                .list(&format!("{plural}/{}", tenant.unwrap_or_default()))
-                .await?;
-
+            let listing = self.store().list(&format!("{plural}/")).await?;
             let is_selected = |item: &Document| {
-                tenant.is_none_or(|tenant| tenancy::is_within(item.name(), tenant))
+                tenant.is_none_or(|tenant| {
+                    item.inner_scope()
+                        .tenant()
+                        .is_none_or(|owner| owner == tenant)
+                })
             };
             documents.extend(
                 listing
@@ -277,15 +272,9 @@ impl ServerState {
         Ok(documents)
     }
 
-    /// The resources against which a write of `name` is validated. Error messages thus cannot name another tenant's.
-    pub(crate) async fn resource_set(
-        &self,
-        plurals: &[&str],
-        kind: &DynKind,
-        name: &str,
-    ) -> ApiResult<ResourceSet> {
-        let tenant = kind.access.is_tenant_owned().then(|| tenancy::tenant(name));
-        Ok(self.documents(plurals, tenant).await?.into_iter().collect())
+    /// The resources against which a write is validated.
+    pub(crate) async fn resource_set(&self, plurals: &[&str]) -> ApiResult<ResourceSet> {
+        Ok(self.documents(plurals, None).await?.into_iter().collect())
     }
 
     /// Reads a resource, or fails with 404.

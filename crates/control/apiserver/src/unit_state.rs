@@ -42,7 +42,7 @@ impl ObservedState {
             },
         };
 
-        let Ok(id) = UnitId::new(unit.name()) else {
+        let Ok(id) = UnitId::new(unit.id()) else {
             return state;
         };
 

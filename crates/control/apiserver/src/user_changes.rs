@@ -86,9 +86,9 @@ pub(crate) async fn plan(
 
     let roles: BTreeSet<Grant> = roles
         .iter()
-        .map(|role| role.parse())
+        .map(|role| role.parse::<Grant>())
         .collect::<Result<_, _>>()
-        .map_err(ApiError::invalid)?;
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
     let new_roles = format!(
         "{}{}",
         join(&roles),
@@ -200,18 +200,17 @@ async fn check_scopes(
         .iter()
         .filter(|role| !previous.is_some_and(|previous| previous.contains(role)));
     for grant in new {
-        let (Some(scope), Some(key)) = (&grant.scope, grant.scope_key()) else {
+        let Some(key) = grant.scope_key() else {
             continue;
         };
         if app.store().get(&key).await?.is_none() {
-            let kind = if grant.role.is_tenant_role() {
-                "tenant, project or environment"
-            } else {
-                "data center"
-            };
-            return Err(ApiError::invalid(format!(
-                "roles: {kind} {scope} does not exist"
-            )));
+            return Err(ApiError::invalid(match &grant.data_center {
+                Some(dc) => format!("roles: data center {dc} does not exist"),
+                None => format!(
+                    "roles: scope {} does not exist; for a data center, write ROLE@dc:NAME",
+                    grant.scope
+                ),
+            }));
         }
     }
 

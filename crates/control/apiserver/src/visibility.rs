@@ -1,10 +1,12 @@
-//! Restricts lists, watches and other collections to the scopes of a tenant's user.
+//! The visibility rule: a caller sees an item of a collection only if one of their scopes contains the item's.
 
 use std::collections::BTreeMap;
 
-use dujiang_api::operation::OperationSpec;
-use dujiang_api::status::Status;
-use dujiang_api::{Document, Kind, Registry, tenancy};
+use dujiang_api::status::{AgentView, Status};
+use dujiang_api::{AppId, Code, Resource, Scope};
+use dujiang_cache::ResourceCache;
+
+use crate::error::{ApiError, ApiResult};
 
 /// The part of a collection that a caller may read; a request extension of filtered routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,52 +14,63 @@ pub enum Visibility {
     /// Everything.
     All,
     /// Only what lies within these tenants, projects or environments.
-    Scopes(Vec<String>),
+    Scopes(Vec<Scope>),
 }
 
 impl Visibility {
-    /// Whether the resource with this hierarchical name is visible.
-    pub fn includes(&self, name: &str) -> bool {
+    /// Whether what `scope` owns is visible. Every filter ends here: what no tenant owns is visible only with
+    /// [`Self::All`].
+    pub fn includes(&self, scope: &Scope) -> bool {
         match self {
             Self::All => true,
-            Self::Scopes(scopes) => scopes.iter().any(|scope| tenancy::is_within(name, scope)),
+            Self::Scopes(scopes) => scopes.iter().any(|own| own.contains(scope)),
         }
     }
 
-    /// Whether a store key or request path names a visible resource. Every filter ends here: what no tenant owns is
-    /// visible only with [`Self::All`].
-    pub(crate) fn includes_key(&self, kinds: &Registry, key: &str) -> bool {
-        *self == Self::All || owned_name(kinds, key).is_some_and(|name| self.includes(name))
+    /// Whether a resource is visible. The users of a tenant, project or environment see its definition.
+    pub fn includes_resource<S, T>(&self, resource: &Resource<S, T>) -> bool {
+        *self == Self::All || self.includes(&resource.inner_scope())
     }
 
-    /// Whether a resource is visible. An operation is visible if its target is.
-    pub(crate) fn includes_document(&self, kinds: &Registry, document: &Document) -> bool {
-        if *self == Self::All {
-            return true;
-        }
-        if document.kind == OperationSpec::KIND {
-            let target = |field: &str| document.spec["target"][field].as_str().unwrap_or_default();
-            return self.includes_key(kinds, &format!("{}/{}", target("kind"), target("name")));
-        }
+    /// The part that lies within `subtree`.
+    ///
+    /// # Errors
+    /// 403 if there is none, whether or not that scope exists.
+    pub fn within(self, subtree: &Scope) -> ApiResult<Self> {
+        match self {
+            whole if subtree.is_platform() => Ok(whole),
+            Self::Scopes(mut scopes) if !scopes.iter().any(|own| own.contains(subtree)) => {
+                scopes.retain(|own| subtree.contains(own));
+                if scopes.is_empty() {
+                    return Err(ApiError::new(
+                        Code::Forbidden,
+                        format!("{subtree} is outside your scopes"),
+                    ));
+                }
 
-        kinds
-            .find(&document.kind)
-            .is_some_and(|kind| self.includes_key(kinds, &kind.key(document.name())))
+                Ok(Self::Scopes(scopes))
+            }
+            _ => Ok(Self::Scopes(vec![subtree.clone()])),
+        }
     }
 
     /// The visible part of the platform's status. Every field is named, so that a new one is not disclosed by default.
-    pub(crate) fn filter_status(&self, kinds: &Registry, mut status: Status) -> Status {
+    pub(crate) fn filter_status(&self, cache: &ResourceCache, mut status: Status) -> Status {
         if *self == Self::All {
             return status;
         }
 
         status
-            .unreadable
-            .retain(|key, _| self.includes_key(kinds, key));
-        status.operations.retain(|operation| {
-            let target = &operation.spec.target;
-            self.includes_key(kinds, &format!("{}/{}", target.kind, target.name))
-        });
+            .units
+            .retain(|_, view| self.includes_resource(&view.unit));
+        status
+            .operations
+            .retain(|operation| self.includes_resource(operation));
+        let agents = status
+            .agents
+            .into_iter()
+            .map(|(dc, agent)| (dc, self.filter_agent(cache, agent)))
+            .filter(|(_, agent)| !agent.instances.is_empty());
 
         Status {
             at: status.at,
@@ -65,23 +78,34 @@ impl Visibility {
             revision: status.revision,
             routing: status.routing,
             operations: status.operations,
-            unreadable: status.unreadable,
-            units: BTreeMap::new(),
+            units: status.units,
+            agents: agents.collect(),
+            // The scope of a corrupt record is unknown.
+            unreadable: BTreeMap::new(),
             hosts: BTreeMap::new(),
-            agents: BTreeMap::new(),
             gateways: BTreeMap::new(),
             drained: BTreeMap::new(),
             store: None,
             restored: None,
         }
     }
-}
 
-/// The name in a store key or request path, if the kind belongs to tenants.
-pub(crate) fn owned_name<'a>(kinds: &Registry, key: &'a str) -> Option<&'a str> {
-    let mut segments = key.split('/');
-    kinds
-        .get(segments.next()?)
-        .filter(|kind| kind.access.is_tenant_owned())
-        .and(segments.next())
+    /// Keeps the instances of visible applications, which are named `ID-NUMBER` or `ID-NUMBER@HOST`.
+    fn filter_agent(&self, cache: &ResourceCache, mut agent: AgentView) -> AgentView {
+        let application_of = |instance: &str| {
+            let (id, _) = instance.split('@').next()?.rsplit_once('-')?;
+            cache.applications.get(&AppId::new(id).ok()?)
+        };
+        agent.instances.retain(|instance, _| {
+            application_of(instance).is_some_and(|application| self.includes(application.scope()))
+        });
+
+        AgentView {
+            reporting: agent.reporting,
+            age_ms: agent.age_ms,
+            instances: agent.instances,
+            host: None,
+            versions: BTreeMap::new(),
+        }
+    }
 }

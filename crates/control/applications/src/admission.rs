@@ -63,14 +63,12 @@ impl AdmissionStep for ApplicationAdmission {
                     && old.is_none_or(|old| exposure(&old) != exposure(&api))
             }
             SubscriptionSpec::KIND if old.is_none_or(|old| old.spec != new.spec) => {
-                let SubscriptionSpec {
-                    api, application, ..
-                } = typed(new)?.spec;
-                let api = app.require::<ApiSpec>(&api).await?.spec;
+                let subscription = typed::<SubscriptionSpec>(new)?;
+                let api = app.require::<ApiSpec>(&subscription.api_id()).await?.spec;
                 admit_api_use(
                     &zones(app).await?,
                     &api,
-                    application.as_ref().map(AppId::as_str),
+                    subscription.spec.application.as_ref().map(AppId::as_str),
                 )
                 .map_err(ApiError)?
             }
@@ -160,7 +158,7 @@ fn check_privileges(
 }
 
 fn encrypt(app: &App, mut secret: Object<SecretSpec>) -> ApiResult<Object<SecretSpec>> {
-    let key = application_key(app, secret.name())?;
+    let key = application_key(app, secret.id())?;
     encrypt_values(&key, &mut secret.spec.secrets).map(|()| secret)
 }
 

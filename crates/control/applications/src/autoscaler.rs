@@ -154,7 +154,7 @@ async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> 
 }
 
 async fn try_scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> {
-    let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
+    let stored = app.resources.get::<ApplicationSpec>(cached.id()).await?;
     let Some(mut application) =
         stored.filter(|stored| stored.metadata.generation == cached.metadata.generation)
     else {
@@ -179,7 +179,7 @@ async fn try_scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bo
 
     if application.spec.instances == current {
         tracing::warn!(
-            application = cached.name(),
+            application = cached.id(),
             current,
             needed,
             "the quota does not allow more instances"
@@ -188,7 +188,7 @@ async fn try_scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bo
     }
 
     tracing::info!(
-        application = cached.name(),
+        application = cached.id(),
         from = current,
         to = application.spec.instances,
         "scaling"

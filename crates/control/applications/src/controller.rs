@@ -170,7 +170,7 @@ fn without_database(application: &Application, cause: &str, now: Timestamp) -> A
 
 /// Creates the application's only unit, unless the cache is outdated and it has one.
 async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
-    let name = application.name();
+    let name = application.id();
     let replicas = &application.spec.data_centers;
     transaction(|| async {
     if app
@@ -184,7 +184,7 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
     }
 
     let spec = json!({"application": name, "home": replicas.first(), "replicas": replicas, "slots": ["0-16383"], "durability": "synchronous"});
-    admission::create(app, UnitSpec::PLURAL, name, &json!({"spec": spec})).await
+    admission::create(app, UnitSpec::PLURAL, name, &json!({"metadata": {"scope": application.scope()}, "spec": spec})).await
     })
     .await
 }
@@ -209,7 +209,7 @@ fn observe(app: &Cluster, application: &Application) -> BTreeMap<DcId, Vec<HostS
             .iter()
             .filter_map(|(instance, report)| {
                 let number = instance
-                    .strip_prefix(application.name())?
+                    .strip_prefix(application.id())?
                     .strip_prefix('-')?
                     .parse()
                     .ok()?;

@@ -35,9 +35,10 @@ async fn bind(
     Path(name): Path<String>,
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<LocalBindings>> {
-    let spec = app.require::<ApplicationSpec>(&name).await?.spec;
+    let stored = app.require::<ApplicationSpec>(&name).await?;
+    let spec = &stored.spec;
     let cache = app.cache();
-    if spec.sdk || zones(&app).await?.application_zone(&spec) != DEV_TEST {
+    if spec.sdk || zones(&app).await?.zone_name(stored.scope()) != DEV_TEST {
         return Err(ApiError::new(
             Code::Forbidden,
             format!("{name} is not an application with a sidecar in the dev/test zone"),

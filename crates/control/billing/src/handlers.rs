@@ -7,8 +7,7 @@ use axum::extract::{Extension, Query, State};
 use axum::http::header;
 use axum::response::IntoResponse;
 use dujiang_access::Action;
-use dujiang_api::ids::check_name;
-use dujiang_api::{Code, tenancy};
+use dujiang_api::{Code, Scope};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
@@ -36,8 +35,6 @@ pub(crate) fn routes(routes: &mut Routes) {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct UsageQuery {
-    /// A tenant, project or environment. The default is everything that the caller may read.
-    scope: Option<String>,
     /// A month such as `2026-11`. The default is the current one.
     month: Option<String>,
 }
@@ -57,40 +54,29 @@ impl UsageQuery {
             .max(Timestamp::now().as_second());
         let month = self.month.as_deref().map_or(Ok(Month::of(now)), str::parse);
         let month = month.map_err(|error| ApiError::invalid(format!("month: {error}")))?;
-        let scopes = match (&self.scope, visibility) {
-            (Some(scope), _) if !visibility.includes(scope) => {
-                return Err(ApiError::new(
-                    Code::Forbidden,
-                    format!("{scope} is outside your scopes"),
-                ));
-            }
-            (Some(scope), _) => {
-                check_name(scope).map_err(|error| ApiError::invalid(format!("scope: {error}")))?;
-                vec![scope.clone()]
-            }
-            (None, Visibility::Scopes(scopes)) => scopes.clone(),
-            (None, Visibility::All) => {
-                return Ok(Selection {
-                    month,
-                    now,
-                    intervals: usage::intervals(app, None).await?,
-                });
-            }
+        let Visibility::Scopes(scopes) = visibility else {
+            return Ok(Selection {
+                month,
+                now,
+                intervals: usage::intervals(app, None).await?,
+            });
         };
 
         let mut intervals = Vec::new();
         let tenants = scopes
             .iter()
-            .map(|scope| tenancy::tenant(scope))
+            .filter_map(Scope::tenant)
             .collect::<BTreeSet<_>>();
         for tenant in tenants {
             intervals.extend(usage::intervals(app, Some(tenant)).await?);
         }
 
+        // A share belongs to the paying tenant as a whole.
         intervals.retain(|interval| {
-            scopes
-                .iter()
-                .any(|scope| *scope == interval.payer || tenancy::is_within(&interval.scope, scope))
+            let scope = interval
+                .environment()
+                .or_else(|| interval.payer.parse().ok());
+            scope.is_some_and(|scope| visibility.includes(&scope))
         });
         Ok(Selection {
             month,
@@ -141,18 +127,13 @@ async fn export(
     let tenants = app.resources.list::<TenantSpec>().await?;
     let mut invoices = app.resources.list::<InvoiceSpec>().await?;
     invoices.retain(|invoice| {
-        let tenant = tenancy::tenant(invoice.name());
-        invoice.spec.month == month.to_string()
-            && visibility.includes(tenant)
-            && query.scope.as_ref().is_none_or(|scope| scope == tenant)
+        invoice.spec.month == month.to_string() && visibility.includes_resource(invoice)
     });
 
     let provider = app.trust.ca.platform().to_string();
     let write = move || {
         intervals.sort_by(|a, b| a.payer.cmp(&b.payer));
-        let invoiced = invoices
-            .iter()
-            .map(|invoice| tenancy::tenant(invoice.name()));
+        let invoiced = invoices.iter().map(|invoice| invoice.scope().as_str());
         let payers: BTreeSet<&str> = intervals
             .iter()
             .map(|interval| interval.payer.as_str())
@@ -170,7 +151,7 @@ async fn export(
                 .map_or("", |tenant| &tenant.spec.display);
             let invoice = invoices
                 .iter()
-                .find(|invoice| tenancy::tenant(invoice.name()) == tenant);
+                .find(|invoice| invoice.scope().as_str() == tenant);
             Export {
                 provider: &provider,
                 tenant,

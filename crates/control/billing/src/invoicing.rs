@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dujiang_api::platform::Empty;
-use dujiang_api::{Kind as _, Resource, tenancy};
+use dujiang_api::scope::name_of;
+use dujiang_api::{Kind as _, Resource, Scope};
 use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{Cluster, codec};
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
@@ -117,34 +118,42 @@ async fn issue(
     intervals: Vec<Interval>,
     month: Month,
 ) -> ApiResult<()> {
+    let scope: Scope = tenant.parse().map_err(ApiError::internal)?;
     let name = month.invoice_name(tenant);
-    if app.store().get(&InvoiceSpec::key(&name)).await?.is_some() {
+    if app
+        .store()
+        .get(&InvoiceSpec::key(&scope.id_of(&name)))
+        .await?
+        .is_some()
+    {
         return Ok(());
     }
 
     let mut adjustments = app.resources.list::<AdjustmentSpec>().await?;
-    adjustments.retain(|adjustment| {
-        tenancy::tenant(adjustment.name()) == tenant && adjustment.status.billed_in.is_none()
-    });
+    adjustments
+        .retain(|adjustment| *adjustment.scope() == scope && adjustment.status.billed_in.is_none());
     adjustments.truncate(ADJUSTMENTS_MAX);
 
     let lines = adjustments
         .iter()
-        .map(|adjustment| (adjustment.name().to_owned(), adjustment.spec.clone()))
+        .map(|adjustment| {
+            let line = AdjustmentSpec {
+                invoice: name_of(&adjustment.spec.invoice).to_owned(),
+                ..adjustment.spec.clone()
+            };
+            (adjustment.name().to_owned(), line)
+        })
         .collect();
     let tariff = usage::tariff(app).await?;
     let Some(spec) = usage::compute(move || tariff.invoice(&intervals, month, lines)).await? else {
         return Ok(());
     };
 
-    let mut invoice = Resource::new(name, spec, Empty {});
+    let mut invoice = Resource::new(name, spec, Empty {}).in_scope(&scope);
     let mut txn = Txn::new();
     invoice.metadata.uid = Uuid::new_v4().to_string();
     invoice.metadata.created_at = Some(app.now());
-    invoice
-        .metadata
-        .labels
-        .insert("tenant".to_owned(), tenant.to_owned());
+
     txn.save(&invoice)?;
     for mut adjustment in adjustments {
         adjustment.status.billed_in = Some(invoice.name().to_owned());

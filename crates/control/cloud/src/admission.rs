@@ -3,15 +3,15 @@
 use std::sync::LazyLock;
 
 use async_trait::async_trait;
-use dujiang_access::Action;
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::scope::SCOPE_KINDS;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AuthzAttributes, Kind as _, Registry, tenancy};
+use dujiang_api::{Document, Kind as _, Registry};
+use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, authz};
-use dujiang_iaas::kinds::{FlowRuleSpec, ImageSpec, PoolSpec, PriceListSpec};
+use dujiang_iaas::kinds::{ImageSpec, PoolSpec, PriceListSpec};
 use dujiang_iaas::{Inventory, admission};
 use dujiang_store::resources;
 use jiff::Timestamp;
@@ -24,6 +24,26 @@ pub(crate) async fn inventory(app: &App) -> ApiResult<Inventory> {
     Ok(Inventory::of(&app.documents(Inventory::KINDS, None).await?))
 }
 
+/// Whether a resource defines one of the application's scopes. The built-in ones usually have none.
+async fn may_have_quota(app: &App, application: Option<&Document>) -> ApiResult<bool> {
+    let Some(application) = application else {
+        return Ok(false);
+    };
+
+    let keys: Vec<String> = application
+        .scope()
+        .lineage()
+        .filter_map(|scope| scope.key())
+        .collect();
+    for key in keys {
+        if app.store().get(&key).await?.is_some() {
+            return Ok(true);
+        }
+    }
+
+    Ok(false)
+}
+
 pub(crate) struct CloudAdmission;
 
 #[async_trait]
@@ -32,18 +52,13 @@ impl AdmissionStep for CloudAdmission {
         let inventory = match request.kind.info.plural.as_str() {
             UnitSpec::PLURAL if request.old.is_none() => {
                 let scopes = [
-                    &tenancy::SCOPE_KINDS[..],
+                    &SCOPE_KINDS.map(|(_, plural)| plural)[..],
                     &[ApplicationSpec::PLURAL, UnitSpec::PLURAL],
                 ]
                 .concat();
                 Inventory::of(&app.documents(&scopes, None).await?)
             }
-            ApplicationSpec::PLURAL
-                if request
-                    .new
-                    .as_ref()
-                    .is_some_and(|new| new.spec["environment"].is_string()) =>
-            {
+            ApplicationSpec::PLURAL if may_have_quota(app, request.new.as_ref()).await? => {
                 inventory(app).await?
             }
             PoolSpec::PLURAL | ImageSpec::PLURAL | PriceListSpec::PLURAL => inventory(app).await?,
@@ -55,23 +70,6 @@ impl AdmissionStep for CloudAdmission {
 
         match (request.new.take(), &request.old) {
             (Some(new), old) => {
-                if new.kind == FlowRuleSpec::KIND && !request.approved {
-                    // A rule also opens the source's ACL. Authorizing it first hides whether the source exists.
-                    let from = new.spec["from"].as_str().unwrap_or_default();
-                    let name = format!("{}-rule", tenancy::environment(from).unwrap_or(from));
-                    let action = Action::ResourcesWrite;
-                    let scope = AuthzAttributes::default();
-                    authz::authorize(
-                        app,
-                        request.caller,
-                        action,
-                        FlowRuleSpec::PLURAL,
-                        &name,
-                        &scope,
-                    )
-                    .await?;
-                }
-
                 let mut new_uid = || Uuid::new_v4().to_string();
                 let admitted = admission::admit(
                     &inventory,
@@ -86,7 +84,7 @@ impl AdmissionStep for CloudAdmission {
                     let key = app
                         .kinds
                         .find(&document.kind)
-                        .map(|kind| kind.key(document.name()))
+                        .map(|kind| kind.key(document.id()))
                         .unwrap_or_default();
                     let txn =
                         std::mem::take(&mut request.txn).check(&*key, document.metadata.revision);

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use axum::extract::{Extension, Path, Query, State};
 use dujiang_access::Action;
-use dujiang_api::Code;
-use dujiang_apiserver::App;
+use dujiang_api::{Code, Kind as _, Scope};
 use dujiang_apiserver::body::Json;
+use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
-use dujiang_apiserver::visibility::Visibility;
+use dujiang_apiserver::scopes::RequestScope;
+use dujiang_apiserver::{App, authz};
 use dujiang_iaas::flow::{self, FlowVerdict};
-use dujiang_iaas::kinds::{MachineSpec, Protocol, ProvisionState};
+use dujiang_iaas::kinds::{Endpoint, FlowRuleSpec, MachineSpec, Protocol, ProvisionState};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
 use reqwest::Method;
 use serde::Deserialize;
@@ -120,7 +121,7 @@ async fn take_output(incus: &Incus, url: &Value) -> incus::Result<String> {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct FlowQuery {
-    /// The source: an environment, a machine or an external system.
+    /// The source: the scope of an environment, or `[SCOPE/]NAME` of a machine or external system.
     from: String,
     /// The destination.
     to: String,
@@ -136,7 +137,8 @@ struct FlowQuery {
 #[utoipa::path(get, path = "/v1/flows/check", tag = "cloud", params(FlowQuery), responses((status = 200, body = FlowVerdict)))]
 async fn check_flow(
     State(app): State<App>,
-    Extension(visibility): Extension<Visibility>,
+    Extension(caller): Extension<Caller>,
+    Extension(RequestScope(scope)): Extension<RequestScope>,
     Query(query): Query<FlowQuery>,
 ) -> ApiResult<axum::Json<FlowVerdict>> {
     let FlowQuery {
@@ -146,20 +148,22 @@ async fn check_flow(
         protocol,
     } = &query;
 
-    if let Some(name) = [from, to]
-        .into_iter()
-        .find(|name| !visibility.includes(name))
-    {
-        return Err(ApiError::new(
+    // The request's scope only resolves names: one end usually lies outside it.
+    let visibility = authz::visibility(&app, &caller, FlowRuleSpec::PLURAL).await?;
+    let base = scope.unwrap_or_else(Scope::built_in);
+    let parse = |field: &str, text: &str| match Endpoint::parse(&base, text) {
+        Some(endpoint) if visibility.includes(&endpoint.environment) => Ok(endpoint),
+        Some(endpoint) => Err(ApiError::new(
             Code::Forbidden,
-            format!("{name} is outside your scopes"),
-        ));
-    }
+            format!("{endpoint} is outside your scopes"),
+        )),
+        None => Err(ApiError::invalid(format!("{field}: {}", Endpoint::SYNTAX))),
+    };
+    let from = parse("from", from)?;
+    let to = parse("to", to)?;
 
-    let verdict = flow::check(&inventory(&app).await?, from, to, *protocol, *port);
-    verdict
-        .map(axum::Json)
-        .map_err(|detail| ApiError::new(Code::NotFound, detail))
+    let verdict = flow::check(&inventory(&app).await?, &from, &to, *protocol, *port);
+    verdict.map(axum::Json).map_err(ApiError)
 }
 
 /// Returns the client certificate, in PEM, that a pool's Incus must trust.

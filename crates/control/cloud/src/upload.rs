@@ -130,7 +130,7 @@ async fn commit<K: Kind>(
     set: impl Fn(&mut dujiang_api::Object<K>) -> ApiResult<Option<String>>,
 ) -> ApiResult<StatusCode> {
     let attempt = async || {
-        let mut stored = app.require::<K>(object.name()).await?;
+        let mut stored = app.require::<K>(object.id()).await?;
         if stored.metadata.uid != object.metadata.uid || stored.metadata.deleted_at.is_some() {
             return Err(ApiError::new(
                 Code::Rejected,

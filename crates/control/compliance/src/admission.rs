@@ -97,7 +97,7 @@ async fn admit_standard(
     new: &Document,
 ) -> ApiResult<()> {
     let parse = |document: &Document| serde_json::from_value::<StandardSpec>(document.spec.clone());
-    let name = new.name().to_owned();
+    let name = new.scope().path_of(new.name());
     let spec = parse(new).map_err(ApiError::internal)?;
     let old = request.old.as_ref().and_then(|old| parse(old).ok());
     let is_group = new.kind == StandardSpec::KIND;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{Code, Document, Kind as _, tenancy};
+use dujiang_api::migration::MigrationSetSpec;
+use dujiang_api::{AppId, Code, Document, Kind as _, Scope, ScopeLevel};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::EnvironmentSpec;
@@ -47,14 +47,14 @@ pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
             .list::<TenantStandardSpec>()
             .await?
             .into_iter()
-            .map(|standard| (standard.metadata.name, standard.spec.0))
+            .map(|standard| (standard.scope().path_of(standard.name()), standard.spec.0))
             .collect(),
         waivers: app
             .resources
             .list::<WaiverSpec>()
             .await?
             .into_iter()
-            .map(|waiver| (waiver.metadata.name, waiver.spec))
+            .map(|waiver| (waiver.path(), waiver.spec))
             .collect(),
     };
 
@@ -87,58 +87,41 @@ pub fn reject_blocking<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> A
     }
 }
 
-/// The scope that contains a resource, and its declared owner. Labels are ignored, because their authors could choose them.
-fn placement(app: &App, document: &Document) -> (String, Option<String>) {
-    if app
-        .kinds
-        .find(&document.kind)
-        .is_some_and(|kind| kind.access.is_tenant_owned())
-    {
-        return (
-            tenancy::scopes(document.name())
-                .last()
-                .unwrap_or_default()
-                .to_owned(),
-            None,
-        );
+/// The team that a resource or its application declares. It only groups scorecards: the scope decides what applies.
+fn declared_team(app: &App, document: &Document) -> Option<String> {
+    if let Some(owner) = document.spec["owner"].as_str() {
+        return Some(owner.to_owned());
     }
 
-    let text = |field: &str| document.spec[field].as_str().map(str::to_owned);
-    if document.kind == ApplicationSpec::KIND {
-        return (text("environment").unwrap_or_default(), text("owner"));
-    }
+    let application = if document.kind == MigrationSetSpec::KIND {
+        document.id()
+    } else {
+        document.spec["application"].as_str()?
+    };
+    let application: AppId = application.parse().ok()?;
 
-    let name = text("application")
-        .or_else(|| (document.kind == "MigrationSet").then(|| document.name().to_owned()));
-    let application = name.and_then(|name| {
-        Some(
-            app.cache()
-                .applications
-                .get(&name.parse().ok()?)?
-                .spec
-                .clone(),
-        )
-    });
-
-    let (environment, owner) =
-        application.map_or((None, None), |spec| (spec.environment, spec.owner));
-    (environment.unwrap_or_default(), text("owner").or(owner))
+    app.cache()
+        .applications
+        .get(&application)?
+        .spec
+        .owner
+        .clone()
 }
 
-/// The team and the zone of something in `scope`, which is a tenant, a project, an environment or empty.
+/// The team and the zone of something in `scope`.
 pub async fn team_and_zone(
     app: &App,
-    scope: &str,
+    scope: &Scope,
     owner: Option<String>,
 ) -> ApiResult<(String, String)> {
-    let project = tenancy::scopes(scope)
-        .take(2)
-        .last()
-        .filter(|name| !name.is_empty());
-    let team = owner.unwrap_or_else(|| project.unwrap_or(PLATFORM_TEAM).to_owned());
-    let environment = match tenancy::environment(scope) {
-        Some(name) => app.resources.get::<EnvironmentSpec>(name).await?,
-        None => None,
+    let team = match owner {
+        Some(owner) => owner,
+        None if scope.is_built_in() => PLATFORM_TEAM.to_owned(),
+        None => scope.truncate(ScopeLevel::Project).to_string(),
+    };
+    let environment = match scope.level() {
+        ScopeLevel::Environment => app.resources.get::<EnvironmentSpec>(&scope.id()).await?,
+        _ => None,
     };
 
     Ok((
@@ -156,7 +139,8 @@ pub async fn subjects_of_resource(
     document: Document,
     old: Option<Document>,
 ) -> ApiResult<Vec<Subject>> {
-    let (scope, owner) = placement(app, &document);
+    let scope = document.inner_scope();
+    let owner = declared_team(app, &document);
     let (team, zone) = team_and_zone(app, &scope, owner).await?;
     let zone = document.spec["zone"]
         .as_str()

@@ -55,7 +55,7 @@ async fn get_scorecards(
         // A team outside the caller's scopes may also own resources that the caller cannot see.
         for (team, scorecard) in teams
             .iter_mut()
-            .filter(|(team, _)| visibility.includes(team))
+            .filter(|(team, _)| visibility.includes(&team.parse().unwrap_or_default()))
         {
             scorecard.trend.extend(
                 scores

@@ -43,7 +43,7 @@ pub(crate) async fn poll<T: DeserializeOwned>(
     dc: &DcId,
     request: &JobRequest,
 ) -> ApiResult<Poll<T>> {
-    let name = unit.name();
+    let name = unit.id();
     let host = unit
         .status
         .host_in(dc)
@@ -120,7 +120,7 @@ pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitI
     let reports: BTreeMap<_, _> = responses.into_iter().flatten().collect();
 
     let view = |unit: &Unit| {
-        let id = UnitId::new(unit.name()).ok()?;
+        let id = UnitId::new(unit.id()).ok()?;
         let placements = unit.status.placement.iter();
         let replicas = placements
             .filter_map(|(dc, it)| Some((dc.clone(), reports.get(&it.host)?.get(&id)?.clone())));
@@ -148,7 +148,7 @@ pub(crate) async fn view(app: &App, unit: &Unit) -> ApiResult<DatabaseView> {
         .await?
         .into_values()
         .next();
-    view.ok_or_else(|| ApiError::not_found("Unit", unit.name()))
+    view.ok_or_else(|| ApiError::not_found("Unit", unit.id()))
 }
 
 /// The PostgreSQL version that the unit's primary runs.

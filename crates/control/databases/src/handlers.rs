@@ -16,6 +16,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
+use dujiang_apiserver::visibility::Visibility;
 use dujiang_database::command::{Command, CopyEndpoint, OpenCopyRequest};
 use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::{SchemaDrift, drift};
@@ -27,7 +28,7 @@ use crate::agents;
 use crate::workflows::write_access;
 
 pub(crate) fn routes(routes: &mut Routes) {
-    routes.add(Action::DatabasesList, routes!(list_databases));
+    routes.add_filtered(Action::DatabasesList, routes!(list_databases));
     routes.add(Action::DatabasesList, routes!(list_backups));
     routes.add(Action::DatabasesRead, routes!(list_database_sessions));
     routes.add(Action::DatabasesRead, routes!(open_copy));
@@ -35,11 +36,20 @@ pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::DatabasesRead, routes!(issue_write_credentials));
 }
 
-/// Lists every unit's database with its version, size, pending restarts, backups and copies.
+/// Lists every visible unit's database with its version, size, pending restarts, backups and copies.
 #[utoipa::path(get, path = "/v1/databases", tag = "databases",
     responses((status = 200, body = BTreeMap<String, DatabaseView>)))]
-async fn list_databases(State(app): State<App>) -> ApiResult<Json<BTreeMap<UnitId, DatabaseView>>> {
-    let units: Vec<_> = app.cache().units.values().cloned().collect();
+async fn list_databases(
+    State(app): State<App>,
+    Extension(visibility): Extension<Visibility>,
+) -> ApiResult<Json<BTreeMap<UnitId, DatabaseView>>> {
+    let units: Vec<_> = app
+        .cache()
+        .units
+        .values()
+        .filter(|unit| visibility.includes(unit.scope()))
+        .cloned()
+        .collect();
     agents::views(&app, &units).await.map(Json)
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, UnitId};
 use dujiang_apiserver::Cluster;
 use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
@@ -89,12 +90,14 @@ impl Controller for TestRestores {
             .min();
 
         if let Some((_, database)) = earliest.filter(|(at, _)| *at <= cluster.now()) {
+            let unit = cluster.require::<UnitSpec>(database.as_str()).await?;
             let summary = format!("scheduled test restore of {database}");
             lock(&self.attempts).insert(database.clone(), cluster.clock.instant());
             cluster
                 .save(controller_operation(
                     OperationSpec::new(&VerifyBackup { database }),
                     &summary,
+                    unit.scope(),
                 ))
                 .await?;
         }

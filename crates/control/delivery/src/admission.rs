@@ -85,7 +85,7 @@ async fn require_approval_for(
 ) -> ApiResult<()> {
     let mut is_sensitive = pipeline.spec.grants_privileges();
     for stage in &pipeline.spec.stages {
-        is_sensitive |= is_production(app, stage.environment.as_deref()).await?;
+        is_sensitive |= is_production(app, &stage.scope(pipeline.scope())).await?;
     }
 
     if is_sensitive && !request.is_harmless() {
@@ -129,18 +129,7 @@ pub(crate) fn releases_in_use(app: &App) -> Vec<String> {
 /// Checks each stage against its application and its zone.
 async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<()> {
     for (index, stage) in pipeline.spec.stages.iter().enumerate() {
-        let existing = app
-            .resources
-            .get::<ApplicationSpec>(stage.application.as_str())
-            .await?;
-        if existing.is_some_and(|application| application.spec.environment != stage.environment) {
-            return Err(ApiError::invalid(format!(
-                "spec.stages[{index}].environment: must be that of {}",
-                stage.application
-            )));
-        }
-
-        let is_production = is_production(app, stage.environment.as_deref()).await?;
+        let is_production = is_production(app, &stage.scope(pipeline.scope())).await?;
         if is_production && stage.automatic {
             return Err(ApiError::invalid(format!(
                 "spec.stages[{index}].automatic: needs an environment in the dev/test zone"
@@ -182,10 +171,7 @@ async fn check_program(
         "a rollout is in progress; wait for it, or run `dujiang rollout undo`"
     } else if new.spec.release.is_some() {
         "only a rollout sets or changes a release; use `dujiang release promote`"
-    } else if needs_release
-        && !has_certificate
-        && is_production(app, new.spec.environment.as_deref()).await?
-    {
+    } else if needs_release && !has_certificate && is_production(app, new.scope()).await? {
         "outside the dev/test zone it runs only signed releases; use `dujiang release promote`"
     } else {
         return Ok(());

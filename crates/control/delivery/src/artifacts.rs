@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dujiang_api::scope::name_of;
 use dujiang_api::{Code, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, admission};
@@ -223,13 +224,12 @@ pub(crate) async fn create(
         )));
     }
 
-    let environment = app
-        .require::<PipelineSpec>(pipeline)
-        .await?
+    let stored = app.require::<PipelineSpec>(pipeline).await?;
+    let environment = stored
         .spec
         .stages
-        .pop()
-        .and_then(|stage| stage.environment);
+        .last()
+        .map(|stage| stage.scope(stored.scope()));
     let options = SourceOptions {
         name: Some(pipeline.to_owned()),
         environment,
@@ -281,7 +281,7 @@ pub(crate) async fn create(
     .await
 }
 
-/// Gives a release the pipeline's next number. Returns its name, and the transaction that stores it.
+/// Gives a release the pipeline's next number. Returns its id, and the transaction that stores it.
 pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(String, Txn)> {
     let mut pipeline = app.require::<PipelineSpec>(&release.pipeline).await?;
     let mut txn = Txn::new();
@@ -298,7 +298,8 @@ pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(St
     }
 
     pipeline.status.releases = release.number;
-    let mut object = admission::new_object(&release.to_ref().name, release);
+    let mut object =
+        admission::new_object(name_of(&release.to_ref().name), release).in_scope(pipeline.scope());
     object
         .metadata
         .labels
@@ -306,7 +307,7 @@ pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(St
     txn.save(&object)?;
     txn.save(&pipeline)?;
 
-    Ok((object.metadata.name, txn))
+    Ok((object.id().to_owned(), txn))
 }
 
 /// Removes this server's copies of all other releases.
@@ -350,18 +351,13 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
                 .sbom()
                 .map_err(rejected)
         };
-        let (team, zone) = team_and_zone(
-            &app,
-            spec.environment.as_deref().unwrap_or_default(),
-            spec.owner.clone(),
-        )
-        .await?;
+        let (team, zone) = team_and_zone(&app, application.scope(), spec.owner.clone()).await?;
 
-        let name = dujiang_release::release::pipeline_of(&release.name).to_owned();
+        let name = name_of(&dujiang_release::release::pipeline_of(&release.name)).to_owned();
         let options = SourceOptions {
             name: Some(name.clone()),
             zone: Some(zone),
-            environment: spec.environment.clone(),
+            environment: Some(application.scope().clone()),
             previous_openapi: None,
         };
         let mut own = match read.await {
@@ -376,6 +372,7 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
 
         for subject in &mut own {
             subject.team.clone_from(&team);
+            subject.owner_scope.clone_from(application.scope());
         }
 
         subjects.extend(own);

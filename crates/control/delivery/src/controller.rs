@@ -201,7 +201,7 @@ async fn promote_automatically(
             .entry(stage.name.clone())
             .or_default();
         let is_eligible = |release: &&Release| {
-            release.spec.pipeline == pipeline.metadata.name
+            release.spec.pipeline == pipeline.metadata.id()
                 && release.spec.number > state.considered
                 && previous.is_none_or(|name| release.status.is_verified(name))
         };
@@ -215,12 +215,13 @@ async fn promote_automatically(
 
         state.considered = newest.spec.number;
         let spec = OperationSpec::new(&Promote {
-            release: newest.name().to_owned(),
+            release: newest.id().to_owned(),
             stage: stage.name.clone(),
         });
         txn.save(&controller_operation(
             spec,
             &format!("promote {} to {} automatically", newest.name(), stage.name),
+            &pipeline.metadata.scope,
         ))?;
 
         for mut skipped in eligible
@@ -303,7 +304,7 @@ async fn record_failure(app: &Cluster, operation: &Operation) -> ApiResult<()> {
 
     let pipeline = app
         .resources
-        .get::<PipelineSpec>(pipeline_of(&release))
+        .get::<PipelineSpec>(&pipeline_of(&release))
         .await?;
     let stored = app.resources.get::<ReleaseSpec>(&release).await?;
     let Some((mut pipeline, mut stored)) = pipeline.zip(stored) else {
@@ -391,7 +392,7 @@ fn publish_metrics(app: &Cluster, pipelines: &[&Pipeline]) {
     for (name, help, field) in gauges {
         let sample = |candidate: &Pipeline| {
             Some((
-                vec![("pipeline", candidate.name().to_owned())],
+                vec![("pipeline", candidate.id().to_owned())],
                 field(&DeliveryMetrics::of(
                     &candidate.status.deployments,
                     Timestamp::now(),
@@ -424,10 +425,10 @@ async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
 
     for release in app.resources.list::<ReleaseSpec>().await? {
         let is_recent = pipelines.iter().any(|pipeline| {
-            pipeline.name() == release.spec.pipeline
+            pipeline.id() == release.spec.pipeline
                 && pipeline.status.releases < release.spec.number + RETAINED
         });
-        if is_recent || needed.contains(&release.metadata.name) {
+        if is_recent || needed.iter().any(|id| id == release.id()) {
             digests.push(release.spec.digest);
         } else {
             app.commit(

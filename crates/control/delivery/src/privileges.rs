@@ -54,12 +54,6 @@ impl Grants<'_> {
             }
         }
 
-        // A project on the SDK does not take on the stage's environment, and would leave its zone and quota.
-        if new.environment != self.stage.environment {
-            return Err(rejected(format!(
-                "the release would not run in the environment of {stage}; create its application in the platform manifest"
-            )));
-        }
         Ok(())
     }
 
@@ -110,12 +104,6 @@ mod tests {
                 &sdk,
                 "untrusted",
                 Some("operator certificate"),
-            ),
-            (
-                &json!({"privileges": sdk, "environment": "a-b-c"}),
-                &sdk,
-                "",
-                Some("environment"),
             ),
             (&plain, &plain, "rootless", Some("allow_unisolated")),
             (&plain, &plain, "rootless allow_unisolated", None),

@@ -8,6 +8,7 @@ use dujiang_api::error::chain;
 use dujiang_api::host::Host;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::protocol::Secret;
+use dujiang_api::scope::name_of;
 use dujiang_api::{Code, HostId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
@@ -41,7 +42,7 @@ pub(crate) async fn secrets(app: &App, pipeline: &str) -> ApiResult<BTreeMap<Str
 
 /// The repository, if agents may run its code.
 pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repository> {
-    let name = pipeline.name();
+    let name = pipeline.id();
     let source = pipeline.spec.source.clone().ok_or_else(|| {
         rejected(format!(
             "{name} has no source; use `dujiang release create`"
@@ -129,12 +130,12 @@ pub(crate) async fn call<T: DeserializeOwned>(
 /// The commit at the head of the pipeline's branch.
 pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String> {
     let repository = json!(repository(app, pipeline).await?);
-    let host = build_host(app, pipeline.name())?;
+    let host = build_host(app, pipeline.id())?;
     call(
         app,
         host.as_str(),
         Method::POST,
-        pipeline.name(),
+        pipeline.id(),
         Some(&repository),
     )
     .await
@@ -181,6 +182,7 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
             txn.save(run.insert(controller_operation(
                 spec,
                 &format!("build the new commit {commit:.12}"),
+                pipeline.scope(),
             )))?;
         }
 
@@ -227,7 +229,7 @@ pub(crate) async fn report_status(
             .remove(GIT_TOKEN)
             .map(|token| token.0)
             .unwrap_or_default();
-        let body = json!({"state": state, "context": format!("dujiang/{pipeline}"), "description": format!("{description:.140}")});
+        let body = json!({"state": state, "context": format!("dujiang/{}", name_of(pipeline)), "description": format!("{description:.140}")});
         let request = client
             .post(format!("{}/{commit}", url.trim_end_matches('/')))
             .header(header::AUTHORIZATION, format!("token {token}"));

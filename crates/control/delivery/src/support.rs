@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dujiang_api::Code;
+use dujiang_api::Scope;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, approval};
@@ -36,9 +36,9 @@ pub(crate) fn has_isolation() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// Whether an environment, or the lack of one, means a zone other than dev/test or one with approval.
-pub(crate) async fn is_production(app: &App, environment: Option<&str>) -> ApiResult<bool> {
-    let (_, zone) = team_and_zone(app, environment.unwrap_or_default(), None).await?;
+/// Whether an environment is in a zone other than dev/test or one with approval.
+pub(crate) async fn is_production(app: &App, environment: &Scope) -> ApiResult<bool> {
+    let (_, zone) = team_and_zone(app, environment, None).await?;
     Ok(zone != DEV_TEST || approval::zone_has_approval(app, &zone).await?)
 }
 

@@ -175,7 +175,7 @@ async fn commit(
         Ok(TxnOutcome::Conflict { key, .. }) => {
             cell.finish_write(None);
             cluster.metrics.conflicts.inc();
-            tracing::debug!(unit = unit.name(), key, "revision conflict; retrying");
+            tracing::debug!(unit = unit.id(), key, "revision conflict; retrying");
         }
         Err(error) => {
             cell.finish_write(None);
@@ -206,7 +206,7 @@ async fn write(
             .resources
             .get::<OperationSpec>(effect.id.as_str())
             .await?;
-        let Some(mut operation) = stored.or_else(|| new_failover(effect)) else {
+        let Some(mut operation) = stored.or_else(|| new_failover(unit, effect)) else {
             tracing::warn!(operation = %effect.id, "the unit's active operation does not exist");
             continue;
         };
@@ -218,7 +218,7 @@ async fn write(
     cluster.store().transact(txn).await
 }
 
-fn new_failover(effect: &Effect) -> Option<Operation> {
+fn new_failover(unit: &Unit, effect: &Effect) -> Option<Operation> {
     let spec = OperationSpec::new(effect.create.as_ref()?).by("controller");
     let now = effect.event.at;
     let step = Some(CurrentStep {
@@ -237,6 +237,7 @@ fn new_failover(effect: &Effect) -> Option<Operation> {
 
     operation.metadata.uid = uuid::Uuid::new_v4().to_string();
     operation.metadata.created_at = Some(now);
+    operation.metadata.scope = unit.scope().clone();
     Some(operation)
 }
 
@@ -253,7 +254,7 @@ fn log(unit: &Unit, change: &Change, revision: Revision) {
         .map(|effect| effect.id.as_str())
         .collect();
     tracing::info!(
-        unit = unit.name(), from = %old.phase, to = %new.phase, epoch = %new.epoch, home = %new.home,
+        unit = unit.id(), from = %old.phase, to = %new.phase, epoch = %new.epoch, home = %new.home,
         operations = operations.join(","), %revision, reason, "changed"
     );
 
@@ -262,6 +263,6 @@ fn log(unit: &Unit, change: &Change, revision: Revision) {
         .as_ref()
         .map_or(0, |last| last.consecutive);
     if old.last_failover != new.last_failover && consecutive > 1 {
-        tracing::error!(unit = unit.name(), consecutive, home = %new.home, "the unit is flapping");
+        tracing::error!(unit = unit.id(), consecutive, home = %new.home, "the unit is flapping");
     }
 }

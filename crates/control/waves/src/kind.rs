@@ -2,9 +2,12 @@
 
 use dujiang_api::access_class::AccessClass;
 use dujiang_api::kind::Reference;
+use dujiang_api::kind::qualify;
 use dujiang_api::operation::Target;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::{AppId, FieldErrors, Kind, Object, ResourceSet, ScopeLevel, params};
+use dujiang_api::{
+    AppId, FieldError, FieldErrors, Kind, Object, ResourceSet, Scope, ScopeLevel, params,
+};
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{Break, LoadReport, Mapping, Reconciliation};
 use jiff::Timestamp;
@@ -76,6 +79,11 @@ impl Kind for WaveSpec {
 
     fn initial_status(&self, _: Timestamp) -> WaveStatus {
         WaveStatus::default()
+    }
+
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        qualify(scope, "spec.application", &mut self.application)?;
+        qualify(scope, "spec.source", &mut self.source)
     }
 
     fn validate(

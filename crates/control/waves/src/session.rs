@@ -68,11 +68,11 @@ pub(crate) fn require_no_other(ctx: &Context) -> ApiResult<()> {
     let other = waves
         .iter()
         .find(|other| other.status.state != OperationState::Awaiting);
-    other.map_or(Ok(()), |other| {
-        Err(rejected(format!(
-            "{} is running; wait for it",
-            other.name()
-        )))
+    // It may be another tenant's, so it is not named.
+    other.map_or(Ok(()), |_| {
+        Err(rejected(
+            "the cutover of a wave is running; wait for it".to_owned(),
+        ))
     })
 }
 

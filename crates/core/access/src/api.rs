@@ -17,7 +17,7 @@ pub struct UserRequest {
     /// Display name.
     #[serde(default)]
     pub display: String,
-    /// Roles, such as `operator`, or `operator@chengdu-1` for one data center.
+    /// Roles, such as `operator`, or `operator@dc:chengdu-1` for one data center.
     pub roles: BTreeSet<Grant>,
     /// Prevents login and ends all sessions.
     #[serde(default)]

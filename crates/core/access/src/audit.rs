@@ -7,6 +7,7 @@
 use std::fmt::Write as _;
 
 use data_encoding::HEXLOWER;
+use dujiang_api::Scope;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -58,6 +59,8 @@ pub struct AuditEvent {
     pub action: String,
     /// Request path below `/v1/`.
     pub object: String,
+    /// The scope whose administrators and auditors can read the entry.
+    pub scope: Scope,
     /// Previous values of the changed fields, by store key.
     pub before: Value,
     /// New values of the changed fields, by store key.
@@ -87,6 +90,9 @@ pub struct Entry {
     pub action: String,
     /// Request path below `/v1/`.
     pub object: String,
+    /// The scope whose administrators and auditors can read it; absent for the platform.
+    #[serde(default, skip_serializing_if = "Scope::is_platform")]
+    pub scope: Scope,
     /// Previous values of the changed fields, by store key; null if there are none.
     pub before: Value,
     /// New values of the changed fields, by store key.
@@ -139,6 +145,7 @@ impl Head {
             from,
             action,
             object,
+            scope,
             before,
             after,
             approval,
@@ -153,6 +160,7 @@ impl Head {
             from,
             action,
             object,
+            scope,
             before: stringify_floats(before),
             after: stringify_floats(after),
             approval,
@@ -363,6 +371,7 @@ mod tests {
             from: "127.0.0.1".to_owned(),
             action: "resources.write".to_owned(),
             object: "units/unit-1".to_owned(),
+            scope: Scope::PLATFORM,
             before: Value::Null,
             after: json!({"units/unit-1": {"spec": {"port": 5401, "b": [1, "\u{5f20}\n"], "a": 0.1}}}),
             approval: None,

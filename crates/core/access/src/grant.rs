@@ -1,108 +1,128 @@
-//! Role grants, either global or scoped to one data center, tenant, project or environment.
+//! Role grants: for the whole platform, or limited to a tenant, project, environment or data center.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use dujiang_api::ids::check_name;
+use dujiang_api::ids::NameError;
 use dujiang_api::platform::DataCenterSpec;
-use dujiang_api::{Kind as _, tenancy};
+use dujiang_api::scope::ScopeError;
+use dujiang_api::{DcId, Kind as _, Scope};
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use crate::Role;
 
-/// Roles that can be scoped.
-const SCOPED_ROLES: [Role; 4] = [
-    Role::Operator,
-    Role::Approver,
-    Role::Member,
-    Role::TenantAdmin,
-];
+/// Distinguishes a data center from a tenant of the same name.
+const DATA_CENTER_PREFIX: &str = "dc:";
+/// The roles that can be limited to a data center.
+const DATA_CENTER_ROLES: [Role; 2] = [Role::Operator, Role::Approver];
 
-/// A role with its scope, written `operator`, `operator@chengdu-1` or `member@emei-loans`.
+/// A role and where it applies, written `operator`, `operator@emei/loans` or `operator@dc:chengdu-1`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Grant {
     /// The granted role.
     pub role: Role,
-    /// A tenant, project or environment for a tenant role, else a data center; `None` for a global grant.
-    pub scope: Option<String>,
+    /// The scope within which it applies.
+    pub scope: Scope,
+    /// The data center to which its writes are limited. Only in the platform scope.
+    pub data_center: Option<DcId>,
+}
+
+/// An invalid grant.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GrantError {
+    /// The role does not exist; the message lists those that do.
+    #[error("{0}")]
+    Role(String),
+    /// The scope is invalid.
+    #[error(transparent)]
+    Scope(#[from] ScopeError),
+    /// The data center's name is invalid.
+    #[error(transparent)]
+    DataCenter(#[from] NameError),
+    /// The role has no meaning for a data center.
+    #[error("{0} cannot be limited to a data center; only operator, approver can")]
+    NotForDataCenter(Role),
 }
 
 impl Grant {
-    /// True if `grants` contains this grant or the same role globally.
+    /// Whether the role applies in `scope`. A tenant role without a tenant applies nowhere.
+    pub fn covers(&self, scope: &Scope) -> bool {
+        self.scope.contains(scope) && !(self.role.is_tenant_role() && self.scope.is_platform())
+    }
+
+    /// True if `grants` contains this grant, or the same role in an enclosing scope.
     pub fn is_implied_by(&self, grants: &BTreeSet<Self>) -> bool {
-        grants.contains(self)
-            || !self.role.is_tenant_role() && grants.contains(&Self::from(self.role))
+        let is_wider = |other: &Self| {
+            other.role == self.role && other.data_center.is_none() && other.covers(&self.scope)
+        };
+
+        grants.contains(self) || grants.iter().any(is_wider)
     }
 
-    /// The tenant, project or environment of a tenant role.
-    pub fn tenant_scope(&self) -> Option<&str> {
-        self.scope.as_deref().filter(|_| self.role.is_tenant_role())
+    /// The tenant, project or environment to which it is limited.
+    pub fn tenant_scope(&self) -> Option<&Scope> {
+        Some(&self.scope).filter(|scope| !scope.is_platform())
     }
 
-    /// The store key of the scope.
+    /// The store key of the resource that must exist for it; `None` in a built-in scope.
     pub fn scope_key(&self) -> Option<String> {
-        let scope = self.scope.as_deref()?;
-        if self.role.is_tenant_role() {
-            tenancy::scope_key(scope)
-        } else {
-            Some(DataCenterSpec::key(scope))
+        match &self.data_center {
+            Some(dc) => Some(DataCenterSpec::key(dc.as_str())),
+            None => self.scope.key().filter(|_| !self.scope.is_built_in()),
         }
     }
 }
 
 impl From<Role> for Grant {
     fn from(role: Role) -> Self {
-        Self { role, scope: None }
+        Self {
+            role,
+            scope: Scope::PLATFORM,
+            data_center: None,
+        }
     }
 }
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.scope {
-            Some(scope) => write!(f, "{}@{scope}", self.role),
-            None => write!(f, "{}", self.role),
+        match (&self.data_center, self.tenant_scope()) {
+            (Some(dc), _) => write!(f, "{}@{DATA_CENTER_PREFIX}{dc}", self.role),
+            (None, Some(scope)) => write!(f, "{}@{scope}", self.role),
+            (None, None) => write!(f, "{}", self.role),
         }
     }
 }
 
 impl FromStr for Grant {
-    type Err = String;
+    type Err = GrantError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let Some((role, scope)) = text.split_once('@') else {
-            return text.parse().map(Role::into);
+    fn from_str(text: &str) -> Result<Self, GrantError> {
+        let Some((role, limit)) = text.split_once('@') else {
+            return text.parse().map(Role::into).map_err(GrantError::Role);
         };
 
-        let role: Role = role.parse()?;
-        if !SCOPED_ROLES.contains(&role) {
-            let which = SCOPED_ROLES.map(Role::as_str).join(", ");
-            return Err(format!(
-                "{role} is a global role; only {which} can be scoped"
-            ));
+        let role: Role = role.parse().map_err(GrantError::Role)?;
+        let mut grant = Self::from(role);
+        match limit.strip_prefix(DATA_CENTER_PREFIX) {
+            Some(dc) if DATA_CENTER_ROLES.contains(&role) => grant.data_center = Some(dc.parse()?),
+            Some(_) => return Err(GrantError::NotForDataCenter(role)),
+            // An unset shell variable must not grant the role for the whole platform.
+            None if limit.is_empty() => return Err(ScopeError::Path(String::new()).into()),
+            None => grant.scope = limit.parse()?,
         }
 
-        check_name(scope).map_err(|error| error.to_string())?;
-        let grant = Self {
-            role,
-            scope: Some(scope.to_owned()),
-        };
-        match grant.scope_key() {
-            Some(_) => Ok(grant),
-            None => Err(format!(
-                "{scope} is not the name of a tenant, project or environment"
-            )),
-        }
+        Ok(grant)
     }
 }
 
 impl TryFrom<String> for Grant {
-    type Error = String;
+    type Error = GrantError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, GrantError> {
         text.parse()
     }
 }
@@ -129,11 +149,12 @@ mod tests {
     fn round_trips() {
         let at = Grant {
             role: Role::Operator,
-            scope: Some("chengdu-1".to_owned()),
+            scope: Scope::PLATFORM,
+            data_center: "chengdu-1".parse().ok(),
         };
         for (text, grant) in [
             ("auditor", Role::Auditor.into()),
-            ("operator@chengdu-1", at),
+            ("operator@dc:chengdu-1", at),
         ] {
             assert_eq!(text.parse(), Ok(grant.clone()));
             assert_eq!(grant.to_string(), text);
@@ -144,20 +165,20 @@ mod tests {
 
     #[test]
     fn rejects_invalid_grants() {
-        let reason = |text: &str| text.parse::<Grant>().unwrap_err();
+        let reason = |text: &str| text.parse::<Grant>().unwrap_err().to_string();
         for role in Role::ALL
             .into_iter()
-            .filter(|role| !SCOPED_ROLES.contains(role))
+            .filter(|role| !DATA_CENTER_ROLES.contains(role))
         {
             assert!(
-                reason(&format!("{role}@chengdu-1")).contains("only operator, approver"),
+                reason(&format!("{role}@dc:chengdu-1")).contains("only operator, approver"),
                 "{role}"
             );
         }
 
         assert!(reason("root@chengdu-1").contains("is not a role"));
-        assert!(reason("member@emei-loans-dev-web").contains("not the name of a tenant"));
-        assert!(reason("operator@").contains("is not a valid name"));
-        assert!(reason("operator@chengdu-1@guiyang-1").contains("is not a valid name"));
+        assert!(reason("member@emei/loans/dev/web").contains("is not a scope"));
+        assert!(reason("operator@").contains("is not a scope"));
+        assert!(reason("operator@dc:chengdu-1@guiyang-1").contains("is not a valid name"));
     }
 }

@@ -18,6 +18,6 @@ pub mod role;
 pub mod totp;
 
 pub use action::{Action, AuditLevel};
-pub use grant::Grant;
+pub use grant::{Grant, GrantError};
 pub use policy::{Denial, Object, Policies, PolicyError};
 pub use role::Role;

@@ -1,13 +1,14 @@
 // Built-in authorization policies. Requests are denied by default, and `forbid` overrides `permit`. Custom
 // policies are evaluated together with these.
 //
-// Role::"operator": the user holds the role globally, or for every data center of the object. Writes require
-// this.
+// Role::"operator": the user holds the role for a scope that contains the object, or for every data center of
+// the object. Writes require this.
 //
-// Role::"member": the user holds the tenant role for a tenant, project or environment that contains the object.
+// AnyScope::"operator": the same, or the user holds the role for any data center. This suffices for reads,
+// because the operator of one data center needs to see the state of the others. Outside their scopes, the users
+// of a tenant are only in AnyScope::"member" or AnyScope::"tenant-admin", which permit nothing.
 //
-// AnyScope::"operator": the user holds the role in at least one scope. This suffices for reads, because the
-// operator of one data center needs to see the state of the others.
+// Staff::"operator": the user holds the role without a limit to a tenant.
 
 // A user without a role is denied everything, even what a custom policy permits to all.
 @id("no-role")
@@ -50,7 +51,7 @@ permit (
     resource
 );
 
-// Staff and auditors read the platform's state. Tenants do not.
+// These roles read the state of their scope, which for staff is the whole platform.
 // A kind is "restricted" unless it declares another access class.
 @id("read-platform")
 permit (
@@ -122,24 +123,32 @@ permit (
 )
 when { principal in [Role::"operator", Role::"auditor"] };
 
-// Users, tokens and the audit log.
+// Users and tokens.
 @id("read-access-control")
 permit (
     principal,
     action in [
         Action::"tokens.read",
         Action::"users.read",
-        Action::"access-tokens.read",
-        Action::"audit.read"
+        Action::"access-tokens.read"
     ],
     resource
 )
-when { principal in [AnyScope::"administrator", AnyScope::"auditor"] };
+when { principal in [Staff::"administrator", Staff::"auditor"] };
 
-// Administrators manage resources of every access class, and users. A store backup contains both.
+// The audit log.
+@id("audit")
+permit (
+    principal,
+    action == Action::"audit.read",
+    resource
+)
+when { principal in [Role::"administrator", Role::"auditor", Role::"tenant-admin"] };
+
+// The platform's administrators manage resources of every access class, and users. A store backup contains both.
 @id("administration")
 permit (
-    principal in Role::"administrator",
+    principal in Staff::"administrator",
     action in [
         Action::"resources.read",
         Action::"resources.write",
@@ -156,15 +165,18 @@ permit (
     resource
 );
 
-// Application teams manage workloads. Admission separately requires an operator certificate to change
-// one that runs as the platform's user.
+// Application teams and a tenant's users manage workloads. Admission separately requires an operator certificate
+// to change one that runs as the platform's user.
 @id("applications")
 permit (
-    principal in Role::"application-team",
+    principal,
     action in [Action::"resources.write", Action::"resources.delete", Action::"applications.run"],
     resource
 )
-when { resource.class == "workload" };
+when {
+    principal in [Role::"application-team", Role::"member", Role::"tenant-admin", Role::"administrator"] &&
+    resource.class == "workload"
+};
 
 // Outside dev/test, the API server separately requires approval for a promotion.
 @id("delivery")
@@ -173,9 +185,9 @@ permit (
     action in [Action::"releases.create", Action::"releases.promote"],
     resource
 )
-when { principal in [Role::"application-team", Role::"operator"] };
+when { principal in [Role::"application-team", Role::"operator", Role::"member", Role::"tenant-admin"] };
 
-// Costs of all tenants.
+// Costs.
 @id("billing")
 permit (
     principal,
@@ -188,14 +200,16 @@ when { principal in [AnyScope::"administrator", AnyScope::"auditor"] };
 @id("tenant-read")
 permit (
     principal,
-    action in [Action::"resources.read", Action::"billing.read"],
+    action in [
+        Action::"resources.read",
+        Action::"billing.read",
+        Action::"databases.list",
+        Action::"logs.read",
+        Action::"metrics.read"
+    ],
     resource
 )
-when
-{
-    principal in [Role::"member", Role::"tenant-admin"] &&
-    (resource.class == "catalog" || resource.class like "tenant-*")
-};
+when { principal in [Role::"member", Role::"tenant-admin"] && resource.class != "restricted" };
 
 // They also manage its machines, volumes and networks.
 @id("tenant-workloads")
@@ -209,25 +223,19 @@ permit (
     ],
     resource
 )
-when { principal in [Role::"member", Role::"tenant-admin"] && resource.class == "tenant-workload" };
+when {
+    principal in [Role::"member", Role::"tenant-admin", Role::"administrator"] &&
+    resource.class == "tenant-workload"
+};
 
 // A tenant's administrators manage the projects, environments and flow rules below their scope.
 @id("tenant-administration")
 permit (
-    principal in Role::"tenant-admin",
+    principal,
     action in [Action::"resources.write", Action::"resources.delete", Action::"workloads.restore"],
     resource
 )
-when { resource.class == "tenant-policy" };
-
-// They also read the audit entries of their scope.
-@id("tenant-audit")
-permit (
-    principal in Role::"tenant-admin",
-    action == Action::"audit.read",
-    resource
-)
-when { resource.class like "tenant-*" };
+when { principal in [Role::"tenant-admin", Role::"administrator"] && resource.class == "tenant-policy" };
 
 // Day-to-day operations.
 @id("operation")

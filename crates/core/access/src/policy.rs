@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use cedar_policy::{AuthorizationError, Decision, Effect, Policy, PolicySet, Response};
-use dujiang_api::{AccessClass, tenancy};
+use dujiang_api::{AccessClass, DcId};
 
 pub use self::parser::PolicyError;
 pub use self::schema::Object;
@@ -140,11 +140,7 @@ impl Policies {
         object: &Object,
     ) -> Result<(), Denial> {
         let indeterminate = |reason| Denial::Indeterminate { action, reason };
-        let user = schema::user(
-            user,
-            &effective_roles(grants, object),
-            &roles_in_any_scope(grants),
-        );
+        let user = schema::user(user, &effective_roles(grants, object), grants);
         let context = schema::object(object).and_then(|object| RequestContext::new(user, object));
         let response =
             context.and_then(|context| with_large_stack(|| context.evaluate(&self.exact, action)));
@@ -245,10 +241,9 @@ fn any_scope_contexts(
     grants: &BTreeSet<Grant>,
     kind: Option<(&str, AccessClass)>,
 ) -> Result<Vec<RequestContext>, String> {
-    let held = roles_in_any_scope(grants);
     let context = |roles| {
         RequestContext::new(
-            schema::user(user, &roles, &held),
+            schema::user(user, &roles, grants),
             schema::unknown_object(kind)?,
         )
     };
@@ -256,34 +251,36 @@ fn any_scope_contexts(
     role_combinations(grants).into_iter().map(context).collect()
 }
 
-/// Roles held in any scope.
-fn roles_in_any_scope(grants: &BTreeSet<Grant>) -> BTreeSet<Role> {
-    grants.iter().map(|grant| grant.role).collect()
-}
-
-/// Tenant roles whose scope contains the object, and other roles held globally or for each of its data centers.
+/// The roles that are held for a scope that contains the object, or for each of its data centers.
 fn effective_roles(grants: &BTreeSet<Grant>, object: &Object) -> BTreeSet<Role> {
-    let holds = |role, scope| Grant { role, scope }.is_implied_by(grants);
-    let contains_object = |scope: &str| {
-        object.class == AccessClass::Catalog
-            || object
-                .owner
-                .as_deref()
-                .is_some_and(|owner| tenancy::is_within(owner, scope))
-    };
-    let applies = |grant: &&Grant| match &object.data_centers {
-        _ if grant.role.is_tenant_role() => grant.tenant_scope().is_some_and(contains_object),
-        none if none.is_empty() => holds(grant.role, None),
-        data_centers => data_centers
+    let holds_in = |role: Role, dc: &DcId| {
+        grants
             .iter()
-            .all(|dc| holds(grant.role, Some(dc.to_string()))),
+            .any(|grant| grant.role == role && grant.data_center.as_ref() == Some(dc))
     };
-
-    grants
+    let applies = |grant: &&Grant| match &grant.data_center {
+        Some(own) => {
+            object.data_centers.contains(own)
+                && object
+                    .data_centers
+                    .iter()
+                    .all(|dc| holds_in(grant.role, dc))
+        }
+        None => grant.covers(&object.scope),
+    };
+    let mut roles: BTreeSet<Role> = grants
         .iter()
         .filter(applies)
         .map(|grant| grant.role)
-        .collect()
+        .collect();
+
+    // All tenants share the catalog. Their users read it as members, whichever role they hold.
+    let has_tenant = grants.iter().any(|grant| grant.tenant_scope().is_some());
+    if has_tenant && object.class == AccessClass::Catalog {
+        roles.insert(Role::Member);
+    }
+
+    roles
 }
 
 /// The global roles combined with every subset of the scoped roles.
@@ -291,7 +288,7 @@ fn role_combinations(grants: &BTreeSet<Grant>) -> Vec<BTreeSet<Role>> {
     let global = effective_roles(grants, &Object::default());
     let scoped = grants
         .iter()
-        .filter(|grant| grant.scope.is_some() && !global.contains(&grant.role));
+        .filter(|grant| **grant != Grant::from(grant.role) && !global.contains(&grant.role));
     let scoped: BTreeSet<Role> = scoped.map(|grant| grant.role).collect();
     let mut sets = vec![global.clone()];
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
+use dujiang_api::Scope;
 use dujiang_api::rate_limit::{RateLimiter, since_epoch};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
@@ -79,6 +80,8 @@ impl AuditQuota {
         let after = json!({"denials": mem::take(&mut self.suppressed)});
         self.last.take().map(|last| AuditEvent {
             at: now,
+            // It counts the denials in all scopes.
+            scope: Scope::PLATFORM,
             after,
             ..last
         })
@@ -105,6 +108,7 @@ mod tests {
             from: "127.0.0.1".to_owned(),
             action: action.to_string(),
             object: "units/unit-1".to_owned(),
+            scope: Scope::PLATFORM,
             before: Value::Null,
             after: Value::Null,
             approval: None,

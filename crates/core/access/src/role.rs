@@ -20,7 +20,7 @@ pub enum Role {
     Approver,
     /// Manages applications.
     ApplicationTeam,
-    /// Manages the machines, volumes and networks of a tenant, project or environment.
+    /// Manages the applications, machines, volumes and networks of a tenant, project or environment.
     Member,
     /// A member who also manages projects, environments and flow rules, and reads the scope's audit log.
     TenantAdmin,
@@ -43,7 +43,7 @@ impl Role {
     /// The roles of an operator certificate. Its holder could create any user anyway.
     pub const CERTIFICATE_ROLES: [Self; 3] = [Self::Administrator, Self::Operator, Self::Approver];
 
-    /// Whether the role is granted for a tenant, project or environment. Without one, it only reads the status summary.
+    /// Whether the role needs a tenant, project or environment. Without one, it only reads the status summary.
     pub fn is_tenant_role(self) -> bool {
         matches!(self, Self::Member | Self::TenantAdmin)
     }

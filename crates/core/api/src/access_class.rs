@@ -6,13 +6,13 @@ pub enum AccessClass {
     /// Only administrators have access.
     #[default]
     Restricted,
-    /// Staff read; administrators write.
+    /// Staff and the users of the owning scope read; the platform's administrators write.
     Platform,
-    /// Like `Platform`, and application teams also write.
+    /// Like `Platform`, and application teams and the members of the owning scope also write.
     Workload,
     /// Like `Platform`, and the users of all tenants also read.
     Catalog,
-    /// Like `Platform`, and the users of the owning scope also read.
+    /// Like `Platform`, for a tenant's terms and charges. Only the platform's approvers approve a change.
     TenantAccount,
     /// Like `TenantAccount`, and the administrators of an enclosing scope also write.
     TenantPolicy,
@@ -34,7 +34,7 @@ impl AccessClass {
         }
     }
 
-    /// Whether a resource belongs to the tenant in its name; see [`crate::tenancy`].
+    /// Whether it is one of the classes of a tenant's account, policies and infrastructure.
     pub fn is_tenant_owned(self) -> bool {
         matches!(
             self,

@@ -88,7 +88,7 @@ impl BackendSpec {
                         field,
                         format!(
                             "{prefix} overlaps {owned}, a route of {}",
-                            application.name()
+                            application.path()
                         ),
                     );
                 }

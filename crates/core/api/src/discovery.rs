@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::scope::ScopeLevel;
+use crate::scope::{ScopeLevel, without_tags};
 
 /// Response of `GET /v1/api-resources`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -79,7 +79,7 @@ impl Column {
 fn format_cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => without_tags(text),
         Value::Array(items) => items.iter().map(format_cell).collect::<Vec<_>>().join(","),
         Value::Object(fields) => fields
             .iter()

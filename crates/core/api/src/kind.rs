@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -12,10 +13,10 @@ use utoipa::openapi::{Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use crate::access_class::AccessClass;
-use crate::ids::{AppId, DcId};
+use crate::ids::{DcId, check_name};
 use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
 use crate::scope::{Scope, ScopeLevel};
-use crate::validation::FieldErrors;
+use crate::validation::{FieldError, FieldErrors};
 
 /// A resource of kind `K`.
 pub type Object<K> = Resource<K, <K as Kind>::Status>;
@@ -59,7 +60,14 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     /// Applies the defaults and normalization that serde attributes cannot express.
     fn set_defaults(&mut self) {}
 
+    /// Replaces the names of resources in its own `scope` by their ids, with [`qualify`]. Must be idempotent.
+    fn qualify(&mut self, _scope: &Scope) -> Result<(), FieldError> {
+        Ok(())
+    }
+
     /// Reports every error in `new`. `others` holds the resources of the [`Self::RELATED`] kinds, except `old`.
+    ///
+    /// They include those of other tenants, so a message must name one with [`Resource::name_for`].
     fn validate(
         _new: &Object<Self>,
         _old: Option<&Object<Self>>,
@@ -84,8 +92,8 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     }
 
     /// The store key of a resource, such as `units/unit-1`.
-    fn key(name: &str) -> String {
-        format!("{}/{name}", Self::PLURAL)
+    fn key(id: &str) -> String {
+        format!("{}/{id}", Self::PLURAL)
     }
 }
 
@@ -100,6 +108,28 @@ pub enum Harmless {
     Deletion,
 }
 
+/// Replaces the name in `field` by the id that it has in `scope`.
+///
+/// # Errors
+/// If the value is the id of a resource in another scope, or is too long.
+pub fn qualify<T: AsRef<str> + FromStr>(
+    scope: &Scope,
+    field: &str,
+    value: &mut T,
+) -> Result<(), FieldError> {
+    let id = scope.qualify(value.as_ref());
+    if !scope.has_id(&id) {
+        return Err(FieldError::new(
+            field,
+            format!("must be in the scope {scope}; write its name"),
+        ));
+    }
+
+    let parsed = id.parse().ok().filter(|_| check_name(&id).is_ok());
+    *value = parsed.ok_or_else(|| FieldError::new(field, "is not a valid name"))?;
+    Ok(())
+}
+
 /// A dependency on another resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
@@ -107,11 +137,21 @@ pub struct Reference {
     pub field: &'static str,
     /// The target's kind.
     pub kind: &'static str,
-    /// The target's name.
+    /// The target's id.
     pub name: String,
 }
 
 impl Reference {
+    /// A reference to the tenant, project or environment `scope`; `None` for a built-in one, which needs no resource.
+    pub fn to_scope(field: &'static str, scope: &Scope) -> Option<Self> {
+        let (kind, _) = scope.kind().filter(|_| !scope.is_built_in())?;
+        Some(Self {
+            field,
+            kind,
+            name: scope.id(),
+        })
+    }
+
     /// A reference from `field` to a resource of kind `K`.
     pub fn to<K: Kind>(field: &'static str, name: impl AsRef<str>) -> Self {
         Self {
@@ -127,9 +167,11 @@ impl Reference {
 pub struct AuthzAttributes {
     /// The affected data centers; empty for a global object.
     pub data_centers: BTreeSet<DcId>,
-    /// The application from which the `tenant` label is inherited.
-    pub application: Option<AppId>,
-    /// Store key of a resource whose labels and scope also apply.
+    /// The scope of a request without a `target`. That of a resource comes from its metadata.
+    pub scope: Scope,
+    /// Another scope that the resource reaches into. Writing it takes the permission there too.
+    pub other_scope: Option<Scope>,
+    /// Store key of a resource whose labels and data centers also apply. A request also has its scope.
     pub target: Option<String>,
     /// The user who may withdraw the request.
     pub requested_by: Option<String>,
@@ -138,9 +180,14 @@ pub struct AuthzAttributes {
 impl<K: Kind> Resource<K, K::Status> {
     /// Creates a resource that is not stored yet, in the built-in scope of its level. See [`Self::in_scope`].
     pub fn new(name: impl Into<String>, spec: K, status: K::Status) -> Self {
+        // Until the scope of an operation is set, no tenant must see it.
+        let scope = match K::LEVEL {
+            ScopeLevel::Any => Scope::PLATFORM,
+            level => Scope::built_in().truncate(level),
+        };
         let metadata = ObjectMeta {
             name: name.into(),
-            scope: Scope::built_in().truncate(K::LEVEL),
+            scope,
             generation: 1,
             ..ObjectMeta::default()
         };
@@ -241,7 +288,7 @@ impl ResourceSet {
         self.0
             .entry(document.kind.to_string())
             .or_default()
-            .insert(document.name().to_owned(), document);
+            .insert(document.id().to_owned(), document);
     }
 
     /// Removes a resource.
@@ -249,12 +296,12 @@ impl ResourceSet {
         self.0.get_mut(kind)?.remove(name)
     }
 
-    /// A resource by kind, such as `Unit`, and name.
+    /// A resource by kind, such as `Unit`, and id.
     pub fn document(&self, kind: &str, name: &str) -> Option<&Document> {
         self.0.get(kind)?.get(name)
     }
 
-    /// The resources of a kind, ordered by name.
+    /// The resources of a kind, ordered by id.
     pub fn documents<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Document> + use<'a> {
         self.0.get(kind).into_iter().flat_map(BTreeMap::values)
     }

@@ -49,7 +49,6 @@ pub mod selector;
 pub mod settings;
 pub mod status;
 pub mod telemetry;
-pub mod tenancy;
 pub mod unit;
 pub mod units_file;
 pub mod validation;

@@ -6,10 +6,7 @@ use utoipa::ToSchema;
 
 use crate::kind::Harmless;
 use crate::platform::{ApplicationSpec, Empty};
-use crate::{
-    AccessClass, AppId, AuthzAttributes, FieldErrors, Kind, Object, Reference, ResourceSet,
-    ScopeLevel,
-};
+use crate::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel};
 
 /// Leaves room for JSON escapes within one value of the store.
 pub const SQL_BYTES_MAX: usize = 384 * 1024;
@@ -109,14 +106,7 @@ impl Kind for MigrationSetSpec {
     fn references(resource: &Object<Self>) -> Vec<Reference> {
         vec![Reference::to::<ApplicationSpec>(
             "metadata.name",
-            resource.name(),
+            resource.id(),
         )]
-    }
-
-    fn attributes(resource: &Object<Self>) -> AuthzAttributes {
-        AuthzAttributes {
-            application: AppId::new(resource.name()).ok(),
-            ..AuthzAttributes::default()
-        }
     }
 }

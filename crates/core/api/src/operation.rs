@@ -37,7 +37,7 @@ pub trait Params: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'stati
 pub struct Target {
     /// The plural of its kind.
     pub kind: String,
-    /// Its name.
+    /// Its id.
     pub name: String,
     /// Another data center that the operation affects, such as the destination of a move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,7 +61,7 @@ impl Target {
         }
     }
 
-    /// The authorization scope of an operation on this target.
+    /// The authorization attributes of an operation on this target.
     pub fn attributes(&self) -> AuthzAttributes {
         let target = Some(format!("{}/{}", self.kind, self.name));
         AuthzAttributes {
@@ -506,7 +506,7 @@ params! {
     Apply = "apply", |params| Target::new(&params.kind, &params.object), {
         /// The plural of its kind.
         pub kind: String,
-        /// Its name.
+        /// Its id.
         pub object: String,
         /// The requested document, with its secrets encrypted.
         #[schema(value_type = BTreeMap<String, Value>)]
@@ -519,7 +519,7 @@ params! {
     Delete = "delete", |params| Target::new(&params.kind, &params.object), {
         /// The plural of its kind.
         pub kind: String,
-        /// Its name.
+        /// Its id.
         pub object: String,
         /// The resource's UID at the time of the request. Another resource of that name rejects the operation.
         #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -146,9 +146,7 @@ pub struct ApplicationSpec {
     /// The team that is responsible for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// The environment that determines its zone, quota and payer. Cannot change. Without one it is in the internal zone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub environment: Option<String>,
+
     /// Whether it is built on the Rust SDK. It then runs without a sidecar, as the platform's user. Cannot change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sdk: bool,
@@ -173,7 +171,8 @@ pub struct ApplicationSpec {
     /// CPU limit per instance, in thousandths of a core. Only Kubernetes enforces it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_millis: Option<u32>,
-    /// The applications that it calls, each at `SERVICE_NAME_URL`. Not with the SDK.
+    /// The names of the applications that it calls, each at `SERVICE_NAME_URL`: one of its environment, or else the
+    /// provider of an API to which it subscribes. Not with the SDK.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<AppId>,
     /// Creates a unit with the application's name and a replica in each of its data centers, unless it has one.

@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::kind::Harmless;
+use crate::kind::{Harmless, qualify};
 use crate::platform::{ApplicationSpec, Empty};
 use crate::settings::attributes_of;
 use crate::{
-    AccessClass, AppId, AuthzAttributes, FieldErrors, Kind, Object, Reference, Resource,
-    ResourceSet, ScopeLevel,
+    AccessClass, AppId, AuthzAttributes, FieldError, FieldErrors, Kind, Object, Reference,
+    Resource, ResourceSet, Scope, ScopeLevel,
 };
 
 const OPENAPI_BYTES_MAX: usize = 192 << 10;
@@ -61,7 +61,7 @@ pub enum PublicationZone {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SubscriptionSpec {
-    /// The API.
+    /// The API: `NAME`, or `SCOPE/NAME` in another environment, where the subscriber needs write permission too.
     pub api: String,
     /// A consuming application, which its certificate identifies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,10 +73,18 @@ pub struct SubscriptionSpec {
     pub requests_per_second: u32,
 }
 
+impl Resource<SubscriptionSpec, Empty> {
+    /// The id of its API.
+    pub fn api_id(&self) -> String {
+        self.scope().resolve_id(&self.spec.api).unwrap_or_default()
+    }
+}
+
 /// Checks that `hostname` is a DNS name that no application other than `owner` has, and no API of another.
 pub(crate) fn check_hostname(
     hostname: &str,
     owner: &str,
+    scope: &Scope,
     others: &ResourceSet,
 ) -> Result<(), String> {
     let is_label = |label: &str| {
@@ -99,15 +107,15 @@ pub(crate) fn check_hostname(
     let has_it = |spec: &ApplicationSpec| spec.dns_names().iter().any(|name| name == hostname);
     let application = applications
         .iter()
-        .find(|application| application.name() != owner && has_it(&application.spec));
+        .find(|application| application.id() != owner && has_it(&application.spec));
     let apis = others.list::<ApiSpec>();
     let api = apis.iter().find(|api| {
         api.spec.application.as_str() != owner && api.spec.hostname.as_deref() == Some(hostname)
     });
 
     match application
-        .map(Resource::name)
-        .or(api.map(|api| api.spec.application.as_str()))
+        .map(|application| application.name_for(scope))
+        .or(api.map(|api| api.name_for(scope)))
     {
         Some(other) => Err(format!("{hostname} belongs to {other}")),
         None => Ok(()),
@@ -135,6 +143,10 @@ impl Kind for ApiSpec {
         Empty {}
     }
 
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        qualify(scope, "spec.application", &mut self.application)
+    }
+
     fn validate(
         new: &Object<Self>,
         old: Option<&Object<Self>>,
@@ -160,7 +172,7 @@ impl Kind for ApiSpec {
         if let Some(hostname) = &spec.hostname {
             errors.check(
                 "spec.hostname",
-                check_hostname(hostname, spec.application.as_str(), others),
+                check_hostname(hostname, spec.application.as_str(), new.scope(), others),
             );
 
             let application = others.get::<ApplicationSpec>(spec.application.as_str());
@@ -215,12 +227,23 @@ impl Kind for SubscriptionSpec {
         ("Application", "/spec/application"),
         ("Requests per second", "/spec/requests_per_second"),
     ];
-    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, ApiSpec::PLURAL];
+    const RELATED: &'static [&'static str] =
+        &[ApplicationSpec::PLURAL, ApiSpec::PLURAL, "environments"];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}
+    }
+
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        scope
+            .resolve(&self.api)
+            .map_err(|error| FieldError::new("spec.api", error.to_string()))?;
+
+        self.application
+            .iter_mut()
+            .try_for_each(|application| qualify(scope, "spec.application", application))
     }
 
     fn validate(
@@ -246,7 +269,7 @@ impl Kind for SubscriptionSpec {
             "needs either application or key_sha256",
         );
 
-        let Some(api) = others.get::<ApiSpec>(&spec.api) else {
+        let Some(api) = others.get::<ApiSpec>(&new.api_id()) else {
             return;
         };
 
@@ -272,7 +295,7 @@ impl Kind for SubscriptionSpec {
             );
 
             // The name is the caller's identity.
-            let is_taken = others.document(ApplicationSpec::KIND, new.name()).is_some();
+            let is_taken = others.document(ApplicationSpec::KIND, new.id()).is_some();
             errors.require(!is_taken, "metadata.name", "is the name of an application");
         }
     }
@@ -283,16 +306,19 @@ impl Kind for SubscriptionSpec {
                 Reference::to::<ApplicationSpec>("spec.application", application)
             });
         consumer
-            .chain([Reference::to::<ApiSpec>("spec.api", &subscription.spec.api)])
+            .chain([Reference::to::<ApiSpec>("spec.api", subscription.api_id())])
+            .chain(Reference::to_scope("metadata.scope", subscription.scope()))
             .collect()
     }
 
     fn attributes(subscription: &Object<Self>) -> AuthzAttributes {
-        subscription
-            .spec
-            .application
-            .as_ref()
-            .map(|application| attributes_of(application.as_str()))
-            .unwrap_or_default()
+        let consumer = subscription.spec.application.as_ref();
+        let provider = subscription.scope().resolve(&subscription.spec.api).ok();
+
+        AuthzAttributes {
+            target: consumer.map(|application| ApplicationSpec::key(application.as_str())),
+            other_scope: provider.map(|(scope, _)| scope),
+            ..AuthzAttributes::default()
+        }
     }
 }

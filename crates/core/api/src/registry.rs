@@ -10,11 +10,12 @@ use serde_json::{Value, json};
 use crate::access_class::AccessClass;
 use crate::diff::{self, Diff};
 use crate::discovery::{Column, Discovery, KindInfo};
-use crate::ids::check_name;
+use crate::ids::{NAME_LEN_MAX, check_name};
 use crate::kind::{
     AuthzAttributes, Harmless, Kind, Object, Reference, ResourceSet, Schemas, collect_schemas,
 };
-use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
+use crate::resource::{API_VERSION, Document, ObjectMeta, OwnerReference, Resource};
+use crate::scope::{Scope, ScopeLevel, name_of};
 use crate::validation::{FieldError, FieldErrors, decode, join, suggestion};
 
 /// Maximum number of labels, of owners and of finalizers.
@@ -55,7 +56,7 @@ pub struct DynKind {
     pub schemas: fn(&mut Schemas),
     /// See [`Kind::attributes`]. A corrupt resource is global.
     pub attributes: fn(&Document) -> AuthzAttributes,
-    create: fn(&Value, Timestamp) -> Result<Document, FieldError>,
+    create: fn(&Value, &Scope, Timestamp) -> Result<Document, FieldError>,
     validate:
         fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
     references: fn(&Document) -> Vec<Reference>,
@@ -94,9 +95,10 @@ impl DynKind {
                     .map(|resource| K::attributes(&resource))
                     .unwrap_or_default()
             },
-            create: |spec, now| {
+            create: |spec, scope, now| {
                 let mut spec: K = decode("spec", spec)?;
                 spec.set_defaults();
+                spec.qualify(scope)?;
                 let status = spec.initial_status(now);
                 Ok(Resource::new("", spec, status).to_document())
             },
@@ -127,14 +129,78 @@ impl DynKind {
     }
 
     /// The store key of a resource.
-    pub fn key(&self, name: &str) -> String {
-        format!("{}/{name}", self.info.plural)
+    pub fn key(&self, id: &str) -> String {
+        format!("{}/{id}", self.info.plural)
+    }
+
+    /// The scope of a resource for which a client names none.
+    pub fn default_scope(&self) -> Scope {
+        Scope::built_in().truncate(self.info.level)
+    }
+
+    /// The scope that a client's document names, or else the default. [`Self::decode`] reports an invalid one.
+    pub fn scope_of(&self, input: &Value) -> Scope {
+        Scope::deserialize(&input["metadata"]["scope"])
+            .ok()
+            .filter(|scope| !scope.is_platform())
+            .unwrap_or_else(|| self.default_scope())
+    }
+
+    /// Fails unless its resources can exist in `scope`. `field` is where the scope was given.
+    pub fn check_level(&self, field: &str, scope: &Scope) -> Result<(), FieldError> {
+        let KindInfo { level, plural, .. } = &self.info;
+        if *level == ScopeLevel::Any || *level == scope.level() {
+            return Ok(());
+        }
+
+        Err(FieldError::new(
+            field,
+            format!("must be {} for {plural}, but is {scope}", level.pattern()),
+        ))
+    }
+
+    /// The scope of the resource `id`, checked against the one that its document has `requested`.
+    fn decode_scope(
+        &self,
+        id: &str,
+        requested: Scope,
+        old: Option<&Document>,
+    ) -> Result<Scope, FieldError> {
+        let field = "metadata.scope";
+        let stored = old
+            .map(Document::scope)
+            .filter(|scope| !scope.is_platform());
+        let is_omitted = requested.is_platform();
+        let scope = if is_omitted {
+            stored.cloned().unwrap_or_else(|| self.default_scope())
+        } else {
+            requested
+        };
+        self.check_level(field, &scope)?;
+
+        if !scope.has_id(id) {
+            return Err(if is_omitted {
+                FieldError::new("metadata.name", "must not contain `--`")
+            } else {
+                FieldError::new(
+                    field,
+                    format!("differs from the scope of the request; send it with ?scope={scope}"),
+                )
+            });
+        }
+
+        if stored.is_some_and(|stored| *stored != scope) {
+            return Err(FieldError::new(field, "cannot change"));
+        }
+
+        Ok(scope)
     }
 
     /// Stands in for a resource that cannot be decoded.
-    pub fn placeholder(&self, name: &str) -> Document {
+    pub fn placeholder(&self, id: &str) -> Document {
         let metadata = ObjectMeta {
-            name: name.to_owned(),
+            name: name_of(id).to_owned(),
+            id: id.to_owned(),
             ..ObjectMeta::default()
         };
         Document {
@@ -148,12 +214,21 @@ impl DynKind {
     /// owners and finalizers come from `old`.
     pub fn decode(
         &self,
-        name: &str,
+        id: &str,
         input: &Value,
         old: Option<&Document>,
         now: Timestamp,
     ) -> Result<Document, FieldError> {
+        let name = name_of(id);
         check_name(name).map_err(|error| FieldError::new("metadata.name", error.to_string()))?;
+        if id.len() > NAME_LEN_MAX {
+            let length_max = NAME_LEN_MAX.saturating_sub(id.len() - name.len());
+            return Err(FieldError::new(
+                "metadata.name",
+                format!("must have at most {length_max} characters"),
+            ));
+        }
+
         let Input {
             api_version,
             kind,
@@ -161,6 +236,10 @@ impl DynKind {
             spec,
             ..
         } = decode("", input)?;
+
+        if name_of(&metadata.name) != metadata.name {
+            return Err(FieldError::new("metadata.name", "must not contain `--`"));
+        }
 
         for (field, actual, expected) in [
             ("apiVersion", api_version, API_VERSION),
@@ -179,7 +258,8 @@ impl DynKind {
             }
         }
 
-        let mut new = (self.create)(&spec, now)?;
+        let scope = self.decode_scope(id, metadata.scope, old)?;
+        let mut new = (self.create)(&spec, &scope, now)?;
         if let Some(old) = old {
             new.metadata = old.metadata.clone();
             new.status = old.status.clone();
@@ -187,6 +267,7 @@ impl DynKind {
         } else {
             new.metadata.name = name.to_owned();
             new.metadata.created_at = Some(now);
+            new = new.in_scope(&scope);
         }
 
         let is_set = |field| input["metadata"].get(field).is_some();
@@ -281,7 +362,7 @@ impl Registry {
             .chain(
                 owners
                     .iter()
-                    .filter_map(|owner| key(&owner.kind, &owner.name)),
+                    .filter_map(|owner| key(&owner.kind, &self.owner_id(document.scope(), owner))),
             )
             .collect()
     }
@@ -305,7 +386,11 @@ impl Registry {
         self.validate_metadata(kind, &new.metadata, others, &mut errors);
         for Reference { field, kind, name } in (kind.references)(new) {
             if others.document(kind, &name).is_none() {
-                let hint = suggestion(&name, others.documents(kind).map(Document::name));
+                let name = name_of(&name);
+                let candidates = others
+                    .documents(kind)
+                    .filter(|other| other.inner_scope().contains(new.scope()));
+                let hint = suggestion(name, candidates.map(Document::name));
                 errors.add(field, format!("{kind} {name} does not exist{hint}"));
             }
         }
@@ -366,7 +451,8 @@ impl Registry {
                     format!("kind {} cannot own {}", owner.kind, kind.info.plural),
                 );
             } else if others
-                .document(&owner.kind, &owner.name)
+                .document(&owner.kind, &self.owner_id(&metadata.scope, owner))
+                .filter(|other| other.inner_scope().contains(&metadata.scope))
                 .is_none_or(|other| other.metadata.uid != owner.uid)
             {
                 errors.add(
@@ -380,6 +466,14 @@ impl Registry {
         }
     }
 
+    /// The id of the owner of a resource in `scope`.
+    pub fn owner_id(&self, scope: &Scope, owner: &OwnerReference) -> String {
+        let level = self.find(&owner.kind).map(|kind| kind.info.level);
+        scope
+            .truncate(level.unwrap_or_default())
+            .qualify(&owner.name)
+    }
+
     /// Fails if the kind forbids the deletion, or if one of `others` refers to `target` or is owned by it.
     pub fn validate_deletion(
         &self,
@@ -389,7 +483,8 @@ impl Registry {
     ) -> Result<(), String> {
         (kind.check_deletion)(target)?;
         let is_target =
-            |other_kind: &str, name: &str| other_kind == kind.info.kind && name == target.name();
+            |other_kind: &str, name: &str| other_kind == kind.info.kind && name == target.id();
+        let reader = target.inner_scope();
         let mut dependents = Vec::new();
         for dependent in self.dependent_kinds(kind) {
             for other in others.documents(&dependent.info.kind) {
@@ -400,9 +495,14 @@ impl Registry {
                         .metadata
                         .owners
                         .iter()
-                        .any(|owner| is_target(&owner.kind, &owner.name))
+                        .any(|owner| is_target(&owner.kind, &self.owner_id(other.scope(), owner)))
                 {
-                    dependents.push(dependent.key(other.name()));
+                    let name = other.name_for(&reader);
+                    dependents.push(if other.is_foreign_to(&reader) {
+                        name
+                    } else {
+                        dependent.key(&name)
+                    });
                 }
             }
         }
@@ -440,15 +540,16 @@ impl Registry {
         };
 
         let name = input["metadata"]["name"].as_str().unwrap_or_default();
-        let old = set.remove(&kind.info.kind, name);
-        match kind.decode(name, input, old.as_ref(), now) {
+        let id = kind.scope_of(input).id_of(name);
+        let old = set.remove(&kind.info.kind, &id);
+        match kind.decode(&id, input, old.as_ref(), now) {
             Ok(new) => {
                 let result = self.validate(kind, &new, old.as_ref(), set);
                 set.insert(new.clone());
                 result.map(|()| new)
             }
             Err(error) => {
-                set.insert(old.unwrap_or_else(|| kind.placeholder(name)));
+                set.insert(old.unwrap_or_else(|| kind.placeholder(&id)));
                 Err(vec![error])
             }
         }

@@ -68,6 +68,26 @@ impl<S, T> Resource<S, T> {
         }
     }
 
+    /// What a message about a resource in the scope `reader` calls this one. It never names another tenant's.
+    pub fn name_for(&self, reader: &Scope) -> String {
+        if self.is_foreign_to(reader) {
+            format!("another tenant's {}", self.kind.to_lowercase())
+        } else if self.scope() == reader {
+            self.name().to_owned()
+        } else {
+            self.path()
+        }
+    }
+
+    /// Whether it belongs to another tenant than `reader` does.
+    pub fn is_foreign_to(&self, reader: &Scope) -> bool {
+        let owner = self.inner_scope();
+        owner
+            .tenant()
+            .zip(reader.tenant())
+            .is_some_and(|(owner, reader)| owner != reader)
+    }
+
     /// Moves a resource that is not stored yet into a scope, and sets its id.
     #[must_use]
     pub fn in_scope(mut self, scope: &Scope) -> Self {
@@ -138,7 +158,7 @@ impl ObjectMeta {
 pub struct OwnerReference {
     /// The owner's kind, such as `Application`.
     pub kind: String,
-    /// The owner's name.
+    /// The owner's name, in the same scope or an enclosing one.
     pub name: String,
     /// The owner's UID.
     pub uid: String,
@@ -175,7 +195,7 @@ pub enum ConditionStatus {
 pub struct ResourceList<T = Document> {
     /// The store revision from which a watch misses no change.
     pub revision: Revision,
-    /// The resources, ordered by name.
+    /// The resources, ordered by id.
     pub items: Vec<T>,
     /// The `after` parameter of the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -187,7 +207,7 @@ pub struct ResourceList<T = Document> {
 pub struct Deleted {
     /// Name of the kind, such as `Unit`.
     pub kind: String,
-    /// Name of the resource.
+    /// Id of the resource.
     pub name: String,
     /// Revision of the change.
     pub revision: Revision,

@@ -212,6 +212,11 @@ impl Scope {
         format!("{name}{ID_SEPARATOR}{tag}")
     }
 
+    /// Whether `id` is what [`Self::id_of`] returns for some name.
+    pub fn has_id(&self, id: &str) -> bool {
+        self.id_of(name_of(id)) == id
+    }
+
     /// Like [`Self::id_of`], except that an id with a tag is unchanged. The result may thus lie in **any** scope.
     pub fn qualify(&self, name_or_id: &str) -> String {
         if name_or_id.contains(ID_SEPARATOR) {
@@ -258,7 +263,8 @@ impl Scope {
     }
 }
 
-fn is_name(text: &str) -> bool {
+/// Whether a resource can have this name: a DNS label without [`ID_SEPARATOR`].
+pub fn is_name(text: &str) -> bool {
     check_name(text).is_ok() && !text.contains(ID_SEPARATOR)
 }
 
@@ -273,6 +279,31 @@ pub fn sibling_id(id: &str, name: &str) -> String {
         Some((_, tag)) => format!("{name}{ID_SEPARATOR}{tag}"),
         None => name.to_owned(),
     }
+}
+
+/// Replaces the ids in a message by their names.
+pub fn without_tags(text: &str) -> String {
+    let mut parts = text.split(ID_SEPARATOR);
+    let mut result = parts.next().unwrap_or_default().to_owned();
+
+    for part in parts {
+        let is_in_label = |character: char| character.is_ascii_alphanumeric() || character == '-';
+        let end = part
+            .find(|character| !is_in_label(character))
+            .unwrap_or(part.len());
+        let (word, rest) = part.split_at(end);
+        let is_tag = word.len() == TAG_LEN && word.bytes().all(|byte| TAG_ALPHABET.contains(&byte));
+
+        // A command-line flag has no name before its hyphens.
+        if is_tag && result.ends_with(is_in_label) {
+            result.push_str(rest);
+        } else {
+            result.push_str(ID_SEPARATOR);
+            result.push_str(part);
+        }
+    }
+
+    result
 }
 
 impl fmt::Display for Scope {
@@ -357,6 +388,10 @@ mod tests {
         assert_ne!(id, scope("emei/loans/uat").id_of("web"));
         assert_eq!(Scope::built_in().id_of("web"), "web");
         assert_eq!(name_of(&id), "web");
+        assert_eq!(
+            without_tags(&format!("{id}: failover-{id}-2 --asynchronous")),
+            format!("web: failover-{id}-2 --asynchronous")
+        );
         assert_eq!(sibling_id(&id, "api"), dev.id_of("api"));
         assert_eq!(Scope::built_in().resolve_id(&id), None);
         assert_eq!(Scope::built_in().resolve_id("emei/loans/dev/web"), Some(id));

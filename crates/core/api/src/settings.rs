@@ -94,7 +94,7 @@ pub fn validate(field: &str, values: &BTreeMap<String, String>, errors: &mut Fie
     );
 }
 
-/// The scope of a resource that belongs to an application.
+/// The authorization attributes of a resource that belongs to an application.
 pub(crate) fn attributes_of(application: &str) -> AuthzAttributes {
     AuthzAttributes {
         target: Some(ApplicationSpec::key(application)),
@@ -131,12 +131,12 @@ impl Kind for ConfigSpec {
     fn references(config: &Object<Self>) -> Vec<Reference> {
         vec![Reference::to::<ApplicationSpec>(
             "metadata.name",
-            config.name(),
+            config.id(),
         )]
     }
 
     fn attributes(config: &Object<Self>) -> AuthzAttributes {
-        attributes_of(config.name())
+        attributes_of(config.id())
     }
 }
 
@@ -168,11 +168,11 @@ impl Kind for SecretSpec {
     fn references(secret: &Object<Self>) -> Vec<Reference> {
         vec![Reference::to::<ApplicationSpec>(
             "metadata.name",
-            secret.name(),
+            secret.id(),
         )]
     }
 
     fn attributes(secret: &Object<Self>) -> AuthzAttributes {
-        attributes_of(secret.name())
+        attributes_of(secret.id())
     }
 }

@@ -11,6 +11,7 @@ use dujiang_api::platform::Empty;
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::billing::rating::Tariff;
+use dujiang_iaas::inventory::Table;
 use dujiang_iaas::kinds::{Meter, PriceListSpec};
 use dujiang_iaas::money::{Decimal, Money};
 use serde_json::json;
@@ -30,13 +31,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         currency: "EUR".to_owned(),
         prices,
     };
-    let tariff = Tariff::new(
-        &[(
-            "first".to_owned(),
-            Arc::new(Resource::new("first", list, Empty {})),
-        )]
-        .into(),
-    );
+    let mut lists = Table::<PriceListSpec>::default();
+    lists.insert(Arc::new(Resource::new("first", list, Empty {})));
+    let tariff = Tariff::new(&lists);
     let start = month.seconds().start;
     let length = (month.seconds().end - month.seconds().start) / INTERVALS;
     let mut stored = Vec::new();
@@ -44,14 +41,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         (0..MACHINES).flat_map(|machine| (0..INTERVALS).map(move |part| (machine, part)))
     {
         let payer = format!("t{}", machine % TENANTS);
-        let scope = format!("{payer}-project-e{}", machine % 1009 % 20);
+        let scope = format!("{payer}/project/e{}", machine % 1009 % 20);
         let quantities = [
             (Meter::Cpu, 1 + part.unsigned_abs()),
             (Meter::Memory, 2048),
             (Meter::Storage, 40),
         ]
         .into();
-        let resource = format!("machines/{scope}-m{machine}");
+        let resource = format!("machines/m{machine}");
         let start = start + part * length;
         stored.push(serde_json::to_vec(&Interval {
             payer,

@@ -3,20 +3,20 @@
 //! The API server calls [`admit`] and [`admit_deletion`] in a serializable transaction, so two requests cannot both take the last
 //! unit of a quota, an address or a host.
 
-use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::scope::is_name;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::validation::join;
 use dujiang_api::{
-    Code, ConditionStatus, Document, FieldError, Kind, Object, Problem, Resource, tenancy,
+    Code, ConditionStatus, Document, FieldError, Kind, Object, Problem, Resource, Scope, ScopeLevel,
 };
 use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    EnvironmentSpec, ExternalSystemSpec, FINALIZER, FlowRuleSpec, ImageSpec, MachineSpec,
-    NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionState, ProvisionStatus,
-    SnapshotSpec, TenantSpec, VolumeSpec, network_of, set_ready,
+    DEFAULT_NETWORK, Endpoint, EnvironmentSpec, ExternalSystemSpec, FINALIZER, FlowRuleSpec,
+    ImageSpec, MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionState,
+    ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, network_of, set_ready,
 };
 use crate::placement::{self, Needs};
 use crate::{applications, flow};
@@ -75,32 +75,18 @@ pub fn admit(
     let document = plan.add(new.clone(), old)?;
 
     // A unit counts toward the quota of every tenant that shares its application.
-    let scopes: Vec<&str> = match &*new.kind {
-        UnitSpec::KIND => {
-            let application = new.spec["application"]
-                .as_str()
-                .and_then(|name| inventory.applications.get(name));
-            let own = application
-                .and_then(|application| application.spec.environment.as_deref())
-                .into_iter()
-                .flat_map(tenancy::scopes);
-
+    let own = new.inner_scope();
+    let mut scopes: Vec<Scope> = own.lineage().collect();
+    if new.kind == UnitSpec::KIND {
+        scopes.extend(
             inventory
                 .tenants
-                .keys()
-                .map(String::as_str)
-                .chain(own)
-                .collect()
-        }
-        ApplicationSpec::KIND => new.spec["environment"]
-            .as_str()
-            .into_iter()
-            .flat_map(tenancy::scopes)
-            .collect(),
-        _ => tenancy::scopes(new.name()).collect(),
-    };
+                .values()
+                .map(|tenant| tenant.inner_scope()),
+        );
+    }
 
-    for scope in scopes {
+    for scope in &scopes {
         if let Some(violation) = plan
             .inventory
             .quota(scope)
@@ -108,10 +94,14 @@ pub fn admit(
         {
             let remedy =
                 "delete resources, which count until they are purged, or ask for a higher quota";
-            return Err(Problem::new(
-                Code::QuotaExceeded,
-                format!("{scope} is over quota for {violation}; {remedy}"),
-            ));
+            // A tenant reads this in the status of its application. The built-in one administers the shares.
+            let detail = if scope.contains(&own) || own.is_built_in() {
+                format!("{scope} is over quota for {violation}; {remedy}")
+            } else {
+                "a tenant that shares the application is over quota; ask an administrator"
+                    .to_owned()
+            };
+            return Err(Problem::new(Code::QuotaExceeded, detail));
         }
     }
 
@@ -130,23 +120,24 @@ pub fn admit_deletion(
     now: Timestamp,
 ) -> Result<(), Problem> {
     let name = old.name();
+    let scope = &old.inner_scope();
     let approval = inventory
-        .zone_of(old.name())
+        .zone_of(scope)
         .is_none_or(|zone| zone.spec.approval);
     let dependents: Vec<&str> = match &*old.kind {
         NetworkSpec::KIND => {
-            let live = within(&inventory.machines, tenancy::tenant(name))
+            let live = within(&inventory.machines, scope)
                 .filter(|machine| inventory.is_live(&machine.metadata));
-            live.filter(|machine| network_of(machine) == name)
+            live.filter(|machine| network_of(machine) == old.id())
                 .map(Resource::name)
                 .collect()
         }
-        EnvironmentSpec::KIND if inventory.applications_in(name).next().is_some() => inventory
-            .applications_in(name)
+        EnvironmentSpec::KIND if inventory.applications_in(scope).next().is_some() => inventory
+            .applications_in(scope)
             .map(Resource::name)
             .collect(),
         EnvironmentSpec::KIND if approval => inventory
-            .contents(name)
+            .contents(scope)
             .into_iter()
             .filter(|metadata| metadata.deleted_at.is_none())
             .map(|metadata| metadata.name.as_str())
@@ -261,9 +252,9 @@ pub fn undelete(
 
     let (mut document, dependency) = found
         .ok_or_else(|| Problem::new(Code::NotFound, format!("{plural}/{name} does not exist")))?;
-    let environment = inventory.environment_of(name).filter(|environment| {
-        environment.name() != name && environment.metadata.deleted_at.is_some()
-    });
+    let environment = inventory
+        .environment_of(document.scope())
+        .filter(|environment| environment.metadata.deleted_at.is_some());
     if let Some(deleted) = environment
         .map(|environment| environment.name().to_owned())
         .or(dependency)
@@ -285,12 +276,12 @@ pub fn undelete(
 }
 
 fn crosses_boundary(inventory: &Inventory, new: &Document) -> bool {
-    let rule = inventory.flow_rules.get(new.name());
+    let rule = inventory.flow_rules.get(new.id());
     new.kind == FlowRuleSpec::KIND
         && rule.is_some_and(|rule| {
-            let FlowRuleSpec { from, to, .. } = &rule.spec;
             rule.status.from_zone != rule.status.to_zone
-                || tenancy::tenant(from) != tenancy::tenant(to)
+                || Endpoint::of_rule(rule)
+                    .is_none_or(|(from, to)| from.environment.tenant() != to.environment.tenant())
         })
 }
 
@@ -349,12 +340,16 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds a resource that the caller did not name.
-    fn create<K: Kind>(&mut self, name: String, spec: K) -> Result<(), Problem> {
-        dujiang_api::ids::check_name(&name)
-            .map_err(|error| invalid("metadata.name", error.to_string()))?;
+    fn create<K: Kind>(&mut self, scope: &Scope, name: &str, spec: K) -> Result<(), Problem> {
+        if !is_name(name) || dujiang_api::ids::check_name(&scope.id_of(name)).is_err() {
+            return Err(invalid(
+                "spec.template",
+                format!("{name:?} is not a valid name"),
+            ));
+        }
 
         let status = spec.initial_status(self.now);
-        let mut resource = Resource::new(name, spec, status);
+        let mut resource = Resource::new(name, spec, status).in_scope(scope);
         resource.metadata.uid = (self.new_uid)();
         resource.metadata.created_at = Some(self.now);
 
@@ -387,7 +382,7 @@ impl<'a> Plan<'a> {
             )));
         }
 
-        let tenant = tenancy::tenant(&name);
+        let tenant = &new.inner_scope().truncate(ScopeLevel::Tenant);
         let counts = [
             self.inventory.contents(tenant).len(),
             within(&self.inventory.environments, tenant).count(),
@@ -404,36 +399,24 @@ impl<'a> Plan<'a> {
         // An owner reference could keep an administrator from deleting a catalog entry.
         new.metadata.owners.clear();
 
-        let zone = self
-            .inventory
-            .environment_of(&name)
-            .map(|environment| environment.spec.zone.as_str())
-            .or(new.spec["zone"].as_str());
-        let mut scopes = tenancy::scopes(&name);
-
-        for (label, value) in [
-            ("tenant", scopes.next()),
-            ("project", scopes.next()),
-            ("environment", scopes.next()),
-            ("zone", zone),
-        ] {
-            match value {
-                Some(value) => new
-                    .metadata
-                    .labels
-                    .insert(label.to_owned(), value.to_owned()),
-                None => new.metadata.labels.remove(label),
-            };
-        }
+        let zone = if is_content {
+            Some(self.inventory.zone_name(new.scope()))
+        } else {
+            new.spec["zone"].as_str()
+        };
+        match zone {
+            Some(zone) => new
+                .metadata
+                .labels
+                .insert("zone".to_owned(), zone.to_owned()),
+            None => new.metadata.labels.remove("zone"),
+        };
 
         Ok(())
     }
 
-    fn zone(&self, name: &str) -> String {
-        self.inventory
-            .environment_of(name)
-            .map(|environment| environment.spec.zone.clone())
-            .unwrap_or_default()
+    fn zone(&self, scope: &Scope) -> String {
+        self.inventory.zone_name(scope).to_owned()
     }
 
     /// The status of a machine or volume that another resource refers to.
@@ -491,7 +474,7 @@ impl<'a> Plan<'a> {
         new: &mut Object<MachineSpec>,
         old: Option<&Object<MachineSpec>>,
     ) -> Result<(), Problem> {
-        let zone = self.zone(new.name());
+        let zone = self.zone(new.scope());
         let spec = new.spec.clone();
         let catalog = self
             .inventory
@@ -567,7 +550,7 @@ impl<'a> Plan<'a> {
                     .data_center
                     .clone(),
             );
-            self.create(name.clone(), NetworkSpec { data_center })?;
+            self.create(new.scope(), DEFAULT_NETWORK, NetworkSpec { data_center })?;
         }
 
         let network = self
@@ -615,7 +598,7 @@ impl<'a> Plan<'a> {
             }
             (None, None) => {
                 // Beside the environment's machines, if it has any.
-                let environment = tenancy::environment(new.name()).unwrap_or_default();
+                let environment = new.scope();
                 new.status.pool =
                     if let Some(network) = within(&self.inventory.networks, environment).next() {
                         network.status.pool.clone()
@@ -676,7 +659,7 @@ impl<'a> Plan<'a> {
         new: &mut Object<NetworkSpec>,
         _: Option<&Object<NetworkSpec>>,
     ) -> Result<(), Problem> {
-        let environment = tenancy::environment(new.name()).unwrap_or_default();
+        let environment = new.scope();
         if within(&self.inventory.networks, environment).count() >= NETWORKS_MAX {
             return Err(Problem::new(
                 Code::QuotaExceeded,
@@ -700,29 +683,30 @@ impl<'a> Plan<'a> {
         new: &mut Object<FlowRuleSpec>,
         _: Option<&Object<FlowRuleSpec>>,
     ) -> Result<(), Problem> {
-        let environment = |field, name: &str| {
-            let environment =
-                flow::resolve(&self.inventory, name).and(self.inventory.environment_of(name));
-            environment.ok_or_else(|| {
-                invalid(
-                    field,
-                    format!("{name} is not an environment, machine or external system"),
-                )
-            })
+        let environment = |field, text: &str| {
+            Endpoint::parse(new.scope(), text)
+                .filter(|endpoint| flow::resolve(&self.inventory, endpoint).is_some())
+                .map(|endpoint| endpoint.environment)
+                .ok_or_else(|| {
+                    invalid(
+                        field,
+                        format!("{text} is not an environment, machine or external system"),
+                    )
+                })
         };
 
         let from = environment("spec.from", &new.spec.from)?;
         let to = environment("spec.to", &new.spec.to)?;
-        if from.name() == to.name() {
+        if from == to {
             return Err(invalid(
                 "spec.from",
                 "traffic within an environment needs no rule".to_owned(),
             ));
         }
 
-        new.status.from_uid.clone_from(&from.metadata.uid);
-        new.status.from_zone = from.spec.zone.clone();
-        new.status.to_zone = to.spec.zone.clone();
+        flow::environment_uid(&self.inventory, &from).clone_into(&mut new.status.from_uid);
+        new.status.from_zone = self.zone(&from);
+        new.status.to_zone = self.zone(&to);
         Ok(())
     }
 
@@ -777,7 +761,7 @@ impl<'a> Plan<'a> {
         }
 
         self.inventory.insert(&new.to_document());
-        for (suffix, machine) in template.machines {
+        for (name, machine) in template.machines {
             let flavor = machine.flavor;
             let user_data = machine.user_data;
             let kind = self
@@ -794,7 +778,7 @@ impl<'a> Plan<'a> {
                 ..MachineSpec::default()
             };
 
-            self.create(format!("{}-{suffix}", new.name()), spec)?;
+            self.create(&new.inner_scope(), &name, spec)?;
         }
 
         Ok(())

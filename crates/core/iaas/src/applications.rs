@@ -2,7 +2,7 @@
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::ApiSpec;
-use dujiang_api::{Document, FieldError, Kind as _, Problem, tenancy};
+use dujiang_api::{Document, FieldError, Kind as _, Problem};
 
 use crate::inventory::Inventory;
 use crate::kinds::EnvironmentSpec;
@@ -22,7 +22,10 @@ fn require(is_valid: bool, field: &str, message: &str) -> Result<(), Problem> {
 pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Problem> {
     if new.kind == EnvironmentSpec::KIND {
         let is_valid = new.spec["expires_at"].is_null()
-            || inventory.applications_in(new.name()).next().is_none();
+            || inventory
+                .applications_in(&new.inner_scope())
+                .next()
+                .is_none();
         return require(
             is_valid,
             "spec.expires_at",
@@ -30,27 +33,24 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
         );
     }
 
-    let Some(name) = new.spec["environment"]
-        .as_str()
-        .filter(|_| new.kind == ApplicationSpec::KIND)
-    else {
+    // The built-in environment is permanent, and its applications may be on the SDK, which has no limits.
+    if new.kind != ApplicationSpec::KIND || new.scope().is_built_in() {
         return Ok(());
-    };
+    }
 
     let environment = inventory
-        .environments
-        .get(name)
+        .environment_of(new.scope())
         .filter(|environment| environment.metadata.deleted_at.is_none());
     require(
         environment.is_some(),
-        "spec.environment",
+        "metadata.scope",
         "does not exist; see `dujiang get environments`",
     )?;
 
     let expires = environment.is_some_and(|environment| environment.spec.expires_at.is_some());
     require(
         !expires,
-        "spec.environment",
+        "metadata.scope",
         "expires; applications need a permanent environment",
     )?;
 
@@ -72,15 +72,8 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
         )?;
     }
 
-    let values = tenancy::scopes(name)
-        .chain(environment.map(|environment| environment.spec.zone.as_str()))
-        .map(str::to_owned);
-    new.metadata.labels.extend(
-        ["tenant", "project", "environment", "zone"]
-            .map(str::to_owned)
-            .into_iter()
-            .zip(values),
-    );
+    let zone = inventory.zone_name(new.scope()).to_owned();
+    new.metadata.labels.insert("zone".to_owned(), zone);
 
     Ok(())
 }
@@ -95,7 +88,7 @@ pub fn admit_api_use(
         inventory
             .applications
             .get(name)
-            .is_some_and(|application| inventory.application_zone(&application.spec) == DEV_TEST)
+            .is_some_and(|application| inventory.zone_name(application.scope()) == DEV_TEST)
     };
     let provider_is_dev_test = is_dev_test(api.application.as_str());
     require(

@@ -7,13 +7,15 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use dujiang_api::validation::join;
-use dujiang_api::{Object, tenancy};
+use dujiang_api::{Code, Object, Problem, Scope};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::inventory::{Inventory, within};
-use crate::kinds::{FlowRuleSpec, NetworkSpec, Protocol, ProvisionStatus, is_ready, network_of};
+use crate::kinds::{
+    Endpoint, FlowRuleSpec, NetworkSpec, Protocol, ProvisionStatus, is_ready, network_of,
+};
 
 /// The direction of traffic relative to a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,55 +68,67 @@ pub fn gateway(subnet: Ipv4Net) -> Ipv4Addr {
 }
 
 /// The addresses of an environment, machine or external system; `None` if it does not exist or is deleted.
-pub fn resolve(inventory: &Inventory, name: &str) -> Option<Vec<Ipv4Net>> {
-    let environment = inventory
-        .environment_of(name)
-        .filter(|environment| environment.metadata.deleted_at.is_none())?
-        .name();
-    let is_environment = environment == name;
-    let external = within(&inventory.external_systems, environment)
-        .filter(|system| is_environment || system.name() == name);
-    let mut addresses: Vec<Ipv4Net> = external.map(|system| system.spec.address.into()).collect();
-
-    if is_environment {
-        addresses.extend(
-            within(&inventory.networks, name).filter_map(|network| address_of(&network.status)),
-        );
-        return Some(addresses);
+pub fn resolve(inventory: &Inventory, endpoint: &Endpoint) -> Option<Vec<Ipv4Net>> {
+    let environment = &endpoint.environment;
+    if !inventory.has_environment(environment) {
+        return None;
     }
 
+    let Some(id) = endpoint.id() else {
+        let systems = within(&inventory.external_systems, environment)
+            .map(|system| Ipv4Net::from(system.spec.address));
+        let subnets = within(&inventory.networks, environment)
+            .filter_map(|network| address_of(&network.status));
+        return Some(systems.chain(subnets).collect());
+    };
+
+    let system = inventory
+        .external_systems
+        .get(&id)
+        .map(|system| Ipv4Net::from(system.spec.address));
     let machine = inventory
         .machines
-        .get(name)
-        .filter(|machine| inventory.is_live(&machine.metadata));
-    addresses.extend(machine.and_then(|machine| address_of(&machine.status)));
+        .get(&id)
+        .filter(|machine| inventory.is_live(&machine.metadata))
+        .and_then(|machine| address_of(&machine.status));
+    let addresses: Vec<Ipv4Net> = system.into_iter().chain(machine).collect();
+
     (!addresses.is_empty()).then_some(addresses)
 }
 
-/// The rules whose source is still the environment that they were approved for.
-fn active_rules(inventory: &Inventory) -> impl Iterator<Item = &Object<FlowRuleSpec>> {
+/// Distinguishes an environment from earlier ones with the same scope. Empty for the built-in one, which never ends.
+pub(crate) fn environment_uid<'a>(inventory: &'a Inventory, scope: &Scope) -> &'a str {
     inventory
-        .flow_rules
-        .values()
-        .map(AsRef::as_ref)
-        .filter(|rule| {
-            inventory
-                .environment_of(&rule.spec.from)
-                .is_some_and(|source| source.metadata.uid == rule.status.from_uid)
-        })
+        .environment_of(scope)
+        .filter(|_| !scope.is_built_in())
+        .map_or("", |environment| &environment.metadata.uid)
+}
+
+/// The rules whose source is still the environment that they were approved for, each with its source and destination.
+fn active_rules(
+    inventory: &Inventory,
+) -> impl Iterator<Item = (&Object<FlowRuleSpec>, Endpoint, Endpoint)> {
+    inventory.flow_rules.values().filter_map(|rule| {
+        let (from, to) = Endpoint::of_rule(rule)?;
+        let is_active = environment_uid(inventory, &from.environment) == rule.status.from_uid;
+        is_active.then_some((&**rule, from, to))
+    })
 }
 
 /// Compiles the ACL of a network.
 pub fn acl(inventory: &Inventory, network: &Object<NetworkSpec>) -> BTreeSet<AclRule> {
     let mut rules = BTreeSet::new();
-    let environment = tenancy::environment(network.name()).unwrap_or_default();
+    let own = Endpoint {
+        environment: network.scope().clone(),
+        name: None,
+    };
     let Some(subnet) = address_of(&network.status) else {
         return rules;
     };
 
-    let mut allow = |from: &str, to: &str, service: Option<(Protocol, BTreeSet<u16>)>| {
+    let mut allow = |from: &Endpoint, to: &Endpoint, service: Option<(Protocol, BTreeSet<u16>)>| {
         let [sources, destinations] =
-            [from, to].map(|name| resolve(inventory, name).unwrap_or_default());
+            [from, to].map(|endpoint| resolve(inventory, endpoint).unwrap_or_default());
         for (&source, &destination) in sources
             .iter()
             .flat_map(|from| destinations.iter().map(move |to| (from, to)))
@@ -135,20 +149,14 @@ pub fn acl(inventory: &Inventory, network: &Object<NetworkSpec>) -> BTreeSet<Acl
         }
     };
 
-    allow(environment, environment, None);
-    for FlowRuleSpec {
-        from,
-        to,
-        protocol,
-        ports,
-        ..
-    } in active_rules(inventory).map(|rule| &rule.spec)
-    {
-        if [from, to]
-            .into_iter()
-            .any(|name| tenancy::is_within(name, environment))
-        {
-            allow(from, to, Some((*protocol, ports.clone())));
+    allow(&own, &own, None);
+    for (rule, from, to) in active_rules(inventory) {
+        if own.contains(&from) || own.contains(&to) {
+            allow(
+                &from,
+                &to,
+                Some((rule.spec.protocol, rule.spec.ports.clone())),
+            );
         }
     }
 
@@ -172,34 +180,36 @@ pub struct FlowVerdict {
 /// Decides on a connection between two environments, machines or external systems. Fails if one does not exist.
 pub fn check(
     inventory: &Inventory,
-    from: &str,
-    to: &str,
+    from: &Endpoint,
+    to: &Endpoint,
     protocol: Protocol,
     port: u16,
-) -> Result<FlowVerdict, String> {
-    let environment = |name: &str| {
-        let environment = resolve(inventory, name).and(inventory.environment_of(name));
-        environment
-            .ok_or_else(|| format!("{name} is not an environment, machine or external system"))
-    };
-    let source = environment(from)?;
-    let destination = environment(to)?;
-    let matches =
-        |pattern: &str, name: &str| pattern == name || tenancy::environment(name) == Some(pattern);
+) -> Result<FlowVerdict, Problem> {
+    if let Some(missing) = [from, to]
+        .into_iter()
+        .find(|endpoint| resolve(inventory, endpoint).is_none())
+    {
+        return Err(Problem::new(
+            Code::NotFound,
+            format!("{missing} is not an environment, machine or external system"),
+        ));
+    }
 
-    let rule = active_rules(inventory).find(|Object::<FlowRuleSpec> { spec, .. }| {
-        matches(&spec.from, from)
-            && matches(&spec.to, to)
-            && spec.protocol == protocol
-            && spec.ports.contains(&port)
-    });
-    let is_internal = source.name() == destination.name();
+    let rule = active_rules(inventory)
+        .filter(|(_, source, destination)| source.contains(from) && destination.contains(to))
+        .map(|(rule, ..)| rule)
+        .find(|rule| rule.spec.protocol == protocol && rule.spec.ports.contains(&port));
+
+    let is_internal = from.environment == to.environment;
     let reason = match rule {
-        _ if is_internal => format!("both are in the environment {}", source.name()),
+        _ if is_internal => format!("both are in the environment {}", from.environment),
         Some(rule) => format!("flow rule {} allows it: {}", rule.name(), rule.spec.reason),
         None => format!(
             "no flow rule allows {protocol} port {port} from {} in {} to {} in {}",
-            from, source.spec.zone, to, destination.spec.zone
+            from,
+            inventory.zone_name(&from.environment),
+            to,
+            inventory.zone_name(&to.environment)
         ),
     };
 
@@ -212,7 +222,7 @@ pub fn check(
     };
     let networks: Vec<_> = [from, to]
         .into_iter()
-        .flat_map(|name| networks_of(inventory, name))
+        .flat_map(|endpoint| networks_of(inventory, endpoint))
         .collect();
 
     Ok(FlowVerdict {
@@ -226,17 +236,16 @@ pub fn check(
 }
 
 /// The networks of an environment, or the network of a machine.
-fn networks_of<'a>(inventory: &'a Inventory, name: &str) -> Vec<&'a Object<NetworkSpec>> {
-    match inventory.machines.get(name) {
-        Some(machine) => inventory
-            .networks
-            .get(&network_of(machine))
-            .map(AsRef::as_ref)
-            .into_iter()
-            .collect(),
-        None if inventory.environments.contains_key(name) => {
-            within(&inventory.networks, name).collect()
-        }
-        None => Vec::new(),
-    }
+fn networks_of<'a>(inventory: &'a Inventory, endpoint: &Endpoint) -> Vec<&'a Object<NetworkSpec>> {
+    let Some(id) = endpoint.id() else {
+        return within(&inventory.networks, &endpoint.environment).collect();
+    };
+
+    inventory
+        .machines
+        .get(&id)
+        .and_then(|machine| inventory.networks.get(&network_of(machine)))
+        .map(AsRef::as_ref)
+        .into_iter()
+        .collect()
 }

@@ -1,23 +1,20 @@
 //! The decoded resources of the cloud, and the totals and lifetimes that follow from them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{DcId, Document, Kind, Object, ObjectMeta, tenancy};
+use dujiang_api::{DcId, Document, Kind, Object, ObjectMeta, Scope, ScopeLevel};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
 use crate::kinds::{
-    EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FlowRuleSpec, ImageSpec, MachineSpec,
-    NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionStatus, SnapshotSpec, TemplateSpec,
-    TenantSpec, VolumeSpec, ZoneSpec,
+    EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FlowRuleSpec, INTERNAL, ImageSpec,
+    MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionStatus, SnapshotSpec,
+    TemplateSpec, TenantSpec, VolumeSpec, ZoneSpec,
 };
-
-/// Resources by name.
-pub type Table<K> = BTreeMap<String, Arc<Object<K>>>;
+pub use crate::table::{Indexed, Table, within};
 
 macro_rules! inventory {
     ($($field:ident: $kind:ty,)*) => {
@@ -34,7 +31,7 @@ macro_rules! inventory {
             /// Adds or replaces a resource. Ignores other kinds.
             pub fn insert(&mut self, document: &Document) {
                 $(if document.kind == <$kind>::KIND && let Ok(resource) = document.typed::<$kind>() {
-                    self.$field.insert(document.name().to_owned(), Arc::new(resource));
+                    self.$field.insert(Arc::new(resource));
                 })*
             }
 
@@ -72,17 +69,6 @@ inventory! {
     hosts: HostSpec,
 }
 
-/// The resources of a table that lie within a scope.
-pub fn within<'a, K: Kind>(
-    table: &'a Table<K>,
-    scope: &str,
-) -> impl Iterator<Item = &'a Object<K>> + use<'a, K> {
-    // '.' is the character after '-'.
-    table
-        .range(format!("{scope}-")..format!("{scope}."))
-        .map(|(_, resource)| &**resource)
-}
-
 impl Inventory {
     /// Decodes documents.
     pub fn of(documents: &[Document]) -> Self {
@@ -93,24 +79,35 @@ impl Inventory {
         inventory
     }
 
-    /// The environment that a name is or lies within.
-    pub fn environment_of(&self, name: &str) -> Option<&Object<EnvironmentSpec>> {
+    /// The resource that defines a scope, if that is an environment. The built-in one need not have any.
+    pub fn environment_of(&self, scope: &Scope) -> Option<&Object<EnvironmentSpec>> {
         self.environments
-            .get(tenancy::environment(name)?)
+            .get(&scope.id())
+            .filter(|_| scope.level() == ScopeLevel::Environment)
             .map(AsRef::as_ref)
     }
 
-    /// The zone of that environment.
-    pub fn zone_of(&self, name: &str) -> Option<&Object<ZoneSpec>> {
+    /// Whether an environment exists and is not deleted.
+    pub fn has_environment(&self, scope: &Scope) -> bool {
+        self.environment_of(scope).map_or_else(
+            || *scope == Scope::built_in(),
+            |environment| environment.metadata.deleted_at.is_none(),
+        )
+    }
+
+    /// The zone of an environment; `None` if either is unknown.
+    pub fn zone_of(&self, scope: &Scope) -> Option<&Object<ZoneSpec>> {
+        let is_known = self.environment_of(scope).is_some() || *scope == Scope::built_in();
         self.zones
-            .get(&self.environment_of(name)?.spec.zone)
+            .get(self.zone_name(scope))
+            .filter(|_| is_known)
             .map(AsRef::as_ref)
     }
 
     /// When a resource or its environment was deleted.
     pub fn deleted_at(&self, metadata: &ObjectMeta) -> Option<Timestamp> {
         let environment = self
-            .environment_of(&metadata.name)
+            .environment_of(&metadata.scope)
             .and_then(|environment| environment.metadata.deleted_at);
         metadata.deleted_at.into_iter().chain(environment).min()
     }
@@ -122,8 +119,13 @@ impl Inventory {
 
     /// When the retention period of a deleted resource ends. `None` also if its zone is unknown.
     pub fn purge_at(&self, metadata: &ObjectMeta) -> Option<Timestamp> {
+        // An environment lies in a project, and has its own zone.
+        let environment = metadata
+            .scope
+            .child(&metadata.name)
+            .unwrap_or_else(|_| metadata.scope.clone());
         let retention =
-            SignedDuration::from_hours(self.zone_of(&metadata.name)?.spec.retention_hours.into());
+            SignedDuration::from_hours(self.zone_of(&environment)?.spec.retention_hours.into());
         self.deleted_at(metadata)?.checked_add(retention).ok()
     }
 
@@ -164,7 +166,7 @@ impl Inventory {
     }
 
     /// The metadata of everything that lies within a scope's environments.
-    pub fn contents(&self, scope: &str) -> Vec<&ObjectMeta> {
+    pub fn contents(&self, scope: &Scope) -> Vec<&ObjectMeta> {
         let mut all: Vec<_> = within(&self.machines, scope)
             .map(|machine| &machine.metadata)
             .collect();
@@ -177,16 +179,12 @@ impl Inventory {
         all
     }
 
-    /// The applications whose environment is or lies within a scope.
+    /// The applications within a tenant, project or environment.
     pub fn applications_in<'a>(
         &'a self,
-        scope: &'a str,
-    ) -> impl Iterator<Item = &'a Object<ApplicationSpec>> {
-        let is_inside = |environment: &String| tenancy::is_within(environment, scope);
-        self.applications
-            .values()
-            .map(AsRef::as_ref)
-            .filter(move |application| application.spec.environment.as_ref().is_some_and(is_inside))
+        scope: &Scope,
+    ) -> impl Iterator<Item = &'a Object<ApplicationSpec>> + use<'a> {
+        within(&self.applications, scope)
     }
 
     /// The hosts on which an application runs, counting at least one per data center.
@@ -201,24 +199,14 @@ impl Inventory {
         application.data_centers.iter().map(hosts_in).sum()
     }
 
-    /// The zone of an application. One without an environment is in the internal zone.
-    pub fn application_zone(&self, application: &ApplicationSpec) -> &str {
-        let environment = application
-            .environment
-            .as_ref()
-            .and_then(|name| self.environments.get(name));
-        environment.map_or("internal", |environment| &environment.spec.zone)
+    /// The name of an environment's zone. Every other scope counts as internal, the strictest.
+    pub fn zone_name(&self, scope: &Scope) -> &str {
+        self.environment_of(scope)
+            .map_or(INTERNAL, |environment| &environment.spec.zone)
     }
 
     /// What counts toward a scope's quota. Deleted resources count until they are purged, because they can be restored.
-    pub fn used(&self, scope: &str) -> Allocation {
-        let shares = self.tenants.get(scope).map(|tenant| &tenant.spec.shares);
-        let is_shared = |application: &str| {
-            shares.is_some_and(|shares| shares.contains_key(application))
-                || self
-                    .applications_in(scope)
-                    .any(|candidate| candidate.name() == application)
-        };
+    pub fn used(&self, scope: &Scope) -> Allocation {
         let mut cpu_millis = 0_u64;
         let mut memory_mib = 0;
 
@@ -237,22 +225,7 @@ impl Inventory {
                 hosts * (instances * u64::from(spec.memory_mib.unwrap_or_default()) + cache);
         }
 
-        let databases = self
-            .units
-            .values()
-            .filter(|unit| is_shared(unit.spec.application.as_str()))
-            .count() as u64;
-        let has_unit = |name: &str| {
-            self.units
-                .values()
-                .any(|unit| unit.spec.application.as_str() == name)
-        };
-
-        let databases = databases
-            + self
-                .applications_in(scope)
-                .filter(|application| application.spec.database && !has_unit(application.name()))
-                .count() as u64;
+        let databases = self.database_count(scope);
         let machines = within(&self.machines, scope).map(|machine| machine.status.requested);
         let volumes = within(&self.volumes, scope).map(|volume| volume.status.requested);
         let snapshots = within(&self.snapshots, scope).map(|snapshot| snapshot.status.requested);
@@ -270,16 +243,44 @@ impl Inventory {
     }
 
     /// The quota of a tenant, project or environment.
-    pub fn quota(&self, scope: &str) -> Quota {
-        let tenant = self.tenants.get(scope).map(|tenant| tenant.spec.quota);
-        let project = self.projects.get(scope).map(|project| project.spec.quota);
-        tenant
-            .or(project)
-            .or(self
+    pub fn quota(&self, scope: &Scope) -> Quota {
+        let id = scope.id();
+        let quota = match scope.level() {
+            ScopeLevel::Tenant => self.tenants.get(&id).map(|tenant| tenant.spec.quota),
+            ScopeLevel::Project => self.projects.get(&id).map(|project| project.spec.quota),
+            _ => self
                 .environments
-                .get(scope)
-                .map(|environment| environment.spec.quota))
-            .unwrap_or_default()
+                .get(&id)
+                .map(|environment| environment.spec.quota),
+        };
+
+        quota.unwrap_or_default()
+    }
+
+    /// The units of a scope, those about to be created, and those of other applications in which a tenant has a share.
+    fn database_count(&self, scope: &Scope) -> u64 {
+        let unit_count = |application: &Object<ApplicationSpec>| {
+            within(&self.units, application.scope())
+                .filter(|unit| unit.spec.application.as_str() == application.id())
+                .count()
+        };
+
+        let own = within(&self.units, scope).count();
+        let pending = self
+            .applications_in(scope)
+            .filter(|application| application.spec.database && unit_count(application) == 0)
+            .count();
+        let shared: usize = self
+            .tenants
+            .get(scope.as_str())
+            .into_iter()
+            .flat_map(|tenant| tenant.spec.shares.keys())
+            .filter_map(|path| self.applications.get(&Scope::PLATFORM.resolve_id(path)?))
+            .filter(|application| !scope.contains(application.scope()))
+            .map(|application| unit_count(application))
+            .sum();
+
+        (own + pending + shared) as u64
     }
 
     /// What is requested of a pool. Each resource counts once, in the pool that its record names.
@@ -295,9 +296,11 @@ impl Inventory {
         &'a self,
         machine: &'a str,
     ) -> impl Iterator<Item = &'a Object<VolumeSpec>> {
-        let environment = tenancy::environment(machine).unwrap_or_default();
-        within(&self.volumes, environment).filter(move |volume| {
-            volume.spec.machine() == Some(machine) && volume.metadata.deleted_at.is_none()
-        })
+        let stored = self.machines.get(machine).into_iter();
+        stored
+            .flat_map(|machine| within(&self.volumes, machine.scope()))
+            .filter(move |volume| {
+                volume.spec.machine() == Some(machine) && volume.metadata.deleted_at.is_none()
+            })
     }
 }

@@ -13,6 +13,7 @@ pub mod kinds;
 pub mod money;
 mod placement;
 pub mod requests;
+mod table;
 
 pub use allocation::Allocation;
 pub use inventory::Inventory;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::{Code, DcId, Object, Problem, tenancy};
+use dujiang_api::{Code, DcId, Object, Problem};
 use ipnet::Ipv4Net;
 
 use crate::allocation::{Allocation, Quota};
@@ -153,10 +153,7 @@ pub(crate) fn free_address(
     inventory: &Inventory,
     network: &Object<NetworkSpec>,
 ) -> Result<String, Problem> {
-    let machines = within(
-        &inventory.machines,
-        tenancy::environment(network.name()).unwrap_or_default(),
-    );
+    let machines = within(&inventory.machines, network.scope());
     let used: BTreeSet<_> = machines
         .filter_map(|machine| machine.status.address.as_ref())
         .collect();
@@ -189,10 +186,7 @@ pub(crate) fn exclusive_member(
         .networks
         .get(&network_of(machine))
         .and_then(|network| inventory.pools.get(&network.status.pool));
-    let peers = within(
-        &inventory.machines,
-        tenancy::environment(machine.name()).unwrap_or_default(),
-    );
+    let peers = within(&inventory.machines, machine.scope());
     let peers = peers.filter(|peer| {
         peer.spec.anti_affinity.as_ref() == Some(group) && peer.status.pool == machine.status.pool
     });

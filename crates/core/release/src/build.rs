@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::Scope;
 use dujiang_api::protocol::Secret;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -33,7 +34,7 @@ pub struct BuildRequest {
     /// The standards and waivers in force.
     pub rulebook: Value,
     /// The environment whose tenant's standards also apply.
-    pub environment: Option<String>,
+    pub environment: Option<Scope>,
 }
 
 /// The progress of a run, which is the result of its operation.

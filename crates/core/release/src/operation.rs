@@ -26,14 +26,14 @@ params! {
         pub commit: Option<String>,
     }
     /// Promotes a release to a stage. Outside the dev/test zone it requires approval.
-    Promote = "rollout", |params| target(pipeline_of(&params.release)), {
+    Promote = "rollout", |params| target(&pipeline_of(&params.release)), {
         /// The release.
         pub release: String,
         /// The stage.
         pub stage: String,
     }
     /// Promotes a release without approval or pauses, and despite a freeze window. Verification and analysis still apply.
-    PromoteInEmergency = "emergency-rollout", |params| target(pipeline_of(&params.release)), {
+    PromoteInEmergency = "emergency-rollout", |params| target(&pipeline_of(&params.release)), {
         /// The release.
         pub release: String,
         /// The stage.
@@ -42,7 +42,7 @@ params! {
         pub reason: String,
     }
     /// Restores a stage's previous release, and suspends automatic promotion to it.
-    RollBackRelease = "rollback", |params| target(pipeline_of(&params.release)), {
+    RollBackRelease = "rollback", |params| target(&pipeline_of(&params.release)), {
         /// The previous release.
         pub release: String,
         /// The stage.

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::canary::Cohort;
 use dujiang_api::ids::check_name;
+use dujiang_api::kind::qualify;
 use dujiang_api::platform::Empty;
 use dujiang_api::validation::{check_url, join};
 use dujiang_api::{
-    AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, UnitId,
-    settings,
+    AccessClass, AppId, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope,
+    ScopeLevel, UnitId, settings,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,7 @@ pub const GIT_TOKEN: &str = "GIT_TOKEN";
 /// Leaves room for the number of a release.
 const NAME_LEN_MAX: usize = 40;
 const LIST_MAX: usize = 16;
+const DEFAULT_ENVIRONMENT: &str = "production";
 
 /// A pipeline resource.
 pub type Pipeline = Object<PipelineSpec>;
@@ -82,7 +84,7 @@ pub struct Stage {
     pub name: String,
     /// The application, which the first rollout creates.
     pub application: AppId,
-    /// The application's environment. Without one it is in the internal zone.
+    /// The name of the application's environment in the pipeline's project; `production` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environment: Option<String>,
     /// Promotes each release as soon as it may enter. Only in the dev/test zone.
@@ -109,6 +111,14 @@ pub struct Stage {
     /// How each step compares the canary with the stable version.
     #[serde(default)]
     pub analysis: AnalysisSpec,
+}
+
+impl Stage {
+    /// The scope of its application, given that of its pipeline. For an invalid stage it is the latter.
+    pub fn scope(&self, project: &Scope) -> Scope {
+        let name = self.environment.as_deref().unwrap_or(DEFAULT_ENVIRONMENT);
+        project.child(name).unwrap_or_else(|_| project.clone())
+    }
 }
 
 /// The privileges of a stage's releases. Granting one takes an operator certificate and approval.
@@ -241,6 +251,26 @@ impl Kind for PipelineSpec {
         PipelineStatus::default()
     }
 
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        for (index, stage) in self.stages.iter_mut().enumerate() {
+            let field = |name: &str| format!("spec.stages[{index}].{name}");
+            let environment = stage.scope(scope);
+            if environment.level() != ScopeLevel::Environment {
+                return Err(FieldError::new(
+                    &field("environment"),
+                    format!("must be the name of an environment of {scope}, such as dev"),
+                ));
+            }
+
+            qualify(&environment, &field("application"), &mut stage.application)?;
+            for unit in stage.steps.iter_mut().flat_map(|step| &mut step.units) {
+                qualify(&environment, &field("steps"), unit)?;
+            }
+        }
+
+        Ok(())
+    }
+
     fn validate(
         new: &Pipeline,
         _: Option<&Pipeline>,
@@ -343,17 +373,11 @@ impl Kind for PipelineSpec {
     }
 
     fn references(pipeline: &Pipeline) -> Vec<Reference> {
-        let names = pipeline
+        pipeline
             .spec
             .stages
             .iter()
-            .filter_map(|stage| stage.environment.clone());
-        names
-            .map(|name| Reference {
-                field: "spec.stages",
-                kind: "Environment",
-                name,
-            })
+            .filter_map(|stage| Reference::to_scope("spec.stages", &stage.scope(pipeline.scope())))
             .collect()
     }
 }
@@ -438,9 +462,6 @@ impl Kind for PipelineSecretSpec {
     }
 
     fn references(secret: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<PipelineSpec>(
-            "metadata.name",
-            secret.name(),
-        )]
+        vec![Reference::to::<PipelineSpec>("metadata.name", secret.id())]
     }
 }

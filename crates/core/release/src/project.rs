@@ -6,7 +6,7 @@ use dujiang_api::ids::check_name;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, RouteRule};
 use dujiang_api::workload::{AutoscaleSpec, CacheSpec, JobSpec};
-use dujiang_api::{AppId, DcId};
+use dujiang_api::{AppId, DcId, Scope};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -28,7 +28,7 @@ const PORT_SPACING: u16 = 100;
 pub struct Project {
     pub name: AppId,
     pub owner: Option<String>,
-    pub environment: Option<String>,
+    pub environment: Option<Scope>,
     #[serde(default)]
     pub sdk: bool,
     pub image: Option<String>,
@@ -190,7 +190,6 @@ impl Project {
         let Self {
             owner,
             sdk,
-            environment,
             autoscale,
             hostnames,
             routes,
@@ -205,7 +204,7 @@ impl Project {
             json!({"owner": owner, "sdk": sdk, "suspended": false}),
         ];
         parts.extend((!sdk).then(|| {
-            json!({"environment": environment, "autoscale": autoscale, "hostnames": hostnames, "routes": routes,
+            json!({"autoscale": autoscale, "hostnames": hostnames, "routes": routes,
                 "database": database, "cache": cache, "jobs": jobs})
         }));
         parts.extend(self.instances.map(|count| json!({"instances": count})));

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use dujiang_api::instances::ReleaseRef;
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet, ScopeLevel};
+use dujiang_api::scope::{name_of, sibling_id};
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -20,7 +21,7 @@ pub type Release = Object<ReleaseSpec>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseSpec {
-    /// Its pipeline.
+    /// The id of its pipeline.
     pub pipeline: String,
     /// Its number within the pipeline, from 1.
     pub number: u32,
@@ -146,7 +147,10 @@ impl ReleaseSpec {
     /// How an application's spec refers to it.
     pub fn to_ref(&self) -> ReleaseRef {
         ReleaseRef {
-            name: format!("{}-{}", self.pipeline, self.number),
+            name: sibling_id(
+                &self.pipeline,
+                &format!("{}-{}", name_of(&self.pipeline), self.number),
+            ),
             package_sha256: self.package_sha256.clone(),
         }
     }
@@ -161,11 +165,12 @@ impl ReleaseStatus {
     }
 }
 
-/// The pipeline in a release's name.
-pub fn pipeline_of(release: &str) -> &str {
-    release
-        .rsplit_once('-')
-        .map_or(release, |(pipeline, _)| pipeline)
+/// The id of the pipeline of the release with this id.
+pub fn pipeline_of(release: &str) -> String {
+    let name = name_of(release);
+    let pipeline = name.rsplit_once('-').map_or(name, |(pipeline, _)| pipeline);
+
+    sibling_id(release, pipeline)
 }
 
 impl Kind for ReleaseSpec {
@@ -253,16 +258,20 @@ pub struct FreezeWindowSpec {
     pub until: Timestamp,
     /// The reason, such as the year-end closing.
     pub reason: String,
-    /// The pipelines to which it applies; all if there are none.
+    /// The pipelines to which it applies, each `SCOPE/NAME` or a name in the built-in project; all if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pipelines: Vec<String>,
 }
 
 impl FreezeWindowSpec {
-    /// Whether it applies to a pipeline at some time.
+    /// Whether it applies to the pipeline with this id at some time.
     pub fn covers(&self, pipeline: &str, at: Timestamp) -> bool {
         (self.from..self.until).contains(&at)
-            && (self.pipelines.is_empty() || self.pipelines.iter().any(|name| name == pipeline))
+            && (self.pipelines.is_empty()
+                || self
+                    .pipelines
+                    .iter()
+                    .any(|name| Scope::PLATFORM.resolve_id(name).as_deref() == Some(pipeline)))
     }
 }
 
@@ -296,5 +305,17 @@ impl Kind for FreezeWindowSpec {
             "must be after spec.from",
         );
         errors.length("spec.reason", new.spec.reason.len(), 1..=256);
+
+        let default = Scope::built_in().truncate(ScopeLevel::Project);
+        let is_pipeline = |reference: &String| {
+            default
+                .resolve(reference)
+                .is_ok_and(|(scope, _)| scope.level() == ScopeLevel::Project)
+        };
+        errors.require(
+            new.spec.pipelines.iter().all(is_pipeline),
+            "spec.pipelines",
+            "must each be NAME or TENANT/PROJECT/NAME",
+        );
     }
 }

@@ -12,6 +12,7 @@ use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::ids::SLOT_COUNT;
 use dujiang_api::import::is_alias;
 use dujiang_api::platform::{KeyForm, KeySource, RouteLimits, RouteRule};
+use dujiang_api::scope::{name_of, sibling_id};
 use dujiang_api::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId};
 
 use crate::table::{ApplicationRoute, BackendRoute, Grant};
@@ -305,6 +306,38 @@ impl CompiledTable {
         self.applications
             .binary_search_by(|application| application.id.as_str().cmp(name))
             .ok()
+    }
+
+    /// The index of the application that `caller` means by `service`: the one of that name in its own environment, or
+    /// else the only one with that name or id that it may call. To the caller, no others exist.
+    pub fn service(&self, caller: &str, service: &str) -> Option<usize> {
+        if service == caller {
+            return self.application(caller);
+        }
+        if name_of(service) == service
+            && let Some(neighbor) = self.application(&sibling_id(caller, service))
+        {
+            return Some(neighbor);
+        }
+
+        // Applications are sorted by id, which starts with the name.
+        let first = self
+            .applications
+            .partition_point(|application| application.id.as_str() < service);
+        let mut providers = (first..)
+            .zip(&self.applications[first..])
+            .take_while(|(_, application)| application.id.as_str().starts_with(service))
+            .filter(|(_, application)| {
+                let id = application.id.as_str();
+                (id == service || name_of(id) == service)
+                    && application
+                        .grants
+                        .iter()
+                        .any(|grant| grant.caller == caller)
+            });
+
+        let (provider, _) = providers.next()?;
+        providers.next().is_none().then_some(provider)
     }
 
     /// The index of the application that owns the value of a `Host` header, and whether it requires an API key there.

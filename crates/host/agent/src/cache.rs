@@ -121,7 +121,7 @@ impl ResourceCache {
     }
 
     fn put(&mut self, item: &Document) -> Result<(), Error> {
-        let name = json!(item.name());
+        let name = json!(item.id());
         match item.kind.as_ref() {
             UnitSpec::KIND => drop(
                 self.units
@@ -171,7 +171,7 @@ pub(crate) fn by_name<N: std::str::FromStr + Ord, K: Kind>(
 ) -> BTreeMap<N, Arc<Object<K>>> {
     items
         .into_iter()
-        .filter_map(|item| Some((item.name().parse().ok()?, Arc::new(item))))
+        .filter_map(|item| Some((item.id().parse().ok()?, Arc::new(item))))
         .collect()
 }
 

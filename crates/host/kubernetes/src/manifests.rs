@@ -73,15 +73,14 @@ pub struct DesiredState {
     pub workloads: Vec<Workload>,
 }
 
+/// One namespace per environment, with its name and its tag.
 fn namespace_of(application: &Application) -> String {
-    format!(
-        "dujiang-{}",
-        application
-            .spec
-            .environment
-            .as_deref()
-            .unwrap_or("platform")
-    )
+    let scope = application.scope();
+    if scope.is_built_in() {
+        "dujiang-platform".to_owned()
+    } else {
+        format!("dujiang-{}", scope.id_of(scope.name()))
+    }
 }
 
 /// Keeps the kubelet from expanding `$(NAME)`.

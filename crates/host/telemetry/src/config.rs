@@ -95,9 +95,9 @@ pub(crate) fn prometheus(
     {
         for job in jobs
             .iter_mut()
-            .filter(|job| job["job_name"] == application.name())
+            .filter(|job| job["job_name"] == application.id())
         {
-            job["tls_config"]["server_name"] = json!(application_dns_name(application.name()));
+            job["tls_config"]["server_name"] = json!(application_dns_name(application.id()));
         }
     }
 

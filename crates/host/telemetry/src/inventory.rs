@@ -130,7 +130,7 @@ impl Inventory {
                 let addresses = hosts.flat_map(|host| host::instance_addresses(app, set, host));
                 targets.extend(addresses.map(|address| Target {
                     revision: Some(set.revision),
-                    ..target(app.name(), address)
+                    ..target(app.id(), address)
                 }));
             }
         }

@@ -13,7 +13,7 @@ pub(crate) fn collect(inventory: &Inventory) -> MetricFamily {
         let application = inventory
             .applications
             .iter()
-            .find(|app| app.metadata.name == unit.spec.application.as_str());
+            .find(|app| app.id() == unit.spec.application.as_str());
         let Some(application) = application else {
             continue;
         };
@@ -21,8 +21,8 @@ pub(crate) fn collect(inventory: &Inventory) -> MetricFamily {
         let slo = application.spec.slo;
         let labels = |objective: &str| {
             vec![
-                ("unit", unit.metadata.name.clone()),
-                ("application", application.metadata.name.clone()),
+                ("unit", unit.id().to_owned()),
+                ("application", application.id().to_owned()),
                 ("objective", objective.to_owned()),
             ]
         };

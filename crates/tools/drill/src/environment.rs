@@ -256,7 +256,7 @@ fn applications(data: &Path) -> Result<BTreeMap<String, ApplicationSpec>, Failur
     all.sort_by_key(|application| application.metadata.revision);
     Ok(all
         .into_iter()
-        .map(|application| (application.metadata.name, application.spec))
+        .map(|application| (application.id().to_owned(), application.spec))
         .collect())
 }
 

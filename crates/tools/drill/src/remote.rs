@@ -24,7 +24,7 @@ impl Environment {
     /// are read-only, and it has no access token. Journals and evidence go to `data`.
     pub async fn fetch(client: &Client, data: &Path, name: Option<&str>) -> Result<Self, Failure> {
         let application = find_application(client, name).await?;
-        let name = application.name();
+        let name = application.id();
         let spec = &application.spec;
         let failed = |error| Failure::because("cannot create the database certificate", &error);
         let key = SigningRequest::new().map_err(failed)?;
@@ -66,7 +66,7 @@ impl Environment {
             .map(|host| (host.name(), host.spec.address))
             .collect();
         let endpoints = |unit: Unit| {
-            let (id, password) = passwords.get_key_value(&UnitId::new(unit.name()).ok()?)?;
+            let (id, password) = passwords.get_key_value(&UnitId::new(unit.id()).ok()?)?;
             let replicas = unit
                 .status
                 .placement
@@ -157,7 +157,7 @@ async fn find_application(client: &Client, name: Option<&str>) -> Result<Applica
         .into_iter();
     match name {
         Some(name) => all
-            .find(|application| application.name() == name)
+            .find(|application| application.id() == name)
             .ok_or_else(|| not_found(format_args!("application {name}"))),
         None => all
             .find(|application| {

@@ -263,14 +263,21 @@ impl RequestContext<'_> {
             return Ok((None, None));
         };
 
-        match (table.application(service), caller) {
-            (Some(owner), Some(caller)) if caller != service => {
+        let callee = match caller {
+            Some(caller) => table.service(caller, service),
+            None => table.application(service),
+        };
+
+        match (callee, caller) {
+            (Some(owner), Some(caller)) if table.applications[owner].id.as_str() != caller => {
                 check(owner, Caller::Application(caller))
             }
             (Some(owner), _) => Ok((Some(owner), None)),
             (None, Some(_)) => Err(Problem::new(
                 Code::RouteUnknown,
-                format!("There is no application {service}."),
+                format!(
+                    "There is no application {service} in the caller's environment, nor exactly one among its subscriptions."
+                ),
             )),
             (None, None) => Err(problem::unavailable(
                 "This gateway does not know the application yet.",

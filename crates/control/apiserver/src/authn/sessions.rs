@@ -360,13 +360,17 @@ mod tests {
                 &["operator"][..],
                 &["operator"][..],
             ),
-            (&["operator"], &["operator@a", "auditor"], &["operator@a"]),
             (
-                &["operator@a", "operator@b"],
                 &["operator"],
-                &["operator@a", "operator@b"],
+                &["operator@dc:a", "auditor"],
+                &["operator@dc:a"],
             ),
-            (&["operator@a"], &["operator@b"], &[]),
+            (
+                &["operator@dc:a", "operator@dc:b"],
+                &["operator"],
+                &["operator@dc:a", "operator@dc:b"],
+            ),
+            (&["operator@dc:a"], &["operator@dc:b"], &[]),
         ] {
             assert_eq!(
                 intersect(&grants(of_user), &grants(of_token)),

@@ -134,7 +134,7 @@ async fn token(app: &App, application: &Application, reports: &ReportsSpec) -> A
         return app_tokens::issue(app, application, &reports.token.request("dujiang-reports"));
     };
 
-    let name = application.name();
+    let name = application.id();
     let unavailable = |cause: &str| {
         ApiError::new(
             Code::UnitUnavailable,

@@ -40,7 +40,7 @@ pub(super) async fn issue_app_token(
 
 /// Signs a token if the platform is the application's issuer.
 pub fn issue(app: &App, application: &Application, request: &AppTokenRequest) -> ApiResult<String> {
-    let name = application.name();
+    let name = application.id();
     if let Some(auth) = &application.spec.auth {
         let detail = format!(
             "{name} only accepts tokens from {}; request one there",

@@ -3,7 +3,6 @@
 use axum::extract::{Extension, Query, State};
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
-use dujiang_api::Code;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -49,28 +48,9 @@ pub(super) async fn list(
 
     let is =
         |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
-    let is_visible = |entry: &Entry| {
-        let changed = entry
-            .after
-            .as_object()
-            .into_iter()
-            .chain(entry.before.as_object())
-            .flatten();
-
-        // The path of an approval names only the operation.
-        let changed = changed
-            .map(|(key, _)| key)
-            .filter(|_| entry.approval.is_some());
-
-        // A denial may name another tenant's user.
-        entry.result != Code::Forbidden
-            && changed
-                .chain([&entry.object])
-                .any(|key| visibility.includes_key(&app.kinds, key))
-    };
 
     let matches = |entry: &Entry| {
-        (visibility == Visibility::All || is_visible(entry))
+        visibility.includes(&entry.scope)
             && is(&query.user, &entry.user)
             && is(&query.action, &entry.action)
             && is(&query.result, &entry.result)

@@ -20,6 +20,7 @@ use crate::authz::{self, UnauthorizedBody};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::precondition::{Precondition, WriteQuery, resource_response};
+use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::visibility::Visibility;
 use crate::{codec, deletion, operations};
@@ -54,38 +55,19 @@ pub(super) async fn discovery(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<Json<Discovery>> {
-    let reads_operations = authz::visibility(&app, &caller, OperationSpec::PLURAL)
-        .await
-        .is_ok();
-
     // Evaluating the policies for every kind must not block lease renewals.
     let build = tokio::task::spawn_blocking(move || {
         let mut discovery = app.kinds.discovery();
-        let policies = app.policies.get();
-        for DynKind { info, access, .. } in app.kinds.iter() {
+        for kind in app.kinds.iter() {
             let allowed = [
                 Action::ResourcesRead,
                 Action::ResourcesWrite,
                 Action::ResourcesDelete,
             ]
             .iter()
-            .filter(|action| {
-                // A tenant's users read the operations on their resources.
-                reads_operations
-                    && **action == Action::ResourcesRead
-                    && info.plural == OperationSpec::PLURAL
-                    || policies
-                        .authorize_any_scope(
-                            &caller.name,
-                            &caller.grants,
-                            **action,
-                            &info.plural,
-                            *access,
-                        )
-                        .is_ok()
-            });
+            .filter(|action| authz::is_offered(&app, &caller, **action, kind));
             discovery.allowed_actions.insert(
-                info.plural.clone(),
+                kind.info.plural.clone(),
                 allowed.map(Action::to_string).collect(),
             );
         }
@@ -106,7 +88,7 @@ pub(super) async fn schema(
     Ok(Json(app.kind(&kind)?.json_schema()))
 }
 
-/// Lists the resources of a kind, ordered by name.
+/// Lists the resources of a kind, ordered by id.
 #[utoipa::path(get, path = "/v1/{kind}", tag = "resources", params(("kind" = String, Path), ListQuery),
     responses((status = 200, body = ref("#/components/schemas/ResourceList"))))]
 pub(super) async fn list(
@@ -132,10 +114,7 @@ pub(super) async fn list(
         .filter(|entry| entry.key > after)
         .map(codec::document);
     let mut matching = documents.filter(|result| match result {
-        Ok(item) => {
-            selector.matches(&item.metadata.labels)
-                && visibility.includes_document(&app.kinds, item)
-        }
+        Ok(item) => selector.matches(&item.metadata.labels) && visibility.includes_resource(item),
         Err(_) => visibility == Visibility::All,
     });
 
@@ -143,7 +122,7 @@ pub(super) async fn list(
     let next = matching
         .next()
         .and(items.last())
-        .map(|last| last.name().to_owned());
+        .map(|last| last.id().to_owned());
     Ok(Json(ResourceList {
         revision: listing.revision,
         items,
@@ -198,6 +177,7 @@ pub(super) async fn put(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Path((plural, name)): Path<(String, String)>,
+    Extension(requested): Extension<RequestScope>,
     Query(query): Query<WriteQuery>,
     headers: HeaderMap,
     body: UnauthorizedBody,
@@ -210,12 +190,15 @@ pub(super) async fn put(
         ));
     }
 
+    let mut input = body.for_admission()?;
+    scopes::default_scope(&app, kind, &name, &requested, &mut input).await?;
+
     write(
         &app,
         &caller,
         kind,
         &name,
-        Some(&body.for_admission()?),
+        Some(&input),
         &headers,
         query.dry_run,
     )

@@ -76,7 +76,7 @@ async fn visibility(app: &App, caller: &Caller) -> Visibility {
 }
 
 fn status_for(app: &App, visibility: &Visibility) -> Status {
-    visibility.filter_status(&app.kinds, status::status(app))
+    visibility.filter_status(&app.cache(), status::status(app))
 }
 
 /// Streams `status` events: one immediately, then about one per second.

@@ -16,6 +16,7 @@ use utoipa::IntoParams;
 use super::resources::parse_selector;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
+use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::stream::{Closed, Sender, respond};
 use crate::visibility::Visibility;
@@ -43,16 +44,18 @@ pub(super) async fn watch(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Extension(disconnect): Extension<Disconnect>,
+    Extension(scope): Extension<RequestScope>,
     Query(query): Query<WatchQuery>,
     headers: HeaderMap,
 ) -> ApiResult<Response> {
-    let kinds = authorized_kinds(&app, &caller, query.kinds.as_deref()).await?;
+    let kinds = authorized_kinds(&app, &caller, &scope, query.kinds.as_deref()).await?;
     let selector = parse_selector(query.selector.as_deref())?;
     let mut filter = Filter {
         app: app.clone(),
         kinds,
         selector,
         sent: BTreeMap::new(),
+        is_resumed: true,
     };
     let last_event_id = headers
         .get("last-event-id")
@@ -105,6 +108,7 @@ pub(super) async fn watch(
 async fn authorized_kinds(
     app: &App,
     caller: &Caller,
+    scope: &RequestScope,
     requested: Option<&str>,
 ) -> ApiResult<BTreeMap<String, (String, Visibility)>> {
     let plurals: BTreeSet<&str> = match requested {
@@ -121,7 +125,8 @@ async fn authorized_kinds(
         let kind = app
             .kind(plural)
             .map_err(|error| ApiError::invalid(format!("kinds: {}", error.0.detail)))?;
-        match authz::visibility(app, caller, plural).await {
+        let visibility = authz::visibility(app, caller, plural).await;
+        match visibility.and_then(|all| all.within(&scope.subtree(kind.info.level))) {
             Ok(visibility) => {
                 drop(kinds.insert(plural.to_owned(), (kind.info.kind.clone(), visibility)))
             }
@@ -140,6 +145,8 @@ struct Filter {
     selector: Selector,
     /// Whether the client has a resource, by key. A resumed watch does not know this for all.
     sent: BTreeMap<String, bool>,
+    /// Whether the watch started without a snapshot.
+    is_resumed: bool,
 }
 
 impl Filter {
@@ -153,9 +160,9 @@ impl Filter {
 
     /// Returns whether the client gets this resource, and records that.
     fn select(&mut self, key: &str, document: &Document) -> bool {
-        let is_visible = self.parse_key(key).is_some_and(|(_, visibility, _)| {
-            visibility.includes_document(&self.app.kinds, document)
-        });
+        let is_visible = self
+            .parse_key(key)
+            .is_some_and(|(_, visibility, _)| visibility.includes_resource(document));
         let is_selected = is_visible && self.selector.matches(&document.metadata.labels);
         if is_visible {
             self.sent.insert(key.to_owned(), is_selected);
@@ -166,6 +173,7 @@ impl Filter {
 
     /// Lists only the watched kinds, and returns the watch that continues from the result.
     async fn snapshot(&mut self, store: &dyn Store) -> ApiResult<(ResourceList, Watch)> {
+        self.is_resumed = false;
         let mut revision = store.revision().await?;
         let mut entries = BTreeMap::new();
         for plural in self.kinds.keys() {
@@ -216,6 +224,34 @@ impl Filter {
         ))
     }
 
+    /// Whether the client may have the event's resource from an earlier connection.
+    fn may_have(&self, visibility: &Visibility, event: &Event) -> bool {
+        if *visibility == Visibility::All {
+            return true;
+        }
+        if !self.is_resumed {
+            return false;
+        }
+
+        let document = match event {
+            Event::Put(entry) => decode(entry),
+            Event::Delete { key } => {
+                let (plural, id) = key.split_once('/').unwrap_or_default();
+                let Some(kind) = self.app.kinds.get(plural) else {
+                    return false;
+                };
+                Some(scopes::placeholder(
+                    &self.app,
+                    kind,
+                    id,
+                    &RequestScope(None),
+                ))
+            }
+        };
+
+        document.is_some_and(|document| visibility.includes_resource(&document))
+    }
+
     /// Sends a store event. A resource that stops matching the selector is sent as deleted.
     async fn forward(
         &mut self,
@@ -229,7 +265,7 @@ impl Filter {
 
         let kind = kind.to_owned();
         let name = name.to_owned();
-        let may_have = visibility.includes_key(&self.app.kinds, event.key());
+        let may_have = self.may_have(visibility, event);
         let mut was_visible = self.sent.remove(event.key()).unwrap_or(may_have);
         if let Event::Put(entry) = event {
             let Some(document) = decode(entry) else {

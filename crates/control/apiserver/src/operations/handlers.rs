@@ -15,13 +15,14 @@ use jiff::Timestamp;
 use utoipa_axum::routes;
 
 use super::submission;
-use super::workflow::{Context, Execution, Workflows, lookup};
+use super::workflow::{Context, Execution, Workflows, decode_request, lookup};
 use crate::authz::UnauthorizedBody;
 use crate::body::Json;
 use crate::caller::{Caller, Operator, OperatorCertificate};
 use crate::error::{ApiError, ApiResult};
 use crate::precondition::{WriteQuery, resource_response};
 use crate::router::Routes;
+use crate::scopes::RequestScope;
 use crate::state::App;
 
 const IDEMPOTENCY_KEY_LEN_MAX: usize = 200;
@@ -56,15 +57,12 @@ async fn create_operation(
     State(app): State<App>,
     Operator(requester): Operator,
     Extension(caller): Extension<Caller>,
+    Extension(scope): Extension<RequestScope>,
     Query(query): Query<WriteQuery>,
     headers: HeaderMap,
     body: UnauthorizedBody,
 ) -> ApiResult<Response> {
-    let decode = |request: &OperationSpec| {
-        lookup(&app, &request.kind)?
-            .workflow
-            .decode(&request.params)
-    };
+    let decode = |request: &OperationSpec| decode_request(&app, &scope, request);
     let request: OperationSpec = body
         .authorize(&app, |request| Ok(decode(request)?.target.attributes()))
         .await?;

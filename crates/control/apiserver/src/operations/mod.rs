@@ -3,6 +3,7 @@
 mod administration;
 mod controller;
 mod handlers;
+mod references;
 mod retention;
 mod runner;
 mod submission;

@@ -2,7 +2,8 @@
 
 use dujiang_api::diff::Diff;
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
-use dujiang_api::{Code, tenancy};
+use dujiang_api::scope::{name_of, without_tags};
+use dujiang_api::{Code, Scope};
 use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Rejection};
 use jiff::Timestamp;
@@ -11,6 +12,7 @@ use uuid::Uuid;
 
 use super::workflow::{Context, Execution, lookup};
 use crate::approval::{self, APPROVAL_TTL};
+use crate::authz::scope_of_target;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
@@ -91,6 +93,7 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
         .workflow
         .admit(&mut ctx, caller, &spec.params)
         .await?;
+    let scope = scope_of_target(app, &spec.target).await?;
     let is_protected = approval::is_protected(app, &spec.target.kind, &spec.target.name).await?;
     let needs_approval = admission
         .requirement
@@ -99,7 +102,7 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
     let approval_ttl = needs_approval.then_some(admission.approval_ttl.unwrap_or(APPROVAL_TTL));
     if needs_approval {
         require_person(caller)?;
-        check_approval_queue(&ctx, &spec)?;
+        check_approval_queue(&ctx, &spec, &scope)?;
     }
 
     let epoch = spec
@@ -112,6 +115,9 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
     operation.metadata.created_at = Some(now);
 
     let event = &mut operation.status.events[0];
+    if !scope.is_platform() {
+        event.reason = without_tags(&event.reason);
+    }
     event.epoch = epoch.unwrap_or_default();
     event.rules = admission.rules;
     if let Some(approval) = &mut operation.status.approval {
@@ -119,6 +125,7 @@ pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> Ap
     }
     show_changes(&mut operation, admission.changes)?;
 
+    operation.metadata.scope = scope;
     crate::admission::admit_created(app, caller, operation.to_document()).await?;
     Ok(Submitted {
         txn: Txn::new(),
@@ -219,22 +226,26 @@ pub(super) fn outdated(subject: &str) -> ApiError {
 }
 
 /// An operation that a running `parent` starts on behalf of its requester. The parent's authorization and approval cover it.
+///
+/// It has the parent's scope. A parent that spans scopes must set that of the child's target.
 pub fn child_operation(parent: &Operation, spec: OperationSpec, summary: &str) -> Operation {
     admitted(
         spec.by(&parent.spec.requested_by),
         &format!("{summary}, as part of {}", parent.name()),
+        parent.scope(),
     )
 }
 
-/// An operation that a controller starts.
-pub fn controller_operation(spec: OperationSpec, summary: &str) -> Operation {
-    admitted(spec.by("controller"), summary)
+/// An operation that a controller starts. `scope` is that of its target.
+pub fn controller_operation(spec: OperationSpec, summary: &str, scope: &Scope) -> Operation {
+    admitted(spec.by("controller"), summary, scope)
 }
 
-fn admitted(spec: OperationSpec, summary: &str) -> Operation {
+fn admitted(spec: OperationSpec, summary: &str, scope: &Scope) -> Operation {
     let name = generate_name(&spec.kind, &spec.target.name);
     let now = Timestamp::now();
     let mut operation = dujiang_workflow::request(&name, spec, summary, None, now);
+    operation.metadata.scope = scope.clone();
     operation.metadata.uid = Uuid::new_v4().to_string();
     operation.metadata.created_at = Some(now);
     operation
@@ -256,18 +267,10 @@ pub(super) fn share_key(operation: &Operation) -> String {
     format!("password-shares/{}", operation.name())
 }
 
-fn check_approval_queue(ctx: &Context, spec: &OperationSpec) -> ApiResult<()> {
-    let app = ctx.app.clone();
-    let tenant = move |spec: &OperationSpec| {
-        let is_owned = app
-            .kinds
-            .get(&spec.target.kind)
-            .is_some_and(|kind| kind.access.is_tenant_owned());
-        is_owned.then(|| tenancy::tenant(&spec.target.name).to_owned())
-    };
-    let own = tenant(spec);
+fn check_approval_queue(ctx: &Context, spec: &OperationSpec, scope: &Scope) -> ApiResult<()> {
+    let scope = scope.clone();
     let awaiting = ctx.active(move |other| {
-        other.status.state == OperationState::Awaiting && tenant(&other.spec) == own
+        other.status.state == OperationState::Awaiting && other.scope().tenant() == scope.tenant()
     });
 
     let detail = match awaiting
@@ -295,7 +298,7 @@ fn check_approval_queue(ctx: &Context, spec: &OperationSpec) -> ApiResult<()> {
 /// `TYPE-TARGET-SUFFIX`. The suffix is a millisecond timestamp and 16 random bits, so names sort by time.
 fn generate_name(kind: &str, target: &str) -> String {
     let id = Uuid::now_v7().simple().to_string();
-    let prefix: String = format!("{kind}-{target}")
+    let prefix: String = format!("{kind}-{}", name_of(target))
         .chars()
         .take(NAME_PREFIX_MAX)
         .collect();

@@ -21,10 +21,12 @@ use jiff::Timestamp;
 use serde_json::Value;
 use utoipa::ToSchema as _;
 
+use super::references;
 use crate::approval::Requirement;
 use crate::caller::Caller;
 use crate::cell::WriteGuard;
 use crate::error::{ApiError, ApiResult};
+use crate::scopes::RequestScope;
 use crate::state::App;
 
 /// An operation type. Register it with [`Workflows::register`].
@@ -332,12 +334,25 @@ pub(super) fn lookup<'a>(app: &'a App, kind: &str) -> ApiResult<&'a Registration
     })
 }
 
+/// Validates the parameters of a client's request, resolves the names in them, and sets its target.
+pub(super) fn decode_request(
+    app: &App,
+    scope: &RequestScope,
+    request: &OperationSpec,
+) -> ApiResult<OperationSpec> {
+    let workflow = &lookup(app, &request.kind)?.workflow;
+
+    // Serde also accepts a struct as an array, in which no name would be found.
+    let canonical = workflow.decode(&request.params)?;
+    workflow.decode(&references::qualify(app, scope, &canonical.params)?)
+}
+
 /// The action and target under which a `POST /v1/operations` with this body is authorized and audited.
-pub(crate) fn action_for(app: &App, body: &[u8]) -> Option<(Action, Target)> {
+pub(crate) fn action_for(app: &App, scope: &RequestScope, body: &[u8]) -> Option<(Action, Target)> {
     let request: OperationSpec = serde_json::from_slice(body).ok()?;
     let entry = lookup(app, &request.kind).ok()?;
     Some((
         entry.action?,
-        entry.workflow.decode(&request.params).ok()?.target,
+        decode_request(app, scope, &request).ok()?.target,
     ))
 }

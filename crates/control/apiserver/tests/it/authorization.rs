@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::browser::{Browser, signed_in};
 use crate::fleet::drain_of;
 use crate::server::{DEADLINE, TestServer, application, data_center, problem, unit};
+use crate::tenants::make_cloud;
 
 const DOCUMENT: &str = include_str!("../../../../../docs/concepts/access-control.md");
 
@@ -257,8 +258,14 @@ async fn operator_role_is_scoped_to_data_center() {
     server
         .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
         .await;
-    let here = signed_in(&server, console, "li", &["operator@a"]).await;
-    let both = signed_in(&server, console, "wang", &["operator@a", "operator@b"]).await;
+    let here = signed_in(&server, console, "li", &["operator@dc:a"]).await;
+    let both = signed_in(
+        &server,
+        console,
+        "wang",
+        &["operator@dc:a", "operator@dc:b"],
+    )
+    .await;
 
     for (path, body, status) in [
         (
@@ -344,7 +351,7 @@ async fn operator_role_is_scoped_to_data_center() {
         403
     );
     let nowhere = server
-        .try_put("/v1/users/zhao", &json!({"roles": ["operator@x"]}))
+        .try_put("/v1/users/zhao", &json!({"roles": ["operator@dc:x"]}))
         .await;
     let nowhere = problem(nowhere).await;
     assert!(
@@ -359,8 +366,8 @@ async fn approver_role_is_scoped_to_data_center() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
     server.put("/v1/datacenters/d", &data_center(14)).await;
-    let of_d = signed_in(&server, console, "li", &["approver@d"]).await;
-    let of_a = signed_in(&server, console, "wang", &["approver@a"]).await;
+    let of_d = signed_in(&server, console, "li", &["approver@dc:d"]).await;
+    let of_a = signed_in(&server, console, "wang", &["approver@dc:a"]).await;
     // Only an unscoped approver enables four-eyes approval.
     signed_in(&server, console, "zhao", &["approver"]).await;
     let approval = |requested: OperationResponse| {
@@ -426,9 +433,9 @@ async fn until(browser: &Browser, path: &str, status: u16) {
 const CUSTOM_POLICIES: &str = r#"
 @id("restricted core zone")
 forbid (principal, action, resource) when { resource has zone && resource.zone == "core" };
-@id("qingshen")
+@id("emei")
 forbid (principal, action == Action::"operations.create", resource)
-when { resource has tenant && resource.tenant == "qingshen" };
+when { resource has tenant && resource.tenant == "emei" };
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -499,15 +506,27 @@ async fn custom_policies_forbid_by_zone_and_tenant() {
         403
     );
 
-    // A unit inherits its application's tenant.
+    make_cloud(&server).await;
+
+    // The tenant is that of the scope. A label cannot change it.
     server
         .put(
             "/v1/applications/shop",
-            &labelled(application(), "tenant", "qingshen"),
+            &labelled(application(), "tenant", "emei"),
         )
         .await;
     assert_eq!(
         status_of(&li, Method::POST, "/v1/operations", &move_to("c")).await,
+        409
+    );
+    assert_eq!(
+        status_of(
+            &li,
+            Method::POST,
+            "/v1/operations?scope=emei/web/dev",
+            &move_to("c")
+        )
+        .await,
         403
     );
 }

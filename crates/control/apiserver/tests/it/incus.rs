@@ -5,18 +5,18 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use dujiang_api::Code;
+use dujiang_api::{Code, Document};
 use nix::sched::{CloneFlags, setns};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::server::{TestServer, problem};
-use crate::tenants::make_cloud;
+use crate::tenants::{id, make_cloud};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../scripts/incus");
 const URL: &str = "https://10.200.0.1:8443";
-const WEB: &str = "emei-web-dev-web";
-const DATA: &str = "emei-web-dev-data";
+const WEB: &str = "emei/web/dev/web";
+const DATA: &str = "emei/web/dev/data";
 
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
@@ -168,7 +168,7 @@ impl Cloud {
 
     async fn machine(&self, name: &str, flavor: &str, power: &str) -> Value {
         self.apply(
-            &format!("machines/{name}"),
+            &format!("machines/{}", id(name)),
             json!({"flavor": flavor, "image": "linux", "power": power}),
         )
         .await
@@ -196,7 +196,7 @@ impl Cloud {
     async fn shell(&self, name: &str, script: &str) -> Option<String> {
         let request = self
             .server
-            .request(Method::POST, &format!("/v1/machines/{name}/exec"));
+            .request(Method::POST, &format!("/v1/machines/{}/exec", id(name)));
         let result: Value = request
             .json(&json!({"command": ["sh", "-c", script]}))
             .send()
@@ -263,31 +263,40 @@ impl Cloud {
 fn incus_machine_lifecycle() {
     with_cluster(async |mut cloud| {
         cloud.booted(WEB).await;
-        let volume =
-            |size: u32| json!({"size_gib": size, "attachment": {"machine": WEB, "path": "/data"}});
-        cloud.apply(&format!("volumes/{DATA}"), volume(1)).await;
+        let volume = |size: u32| json!({"size_gib": size, "attachment": {"machine": id(WEB), "path": "/data"}});
+        cloud
+            .apply(&format!("volumes/{}", id(DATA)), volume(1))
+            .await;
         cloud
             .shell(WEB, "echo old | tee /data/file >/file")
             .await
             .unwrap();
         assert_eq!(cloud.shell(WEB, "missing-command").await, None);
         cloud
-            .apply("snapshots/emei-web-dev-root", json!({"machine": WEB}))
+            .apply(
+                "snapshots/root?scope=emei/web/dev",
+                json!({"machine": id(WEB)}),
+            )
             .await;
         cloud
-            .apply("snapshots/emei-web-dev-files", json!({"volume": DATA}))
+            .apply(
+                "snapshots/files?scope=emei/web/dev",
+                json!({"volume": id(DATA)}),
+            )
             .await;
         cloud
             .shell(WEB, "echo new | tee /data/file >/file")
             .await
             .unwrap();
-        cloud.apply(&format!("volumes/{DATA}"), volume(2)).await;
+        cloud
+            .apply(&format!("volumes/{}", id(DATA)), volume(2))
+            .await;
 
         // A crash in the middle of a change loses nothing.
         cloud
             .server
             .put(
-                &format!("/v1/machines/{WEB}"),
+                &format!("/v1/machines/{}", id(WEB)),
                 &json!({"spec": {"flavor": "large", "image": "linux"}}),
             )
             .await;
@@ -301,7 +310,7 @@ fn incus_machine_lifecycle() {
             cloud
                 .request(
                     "restore-snapshot",
-                    json!({"snapshot": format!("emei-web-dev-{name}")}),
+                    json!({"snapshot": id(&format!("emei/web/dev/{name}"))}),
                 )
                 .await
         };
@@ -326,13 +335,13 @@ fn incus_machine_lifecycle() {
             "old\nold\n131072"
         );
         assert_eq!(
-            cloud.delete(&format!("machines/{WEB}")).await,
+            cloud.delete(&format!("machines/{}", id(WEB))).await,
             409,
             "a volume and a snapshot depend on it"
         );
 
         // An import fails visibly and leaves nothing behind.
-        let imported = "machines/emei-web-dev-old";
+        let imported = &format!("machines/{}", id("emei/web/dev/old"));
         cloud
             .server
             .put(
@@ -362,7 +371,7 @@ fn incus_machine_lifecycle() {
         pool["spec"]["incus"]["url"] = json!("https://10.200.0.1:1");
         cloud.server.put("/v1/pools/dev-test", &pool).await;
         let unknown = cloud
-            .wait(&format!("machines/{WEB}"), "/status/state", "unknown")
+            .wait(&format!("machines/{}", id(WEB)), "/status/state", "unknown")
             .await;
         assert_eq!(
             unknown["status"]["provisioned"]["cpu"], 2,
@@ -371,12 +380,12 @@ fn incus_machine_lifecycle() {
         let rejected = cloud
             .server
             .try_put(
-                "/v1/volumes/emei-web-dev-more",
+                "/v1/volumes/more?scope=emei/web/dev",
                 &json!({"spec": {"size_gib": 1}}),
             )
             .await;
         assert_eq!(problem(rejected).await.code, Code::NoCapacity);
-        assert_eq!(cloud.delete("environments/emei-web-dev").await, 200);
+        assert_eq!(cloud.delete("environments/dev?scope=emei/web").await, 200);
         assert_eq!(
             cloud.server.get("/v1/machines").await["items"]
                 .as_array()
@@ -389,7 +398,7 @@ fn incus_machine_lifecycle() {
         cloud
             .server
             .wait_for("/v1/environments", |list| {
-                !list.to_string().contains("\"emei-web-dev")
+                !list.to_string().contains(&id("emei/web/dev"))
             })
             .await;
         for collection in [
@@ -406,7 +415,7 @@ fn incus_machine_lifecycle() {
         assert!(
             cloud
                 .server
-                .get("/v1/billing/costs?scope=emei-web-dev")
+                .get("/v1/billing/costs?scope=emei/web/dev")
                 .await["meters"]["cpu"]
                 .is_string()
         );
@@ -417,13 +426,13 @@ fn incus_machine_lifecycle() {
 #[ignore = "engines: needs root to run Incus"]
 fn incus_enforces_flow_rules() {
     with_cluster(async |cloud| {
-        let sibling = "emei-web-dev-db";
-        let other = "emeishan-web-dev-web";
-        let prod = "emei-web-prod-web";
+        let sibling = "emei/web/dev/db";
+        let other = "emeishan/web/dev/web";
+        let prod = "emei/web/prod/web";
         cloud
             .server
             .put(
-                "/v1/environments/emei-web-prod",
+                "/v1/environments/prod?scope=emei/web",
                 &json!({"spec": {"zone": "internal"}}),
             )
             .await;
@@ -448,7 +457,7 @@ fn incus_enforces_flow_rules() {
         let rule = json!({"spec": {"from": WEB, "to": prod, "ports": [80], "reason": "test"}});
         cloud
             .server
-            .put("/v1/flowrules/emei-web-prod-http", &rule)
+            .put("/v1/flowrules/http?scope=emei/web/prod", &rule)
             .await;
         assert!(agrees(WEB, prod, prod_ip).await);
         assert!(
@@ -474,7 +483,7 @@ fn incus_enforces_flow_rules() {
             )
             .await
             .unwrap();
-        assert!(!lookup.contains(WEB), "{lookup}");
+        assert!(!lookup.contains(&id(WEB)), "{lookup}");
         cloud.machine(WEB, "small", "stopped").await;
         let forge = format!(
             "killall udhcpc; ip address flush eth0; ip address add {web_ip}/24 dev eth0; ip route add default via {gateway}"
@@ -483,24 +492,35 @@ fn incus_enforces_flow_rules() {
         assert!(!cloud.connects(sibling, prod_ip, 80).await);
 
         cloud.booted(WEB).await;
-        assert_eq!(cloud.delete("flowrules/emei-web-prod-http").await, 204);
+        assert_eq!(
+            cloud.delete("flowrules/http?scope=emei/web/prod").await,
+            204
+        );
         assert!(!agrees(WEB, prod, prod_ip).await);
 
         // A deleted production machine is stopped and retained.
         cloud.shell(prod, "echo kept >/file").await.unwrap();
-        assert_eq!(cloud.delete(&format!("machines/{prod}")).await, 200);
+        assert_eq!(cloud.delete(&format!("machines/{}", id(prod))).await, 200);
         cloud
-            .wait(&format!("machines/{prod}"), "/status/state", "deleted")
+            .wait(
+                &format!("machines/{}", id(prod)),
+                "/status/state",
+                "deleted",
+            )
             .await;
         cloud
             .finish(
                 cloud
-                    .request("undelete", json!({"kind": "machines", "object": prod}))
+                    .request("undelete", json!({"kind": "machines", "object": id(prod)}))
                     .await,
             )
             .await;
         cloud
-            .wait(&format!("machines/{prod}"), "/status/state", "running")
+            .wait(
+                &format!("machines/{}", id(prod)),
+                "/status/state",
+                "running",
+            )
             .await;
         assert_eq!(cloud.shell(prod, "cat /file").await.unwrap(), "kept");
     });
@@ -512,7 +532,7 @@ fn incus_cluster_grows_and_drains() {
     with_cluster(async |cloud| {
         let web_ip = cloud.booted(WEB).await;
         cloud
-            .apply(&format!("volumes/{DATA}"), json!({"size_gib": 1}))
+            .apply(&format!("volumes/{}", id(DATA)), json!({"size_gib": 1}))
             .await;
         let before =
             cloud.server.get("/v1/pools/dev-test").await["status"]["capacity"]["cpu"].as_u64();
@@ -527,7 +547,10 @@ fn incus_cluster_grows_and_drains() {
         let create = async |index| {
             cloud
                 .server
-                .try_put(&format!("/v1/machines/emei-web-dev-db{index}"), &grouped)
+                .try_put(
+                    &format!("/v1/machines/db{index}?scope=emei/web/dev"),
+                    &grouped,
+                )
                 .await
         };
         let mut by_member = std::collections::BTreeMap::new();
@@ -536,19 +559,20 @@ fn incus_cluster_grows_and_drains() {
             .into_iter()
             .filter(|response| response.status() != 409)
         {
-            let name = response.json::<Value>().await.unwrap()["metadata"]["name"]
-                .as_str()
-                .unwrap()
-                .to_owned();
+            let name = &response.json::<Document>().await.unwrap().path();
             cloud
-                .wait(&format!("machines/{name}"), "/status/state", "running")
+                .wait(
+                    &format!("machines/{}", id(name)),
+                    "/status/state",
+                    "running",
+                )
                 .await;
 
-            let member = cloud.query(&format!("/1.0/instances/{name}"))["location"]
+            let member = cloud.query(&format!("/1.0/instances/{}", id(name)))["location"]
                 .as_str()
                 .unwrap()
                 .to_owned();
-            assert_eq!(by_member.insert(member, name), None);
+            assert_eq!(by_member.insert(member, name.clone()), None);
         }
         let pinned = &by_member["node1"];
         let remote = &by_member["node2"];
@@ -558,8 +582,8 @@ fn incus_cluster_grows_and_drains() {
         assert!(cloud.connects(remote, &web_ip, 80).await);
         cloud
             .apply(
-                &format!("volumes/{DATA}"),
-                json!({"size_gib": 1, "attachment": {"machine": remote, "path": "/data"}}),
+                &format!("volumes/{}", id(DATA)),
+                json!({"size_gib": 1, "attachment": {"machine": id(remote), "path": "/data"}}),
             )
             .await;
         cloud.shell(remote, "touch /data/file").await.unwrap();
@@ -576,17 +600,21 @@ fn incus_cluster_grows_and_drains() {
             .wait("pools/dev-test", "/status/members/node1", "drained")
             .await;
         assert_eq!(
-            cloud.query(&format!("/1.0/instances/{WEB}"))["location"],
+            cloud.query(&format!("/1.0/instances/{}", id(WEB)))["location"],
             "node2",
             "drained only once it has left"
         );
         cloud.finish(drain).await;
         cloud
-            .wait(&format!("machines/{WEB}"), "/status/member", "node2")
+            .wait(&format!("machines/{}", id(WEB)), "/status/member", "node2")
             .await;
         assert_eq!(
             cloud
-                .wait(&format!("machines/{pinned}"), "/status/state", "stopped")
+                .wait(
+                    &format!("machines/{}", id(pinned)),
+                    "/status/state",
+                    "stopped"
+                )
                 .await["status"]["member"],
             "node1"
         );
@@ -598,10 +626,14 @@ fn incus_cluster_grows_and_drains() {
             .finish(cloud.request("undrain-member", node1).await)
             .await;
         cloud
-            .wait(&format!("machines/{WEB}"), "/status/member", "node1")
+            .wait(&format!("machines/{}", id(WEB)), "/status/member", "node1")
             .await;
         cloud
-            .wait(&format!("machines/{pinned}"), "/status/state", "running")
+            .wait(
+                &format!("machines/{}", id(pinned)),
+                "/status/state",
+                "running",
+            )
             .await;
     });
 }

@@ -338,7 +338,7 @@ async fn token_permits_only_joining() {
 async fn token_awaits_approval() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
-    let li = signed_in(&server, console, "li", &["approver@a"]).await;
+    let li = signed_in(&server, console, "li", &["approver@dc:a"]).await;
     let (created, _) = token(&server, "a", TTL_S).await;
     assert_eq!(
         created.pending_approval, None,

@@ -22,9 +22,15 @@ async fn privileges_need_a_certificate_and_approval() {
             .unwrap()
             .status()
     };
+    server
+        .put(
+            "/v1/environments/dev",
+            &json!({"spec": {"zone": "dev-test"}}),
+        )
+        .await;
     let path = "/v1/pipelines/web";
 
-    let mut dev = json!({"name": "dev", "application": "web", "environment": "emei-web-dev"});
+    let mut dev = json!({"name": "dev", "application": "web", "environment": "dev"});
     let production =
         json!({"name": "production", "application": "shop", "privileges": {"sdk": true}});
     for spec in [
@@ -72,23 +78,23 @@ async fn not_even_an_operator_can_shadow_a_route() {
     let server = TestServer::with_platform().await;
     make_cloud(&server).await;
     let path = "/v1/applications/web";
-    let application = |prefix: &str, environment: Option<&str>| {
-        json!({"spec": {"command": "web", "hostnames": ["*"], "routes": [{"prefix": prefix}], "environment": environment,
+    let application = |prefix: &str| {
+        json!({"spec": {"command": "web", "hostnames": ["*"], "routes": [{"prefix": prefix}],
             "data_centers": ["a"], "instances": 1, "port": 9100, "cpu_millis": 10, "memory_mib": 16}})
     };
 
     for (prefix, environment, cause) in [
-        ("/v1/orders/0", None, "a route of shop"),
-        ("/v1/", None, "a route of shop"),
-        ("/web/", Some("emei-web-dev"), "dev/test cannot share"),
+        ("/v1/orders/0", "union/core/production", "a route of shop"),
+        ("/v1/", "union/core/production", "a route of shop"),
+        ("/web/", "emei/web/dev", "dev/test cannot share"),
     ] {
         let refused = problem(
             server
-                .try_put(path, &application(prefix, environment))
+                .try_put(&format!("{path}?scope={environment}"), &application(prefix))
                 .await,
         )
         .await;
         assert!(refused.detail.contains(cause), "{refused:?}");
     }
-    server.put(path, &application("/web/", None)).await;
+    server.put(path, &application("/web/")).await;
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use dujiang_api::Code;
+use dujiang_api::{Code, Scope};
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::kinds::Meter;
@@ -13,6 +13,11 @@ use serde_json::{Value, json};
 
 use crate::browser::{Browser, signed_in};
 use crate::server::{TestServer, problem, unit};
+
+/// The id of the resource at `SCOPE/NAME`.
+pub(crate) fn id(path: &str) -> String {
+    Scope::PLATFORM.resolve_id(path).unwrap()
+}
 
 /// Creates the catalog and two tenants, one of whose names starts with the other.
 pub(crate) async fn make_cloud(server: &TestServer) {
@@ -48,11 +53,14 @@ pub(crate) async fn make_cloud(server: &TestServer) {
             )
             .await;
         server
-            .put(&format!("/v1/projects/{tenant}-web"), &json!({"spec": {}}))
+            .put(
+                &format!("/v1/projects/web?scope={tenant}"),
+                &json!({"spec": {}}),
+            )
             .await;
         server
             .put(
-                &format!("/v1/environments/{tenant}-web-dev"),
+                &format!("/v1/environments/dev?scope={tenant}/web"),
                 &json!({"spec": {"zone": "dev-test"}}),
             )
             .await;
@@ -67,7 +75,12 @@ async fn start() -> (TestServer, SocketAddr) {
 }
 
 /// Returns the status and the body.
-async fn send(browser: &Browser, method: Method, path: &str, body: &Value) -> (u16, String) {
+pub(crate) async fn send(
+    browser: &Browser,
+    method: Method,
+    path: &str,
+    body: &Value,
+) -> (u16, String) {
     let response = browser
         .request(method, path)
         .json(body)
@@ -77,7 +90,7 @@ async fn send(browser: &Browser, method: Method, path: &str, body: &Value) -> (u
     (response.status().as_u16(), response.text().await.unwrap())
 }
 
-async fn put(browser: &Browser, key: &str, spec: Value) -> (u16, Value) {
+pub(crate) async fn put(browser: &Browser, key: &str, spec: Value) -> (u16, Value) {
     let (status, body) = send(
         browser,
         Method::PUT,
@@ -98,7 +111,7 @@ async fn tenant_sees_nothing_of_another() {
         assert_eq!(
             put(
                 user,
-                &format!("environments/{tenant}-web-prod"),
+                &format!("environments/prod?scope={tenant}/web"),
                 json!({"zone": "internal"})
             )
             .await
@@ -106,7 +119,7 @@ async fn tenant_sees_nothing_of_another() {
             202
         );
         assert_eq!(
-            put(user, &format!("projects/{tenant}-old"), json!({}))
+            put(user, &format!("projects/old?scope={tenant}"), json!({}))
                 .await
                 .0,
             201
@@ -115,7 +128,7 @@ async fn tenant_sees_nothing_of_another() {
             send(
                 user,
                 Method::DELETE,
-                &format!("/v1/projects/{tenant}-old"),
+                &format!("/v1/projects/old?scope={tenant}"),
                 &json!({})
             )
             .await
@@ -124,11 +137,11 @@ async fn tenant_sees_nothing_of_another() {
         );
     }
     let mut events = String::new();
-    while !events.contains("event: delete") || !events.contains("emei-old") {
+    while !events.contains("event: delete") || !events.contains(&id("emei/old")) {
         events += &String::from_utf8_lossy(&watch.chunk().await.unwrap().unwrap());
     }
     assert!(
-        events.contains("emei-web-prod")
+        events.contains("emei/web/prod")
             && !events.contains("emeishan")
             && !events.contains("\"kind\":\"Unit\""),
         "{events}"
@@ -166,21 +179,21 @@ async fn tenant_sees_nothing_of_another() {
         "{status}"
     );
     for path in [
-        "units",
+        "units?scope=union",
         "pools",
         "users",
-        "logs",
+        "logs?scope=union",
         "evidence",
         "billing/costs?scope=emeishan",
-        "flows/check?from=emei-web-dev&to=emeishan-web-dev&port=1",
+        "flows/check?from=emei/web/dev&to=emeishan/web/dev&port=1",
     ] {
         assert_eq!(li.get(&format!("/v1/{path}")).await, 403, "{path}");
     }
     // The response does not depend on whether the other tenant's resource exists.
-    for name in ["emeishan-web-dev", "emeishan-web-none"] {
-        let path = format!("/v1/environments/{name}");
+    for name in ["emeishan/web/dev", "emeishan/web/none"] {
+        let path = format!("/v1/environments/{}", id(name));
         let undelete =
-            json!({"type": "undelete", "params": {"kind": "environments", "object": name}});
+            json!({"type": "undelete", "params": {"kind": "environments", "object": id(name)}});
         for (method, path, body) in [
             (Method::GET, &*path, json!({})),
             (Method::PUT, &path, json!({})),
@@ -194,8 +207,11 @@ async fn tenant_sees_nothing_of_another() {
             );
         }
 
-        let rule = json!({"from": name, "to": "emei-web-dev", "ports": [80], "reason": "test"});
-        assert_eq!(put(&li, "flowrules/emei-web-dev-in", rule).await.0, 403);
+        let rule = json!({"from": name, "to": "emei/web/dev", "ports": [80], "reason": "test"});
+        assert_eq!(
+            put(&li, "flowrules/in?scope=emei/web/dev", rule).await.0,
+            403
+        );
     }
     let application = server
         .request_as("dc/a/application/shop", Method::GET, "/v1/tenants")
@@ -208,24 +224,34 @@ async fn tenant_sees_nothing_of_another() {
 #[tokio::test(flavor = "multi_thread")]
 async fn administrator_cannot_change_own_scope() {
     let (server, console) = start().await;
-    let li = signed_in(&server, console, "li", &["tenant-admin@emei-web"]).await;
+    let li = signed_in(&server, console, "li", &["tenant-admin@emei/web"]).await;
     let member = signed_in(&server, console, "wang", &["member@emei"]).await;
     let environment = json!({"zone": "dev-test"});
     for (user, key, spec, status) in [
         (&li, "tenants/emei", json!({}), 403),
-        (&li, "projects/emei-web", json!({}), 403),
+        (&li, "projects/web?scope=emei", json!({}), 403),
         (&li, "zones/internal", json!({"approval": false}), 403),
-        (&li, "environments/emei-web-test", environment.clone(), 201),
-        (&member, "environments/emei-web-other", environment, 403),
+        (
+            &li,
+            "environments/test?scope=emei/web",
+            environment.clone(),
+            201,
+        ),
         (
             &member,
-            "externalsystems/emei-web-dev-host",
+            "environments/other?scope=emei/web",
+            environment,
+            403,
+        ),
+        (
+            &member,
+            "externalsystems/host?scope=emei/web/dev",
             json!({"address": "10.9.0.1", "health_port": 22}),
             403,
         ),
         (
             &member,
-            "machines/emei-web-dev-web",
+            "machines/web?scope=emei/web/dev",
             json!({"flavor": "small", "image": "linux"}),
             409,
         ),
@@ -249,7 +275,7 @@ async fn approval_applies_the_request_unless_it_is_stale() {
     let approval = async |cpu: u32| {
         let (status, operation) = put(
             &li,
-            "environments/emei-web-prod",
+            "environments/prod?scope=emei/web",
             json!({"zone": "internal", "quota": {"cpu": cpu}}),
         )
         .await;
@@ -263,7 +289,7 @@ async fn approval_applies_the_request_unless_it_is_stale() {
 
     let first = approval(1).await;
     let second = approval(2).await;
-    assert_eq!(li.get("/v1/environments/emei-web-prod").await, 404);
+    assert_eq!(li.get("/v1/environments/prod?scope=emei/web").await, 404);
     assert_eq!(send(&li, Method::POST, &first, &json!({})).await.0, 403);
 
     for (path, status) in [(&first, 200), (&second, 409)] {
@@ -279,7 +305,7 @@ async fn approval_applies_the_request_unless_it_is_stale() {
     }
 
     assert_eq!(
-        server.get("/v1/environments/emei-web-prod").await["spec"]["quota"]["cpu"],
+        server.get("/v1/environments/prod?scope=emei/web").await["spec"]["quota"]["cpu"],
         1
     );
     assert_eq!(
@@ -328,21 +354,22 @@ async fn expired_environment_takes_its_resources() {
     let environment =
         |expiry: Option<Timestamp>| json!({"spec": {"zone": "dev-test", "expires_at": expiry}});
     server
-        .put("/v1/environments/emei-web-trial", &environment(None))
+        .put("/v1/environments/trial?scope=emei/web", &environment(None))
         .await;
 
     let system = json!({"spec": {"address": "127.0.0.1", "health_port": server.address().port()}});
     server
-        .put("/v1/externalsystems/emei-web-trial-host", &system)
+        .put("/v1/externalsystems/host?scope=emei/web/trial", &system)
         .await;
     server
-        .wait_for("/v1/externalsystems/emei-web-trial-host", |document| {
-            document["status"]["conditions"][0]["status"] == "True"
-        })
+        .wait_for(
+            "/v1/externalsystems/host?scope=emei/web/trial",
+            |document| document["status"]["conditions"][0]["status"] == "True",
+        )
         .await;
     server
         .put(
-            "/v1/environments/emei-web-trial",
+            "/v1/environments/trial?scope=emei/web",
             &environment(Some(Timestamp::now() + SignedDuration::from_secs(5))),
         )
         .await;
@@ -386,8 +413,8 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     let start = last.seconds().start;
     let name = format!("emei-{last}");
     let payer = "emei".to_owned();
-    let resource = "machines/emei-web-dev-web".to_owned();
-    let scope = "emei-web-dev".to_owned();
+    let resource = format!("machines/{}", id("emei/web/dev/web"));
+    let scope = "emei/web/dev".to_owned();
     let interval = Interval {
         payer,
         resource,
@@ -420,7 +447,7 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
         (&invoice["metadata"]["name"], &invoice["spec"]["total"]),
         (&json!(name), &json!("2.40"))
     );
-    let path = format!("/v1/invoices/{name}");
+    let path = format!("/v1/invoices/{name}?scope=emei");
     assert_eq!(server.try_put(&path, &invoice).await.status(), 405);
     assert_eq!(
         server
@@ -433,7 +460,10 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     );
     let credit = json!({"spec": {"invoice": name, "amount": "-1.00", "reason": "outage"}});
     server
-        .put(&format!("/v1/adjustments/{name}-outage"), &credit)
+        .put(
+            &format!("/v1/adjustments/{name}-outage?scope=emei"),
+            &credit,
+        )
         .await;
 
     // The next leader closes the last month again, and then the current one.
@@ -454,14 +484,16 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     );
     server.restart().await;
     server
-        .wait_for(&format!("/v1/adjustments/{name}-outage"), |document| {
-            document["status"]["billed_in"] == format!("emei-{next}")
-        })
+        .wait_for(
+            &format!("/v1/adjustments/{name}-outage?scope=emei"),
+            |document| document["status"]["billed_in"] == format!("emei-{next}"),
+        )
         .await;
     assert_eq!(server.get(&path).await, invoice);
     assert_eq!(
-        server.get(&format!("/v1/invoices/emei-{next}")).await["spec"]["adjustments"]
-            [format!("{name}-outage")],
+        server
+            .get(&format!("/v1/invoices/emei-{next}?scope=emei"))
+            .await["spec"]["adjustments"][format!("{name}-outage")],
         credit["spec"]
     );
 }

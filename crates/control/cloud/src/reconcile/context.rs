@@ -106,7 +106,7 @@ impl Context {
                 result => return result.map(drop),
             }
 
-            match self.app.resources.get::<K>(object.name()).await? {
+            match self.app.resources.get::<K>(object.id()).await? {
                 Some(stored) if stored.metadata.uid == object.metadata.uid => current = stored,
                 _ => return Ok(()),
             }
@@ -119,7 +119,7 @@ impl Context {
             .check(object.key(), object.metadata.revision)
             .delete(object.key());
         match self.app.commit(txn).await {
-            Ok(_) => tracing::info!(kind = K::PLURAL, name = object.name(), "purged"),
+            Ok(_) => tracing::info!(kind = K::PLURAL, name = object.id(), "purged"),
             Err(error) if error.0.code == Code::RevisionConflict => return Ok(Outcome::Waiting),
             Err(error) => return Err(error),
         }
@@ -200,7 +200,7 @@ pub(super) async fn find_owned(
     match incus.find(path).await? {
         Some(object) if object["config"][UID_KEY] != *metadata.uid => Err(Error::failed(format!(
             "the engine has another object named {}; remove it there",
-            metadata.name
+            metadata.id()
         ))),
         found => Ok(found),
     }

@@ -25,14 +25,14 @@ pub(super) fn mounts(
     inventory: &Inventory,
     machine: &Object<MachineSpec>,
 ) -> BTreeMap<String, String> {
-    let volumes = inventory.attached_volumes(machine.name());
+    let volumes = inventory.attached_volumes(machine.id());
     let local = volumes.filter(|volume| {
         volume.status.provisioned.is_some() && volume.status.member == machine.status.member
     });
     local
         .filter_map(|volume| {
             Some((
-                volume.name().to_owned(),
+                volume.id().to_owned(),
                 volume.spec.attachment.as_ref()?.path.clone(),
             ))
         })
@@ -51,7 +51,7 @@ async fn converge(
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
     let incus = ctx.engine(&status.pool)?;
-    let path = format!("/instances/{}", machine.name());
+    let path = format!("/instances/{}", machine.id());
     let found = find_owned(&incus, &path, &machine.metadata).await?;
     if ctx.is_purgeable(&machine.metadata, status) {
         if found
@@ -105,7 +105,7 @@ async fn converge(
             .member
             .as_deref()
             .filter(|_| ctx.is_clustered(&status.pool));
-        let body = json!({"name": machine.name(), "type": machine.spec.kind, "profiles": [], "config": config, "devices": devices,
+        let body = json!({"name": machine.id(), "type": machine.spec.kind, "profiles": [], "config": config, "devices": devices,
             "source": {"type": "image", "fingerprint": fingerprint}});
         incus
             .run(
@@ -220,7 +220,7 @@ fn desired(
     let is_pinned = anti_affinity.is_some()
         || ctx
             .inventory
-            .attached_volumes(machine.name())
+            .attached_volumes(machine.id())
             .next()
             .is_some();
     let mut config = json!({

@@ -9,7 +9,7 @@ mod storage;
 
 use std::sync::Arc;
 
-use dujiang_api::{Kind, Object};
+use dujiang_api::{Kind, Object, Scope};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::inventory::Table;
@@ -56,7 +56,7 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
             .map(|pool| (is_ready(&pool.status.conditions), &pool.status.members));
         (status.pool.clone(), format!("{pool:?} {inputs}"))
     };
-    let used = |name: &str| (String::new(), format!("{:?}", inventory.used(name)));
+    let used = |scope: &Scope| (String::new(), format!("{:?}", inventory.used(scope)));
     let mut all = Objects(inventory, Vec::new());
     all.add(&inventory.pools, |pool| {
         (
@@ -101,10 +101,10 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
     all.add(&inventory.external_systems, |_| {
         (ExternalSystemSpec::PLURAL.to_owned(), String::new())
     });
-    all.add(&inventory.tenants, |tenant| used(tenant.name()));
-    all.add(&inventory.projects, |project| used(project.name()));
+    all.add(&inventory.tenants, |tenant| used(&tenant.inner_scope()));
+    all.add(&inventory.projects, |project| used(&project.inner_scope()));
     all.add(&inventory.environments, |environment| {
-        used(environment.name())
+        used(&environment.inner_scope())
     });
 
     all.1

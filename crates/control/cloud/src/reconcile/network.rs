@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dujiang_api::validation::join;
-use dujiang_api::{ConditionStatus, Object, ObjectMeta, tenancy};
+use dujiang_api::{ConditionStatus, Object, ObjectMeta};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::Allocation;
 use dujiang_iaas::flow::{self, AclRule, Direction};
@@ -51,12 +51,9 @@ async fn converge(
     let path = format!("/networks/{name}");
     let acl_path = format!("/network-acls/{name}");
     let is_removable = network.metadata.deleted_at.is_some() || ctx.is_expired(&network.metadata);
-    let mut machines = within(
-        &ctx.inventory.machines,
-        tenancy::environment(network.name()).unwrap_or_default(),
-    );
+    let mut machines = within(&ctx.inventory.machines, network.scope());
 
-    if is_removable && !machines.any(|machine| network_of(machine) == network.name()) {
+    if is_removable && !machines.any(|machine| network_of(machine) == network.id()) {
         incus.delete(&path).await?;
         incus.delete(&acl_path).await?;
         return Ok(Progress::Purged);
@@ -127,7 +124,7 @@ async fn converge(
                 }
             }
 
-            let body = json!({"name": name, "type": "bridge", "description": network.name(), "config": config});
+            let body = json!({"name": name, "type": "bridge", "description": network.path(), "config": config});
             incus.run(Method::POST, "/networks", &body).await?;
         }
     }

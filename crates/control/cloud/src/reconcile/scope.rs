@@ -14,7 +14,7 @@ pub(super) async fn update_usage<K>(ctx: &Context, scope: &Object<K>) -> ApiResu
 where
     K: Kind<Status = ScopeStatus> + Clone + PartialEq,
 {
-    let used = ctx.inventory.used(scope.name());
+    let used = ctx.inventory.used(&scope.inner_scope());
     ctx.update(scope, |stored| stored.status.used = used)
         .await
         .map(|()| Outcome::Settled)
@@ -24,7 +24,7 @@ pub(super) async fn reconcile_environment(
     ctx: &Context,
     environment: &Object<EnvironmentSpec>,
 ) -> ApiResult<Outcome> {
-    let name = environment.name();
+    let scope = &environment.inner_scope();
     let now = Timestamp::now();
     let expire = |stored: &mut Object<EnvironmentSpec>| {
         if stored.spec.expires_at.is_some_and(|expiry| expiry <= now) {
@@ -38,13 +38,10 @@ pub(super) async fn reconcile_environment(
     }
 
     // The transaction conflicts with a creation that was admitted just before the environment expired.
-    if ctx.inventory.contents(name).is_empty() {
+    if ctx.inventory.contents(scope).is_empty() {
         let remove_if_empty = async {
-            let stored = ctx
-                .app
-                .documents(Inventory::KINDS, Some(dujiang_api::tenancy::tenant(name)))
-                .await?;
-            if Inventory::of(&stored).contents(name).is_empty() {
+            let stored = ctx.app.documents(Inventory::KINDS, scope.tenant()).await?;
+            if Inventory::of(&stored).contents(scope).is_empty() {
                 return ctx.remove(environment).await;
             }
             Ok(Outcome::Waiting)
@@ -57,14 +54,14 @@ pub(super) async fn reconcile_environment(
     }
 
     // The other kinds have engine objects, and their reconcilers remove them.
-    for rule in within(&ctx.inventory.flow_rules, name)
+    for rule in within(&ctx.inventory.flow_rules, scope)
         .cloned()
         .collect::<Vec<_>>()
     {
         ctx.remove(&rule).await?;
     }
 
-    for system in within(&ctx.inventory.external_systems, name)
+    for system in within(&ctx.inventory.external_systems, scope)
         .cloned()
         .collect::<Vec<_>>()
     {

@@ -25,7 +25,7 @@ async fn converge_volume(
     status: &mut ProvisionStatus,
 ) -> incus::Result<Progress> {
     let incus = ctx.engine(&status.pool)?;
-    let path = format!("{}/{}", incus.volumes(), volume.name());
+    let path = format!("{}/{}", incus.volumes(), volume.id());
     let size = format!("{}GiB", volume.spec.size_gib);
 
     // Without `security.shifted`, a snapshot is unreadable in a container with another ID map.
@@ -69,7 +69,7 @@ async fn converge_volume(
         actual
     } else {
         require_new(status)?;
-        let body = json!({"name": volume.name(), "content_type": "filesystem", "config": config});
+        let body = json!({"name": volume.id(), "content_type": "filesystem", "config": config});
         incus
             .run(
                 Method::POST,
@@ -92,7 +92,7 @@ async fn converge_volume(
     let location = text(&actual["location"]).to_owned();
     if is_unused && !location.is_empty() && member.is_some_and(|member| member != location) {
         let body = json!({
-            "name": volume.name(),
+            "name": volume.id(),
             "pool": incus.spec.storage_pool,
             "migration": true,
             "source": {"location": location},
@@ -116,7 +116,7 @@ async fn converge_volume(
             .next()?
             .strip_prefix("/1.0/instances/")
     });
-    if users.eq(machine.map(|machine| machine.name())) {
+    if users.eq(machine.map(|machine| machine.id())) {
         return Ok(Progress::Ready(ProvisionState::Available));
     }
 

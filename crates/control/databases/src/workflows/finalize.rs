@@ -77,7 +77,7 @@ impl Workflow for FinalizeWorkflow {
             retired.name()
         );
         operation.status.log("finalized", reason, Timestamp::now());
-        operation.status.result = Some(json!(owner.name()));
+        operation.status.result = Some(json!(owner.id()));
         Ok(Progress::Done)
     }
 }
@@ -93,7 +93,7 @@ async fn units(
     for unit in [&owner, &retired] {
         check_exclusive(
             app,
-            &UnitId::new(unit.name()).map_err(ApiError::internal)?,
+            &UnitId::new(unit.id()).map_err(ApiError::internal)?,
             EXCLUSIVE,
             own,
         )?;

@@ -234,13 +234,19 @@ async fn advance(
 
     for member in wave.iter_mut().filter(|member| !member.state.is_finished()) {
         let Some(name) = &member.operation else {
-            let child = child_operation(
+            let mut child = child_operation(
                 operation,
                 resolve(&ctx.app, job, &member.unit)
                     .await?
                     .for_unit(&member.unit),
                 &format!("{} {}", job.name(), member.unit),
             );
+            child.metadata.scope = ctx
+                .app
+                .require::<UnitSpec>(member.unit.as_str())
+                .await?
+                .metadata
+                .scope;
             ctx.txn.save(&child)?;
             member.operation = Some(child.name().to_owned());
             member.state = OperationState::Running;

@@ -157,7 +157,7 @@ pub(super) async fn describe(app: &App, plan: &MigrationPlan) -> ApiResult<Strin
 
 /// The versions that a unit has yet to apply. Fails if an applied one was edited.
 pub(super) async fn pending(app: &App, unit: &Unit, plan: &MigrationPlan) -> ApiResult<Vec<i32>> {
-    let name = unit.name();
+    let name = unit.id();
     check_unlinked(unit)?;
     if unit.spec.application != plan.application {
         return Err(rejected(format!(

@@ -14,6 +14,7 @@ use dujiang_api::operation::Operation;
 use dujiang_api::ownership::Ownership;
 use dujiang_api::parameters::major_version;
 use dujiang_api::protocol::Secret;
+use dujiang_api::scope::name_of;
 use dujiang_api::unit::{Durability, Phase, Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{ConditionStatus, Kind as _, UnitId};
@@ -206,7 +207,8 @@ async fn create_target(
         ..source.spec
     };
 
-    let mut target = Unit::new(name, spec.clone(), spec.initial_status(now));
+    let mut target = Unit::new(name_of(name), spec.clone(), spec.initial_status(now))
+        .in_scope(&source.metadata.scope);
     target.status.ownership = Some(Ownership::default());
     target.metadata.uid = uuid::Uuid::new_v4().to_string();
     target.metadata.created_at = Some(now);
@@ -398,7 +400,7 @@ impl Attempt<'_> {
 
     /// Why the target cannot take over yet: its commits must be as safe as the source's.
     fn unready_target(&self) -> Option<String> {
-        let name = self.target.name();
+        let name = self.target.id();
         let Unit { spec, status, .. } = &self.target;
         let (replication, reason) = durability(spec, status);
         let is_source_safe =
@@ -441,7 +443,7 @@ impl Attempt<'_> {
         if self.transfer.version.is_none() {
             let running = agents::running_version(app, &self.source).await?;
             if major_version(&running) != major_version(&version) {
-                let source = self.source.name();
+                let source = self.source.id();
                 return Err(rejected(format!(
                     "{name} started on PostgreSQL {version}; pin {source} with `dujiang db upgrade {source} --to {running}` first"
                 )));
@@ -595,8 +597,8 @@ impl Attempt<'_> {
         self.save_both()?;
 
         let slots = join(&self.transfer.slots);
-        let target = self.target.name();
-        let source = self.source.name();
+        let target = self.target.id();
+        let source = self.source.id();
         Ok(self.log(
             "switched",
             format!("{target} has the last commit of {source}, and owns slots {slots}"),

@@ -44,7 +44,7 @@ pub(super) struct Transfer {
 impl Transfer {
     fn of_all_slots(source: &Unit, target: UnitId, version: Option<String>) -> ApiResult<Self> {
         Ok(Self {
-            source: UnitId::new(source.name()).map_err(ApiError::internal)?,
+            source: UnitId::new(source.id()).map_err(ApiError::internal)?,
             target,
             slots: source.spec.slots.clone(),
             kept: Vec::new(),
@@ -145,6 +145,7 @@ async fn free_name(
     names: Vec<String>,
 ) -> ApiResult<UnitId> {
     for name in &names {
+        let name = &source.scope().qualify(name);
         let id = UnitId::new(name)
             .map_err(|error| ApiError::invalid(format!("params.into: {error}")))?;
         let is_free = match app.resources.get::<UnitSpec>(name).await? {
@@ -219,7 +220,7 @@ impl TransferRequest for UpgradeDatabase {
         let target = match upgrade_peer(app, source).await {
             // The upgrade was rolled back, and its unit still follows.
             Ok(peer) if peer.version() == version => {
-                UnitId::new(peer.name()).map_err(ApiError::internal)?
+                UnitId::new(peer.id()).map_err(ApiError::internal)?
             }
             _ => {
                 check_unlinked(source)?;
@@ -263,7 +264,7 @@ impl TransferRequest for RollBackUpgrade {
 
         Transfer::of_all_slots(
             source,
-            UnitId::new(peer.name()).map_err(ApiError::internal)?,
+            UnitId::new(peer.id()).map_err(ApiError::internal)?,
             Some(version),
         )
     }
@@ -315,10 +316,11 @@ impl TransferRequest for SplitUnit {
             .trim_end_matches(|character: char| character.is_ascii_digit())
             .trim_end_matches('-');
         let is_upgraded = |name: &String| {
-            app.cache()
-                .units
-                .keys()
-                .any(|id| id.as_str() != name && base_name(id.as_str()) == name)
+            app.cache().units.values().any(|unit| {
+                unit.scope() == source.scope()
+                    && unit.name() != name
+                    && base_name(unit.name()) == name
+            })
         };
 
         let mut names = candidates(self.into.as_ref(), |number| format!("{prefix}-{number}"));

@@ -136,7 +136,7 @@ pub(super) fn validate(change: &DatabaseChange) -> ApiResult<()> {
 
 /// Checks that every replica's agent is reachable and has the requested version.
 pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -> ApiResult<()> {
-    let name = unit.name();
+    let name = unit.id();
     let view = agents::view(app, unit).await?;
     if let Some(dc) = unit
         .spec
@@ -175,7 +175,7 @@ pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -
 
 /// Fails unless the hosts of all replicas have a release of PostgreSQL.
 pub(super) async fn check_installed(app: &App, unit: &Unit, version: &str) -> ApiResult<()> {
-    let name = unit.name();
+    let name = unit.id();
     for dc in &unit.spec.replicas {
         let installed: Vec<String> = agents::call(app, unit, dc, Command::ListVersions).await?;
         if !installed.iter().any(|candidate| candidate == version) {

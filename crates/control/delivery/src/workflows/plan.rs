@@ -9,8 +9,9 @@ use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::Params;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::{Rollout, RolloutSpec};
+use dujiang_api::scope::name_of;
 use dujiang_api::validation::decode;
-use dujiang_api::{DcId, Kind as _};
+use dujiang_api::{DcId, Kind as _, Scope};
 use dujiang_apiserver::approval::APPROVAL_TTL;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, admission};
@@ -127,6 +128,11 @@ impl Records {
         })
     }
 
+    /// The scope of the stage's application.
+    pub(super) fn environment(&self) -> Scope {
+        self.stage.scope(self.pipeline.scope())
+    }
+
     pub(super) fn application(&self) -> ApiResult<&Application> {
         self.application
             .as_ref()
@@ -148,14 +154,14 @@ impl Records {
     /// How long an approval may take, if the rollout needs one.
     pub(super) async fn approval(&self, app: &App, mode: Mode) -> ApiResult<Option<Duration>> {
         Ok(
-            (mode == Mode::Normal && is_production(app, self.stage.environment.as_deref()).await?)
+            (mode == Mode::Normal && is_production(app, &self.environment()).await?)
                 .then_some(APPROVAL_TTL),
         )
     }
 
     /// Checks the order of the stages and the freeze windows.
     async fn check_admissible(&self, app: &App, mode: Mode) -> ApiResult<()> {
-        let name = self.release.name();
+        let name = self.release.id();
         let stage = &self.stage.name;
         let status = &self.release.status;
         if self.running() == Some(name) && status.is_verified(stage) {
@@ -199,7 +205,7 @@ impl Records {
         };
         match windows
             .iter()
-            .find(|window| window.spec.covers(self.pipeline.name(), Timestamp::now()))
+            .find(|window| window.spec.covers(self.pipeline.id(), Timestamp::now()))
         {
             Some(it) => Err(rejected(format!(
                 "changes are frozen until {:.0} ({}); an operator can use --emergency",
@@ -230,7 +236,7 @@ impl Plan {
     ) -> ApiResult<Self> {
         let metadata = artifacts::metadata(app, &release.spec).await?;
         let mut project = metadata.project().map_err(rejected)?;
-        project.environment.clone_from(&stage.environment);
+
         project.hostnames = stage.hostnames.clone().unwrap_or(project.hostnames);
         project.services = stage.services.clone().unwrap_or(project.services);
         project.env.extend(stage.env.clone());
@@ -240,12 +246,6 @@ impl Plan {
             ..project.template()
         };
         let base = if let Some(application) = application {
-            if application.spec.environment != stage.environment {
-                return Err(rejected(format!(
-                    "{} is not in the environment of the stage {}",
-                    stage.application, stage.name
-                )));
-            }
             json!(application.spec)
         } else {
             let port = free_port(&app.resources.list::<ApplicationSpec>().await?)
@@ -299,7 +299,7 @@ impl Plan {
             return Ok((plan, Vec::new()));
         }
 
-        let environment = records.stage.environment.clone();
+        let environment = records.environment();
         let running = match records.running() {
             // A damaged release must not block its replacement.
             Some(running) => {
@@ -311,19 +311,17 @@ impl Plan {
         };
 
         let options = SourceOptions {
-            name: Some(records.pipeline.name().to_owned()),
-            zone: Some(
-                team_and_zone(app, environment.as_deref().unwrap_or_default(), None)
-                    .await?
-                    .1,
-            ),
-            environment,
+            name: Some(records.pipeline.id().to_owned()),
+            zone: Some(team_and_zone(app, &environment, None).await?.1),
+            environment: Some(environment.clone()),
             previous_openapi: running.and_then(|running| running.openapi()),
         };
 
         let subjects = subjects_of_resource(
             app,
-            admission::new_object(name, plan.spec.clone()).to_document(),
+            admission::new_object(name_of(name), plan.spec.clone())
+                .in_scope(&environment)
+                .to_document(),
             None,
         )
         .await?;

@@ -365,7 +365,7 @@ async fn check(
     progress.application = name.to_owned();
     progress.previous = records
         .running()
-        .filter(|running| *running != records.release.name())
+        .filter(|running| *running != records.release.id())
         .map(str::to_owned);
 
     let release = &records.release.spec;
@@ -501,7 +501,7 @@ async fn finalize(
     } else {
         state.previous = replaced
             .filter(|release| release.status.is_verified(&stage))
-            .map(|release| release.metadata.name)
+            .map(|release| release.id().to_owned())
             .or(state.previous.take());
         state
             .held_by
@@ -514,7 +514,7 @@ async fn finalize(
         );
         let at = progress.steps.first().map_or(now, |step| step.started_at);
         status.deployments.extend(is_last.then(|| Deployment {
-            release: records.release.metadata.name.clone(),
+            release: records.release.id().to_owned(),
             at,
             lead_time_s,
             recovery_s: None,

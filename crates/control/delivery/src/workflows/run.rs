@@ -5,6 +5,7 @@
 use axum::http::Method;
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
+use dujiang_api::scope::name_of;
 use dujiang_apiserver::App;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
@@ -183,9 +184,11 @@ impl Workflow for RunWorkflow {
 
                 let digest = release.digest.clone();
                 let (name, txn) = artifacts::number(app, release).await?;
-                operation
-                    .status
-                    .log("released", format!("{name} is {digest}"), Timestamp::now());
+                operation.status.log(
+                    "released",
+                    format!("{} is {digest}", name_of(&name)),
+                    Timestamp::now(),
+                );
                 ctx.txn = txn;
                 progress.release = Some(name);
 
@@ -198,16 +201,16 @@ impl Workflow for RunWorkflow {
     }
 }
 
-async fn request(app: &App, mut pipeline: Pipeline, commit: String) -> ApiResult<BuildRequest> {
+async fn request(app: &App, pipeline: Pipeline, commit: String) -> ApiResult<BuildRequest> {
     let repository = source::repository(app, &pipeline).await?;
-    let mut secrets = source::secrets(app, pipeline.name()).await?;
+    let mut secrets = source::secrets(app, pipeline.id()).await?;
     secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
 
     let environment = pipeline
         .spec
         .stages
-        .pop()
-        .and_then(|stage| stage.environment);
+        .last()
+        .map(|stage| stage.scope(pipeline.scope()));
     Ok(BuildRequest {
         repository,
         commit,

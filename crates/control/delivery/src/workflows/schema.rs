@@ -134,7 +134,8 @@ pub(super) async fn migrate(
         wave_size: WAVE_SIZE,
     });
 
-    let child = child_operation(operation, spec, &format!("migrate {id} to version {last}"));
+    let mut child = child_operation(operation, spec, &format!("migrate {id} to version {last}"));
+    child.metadata.scope = records.environment();
     ctx.txn.save(&child)?;
     operation.status.log(
         if is_final { "contract" } else { "expand" },

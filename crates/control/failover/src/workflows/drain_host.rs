@@ -66,7 +66,7 @@ impl Workflow for DrainHostWorkflow {
             check_redundancy(unit, &dc)
                 .and_then(|()| scheduler.place(unit, &dc))
                 .map_err(|reason| {
-                    rejected(format!("{} cannot leave {host}: {reason}", unit.name()))
+                    rejected(format!("{} cannot leave {host}: {reason}", unit.path()))
                 })?;
         }
 
@@ -213,7 +213,9 @@ async fn evacuate(
                     unit: id.clone(),
                     to,
                 });
-                ctx.txn.save(&child_operation(operation, spec, &reason))?;
+                let mut child = child_operation(operation, spec, &reason);
+                child.metadata.scope = unit.scope().clone();
+                ctx.txn.save(&child)?;
                 operation.status.log("moving", reason, Timestamp::now());
                 return Ok(Progress::Waiting);
             }

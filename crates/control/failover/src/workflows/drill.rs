@@ -55,6 +55,12 @@ impl Workflow for DrillWorkflow {
             }
         }
 
+        if !caller.is_staff() {
+            return Err(rejected(
+                "only the platform's staff run drills, because one excludes all others".to_owned(),
+            ));
+        }
+
         // Concurrent drills would measure each other's faults.
         let drills = ctx.active(|other| other.spec.is::<Drill>());
         if let Some(other) = drills

@@ -1,6 +1,6 @@
 //! The Cedar schema, and conversion of users and targets to Cedar entities.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::str::FromStr as _;
 use std::sync::LazyLock;
 
@@ -8,9 +8,9 @@ use cedar_policy::{
     Authorizer, Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, PolicySet, Request,
     Response, RestrictedExpression, Schema,
 };
-use dujiang_api::{AccessClass, DcId};
+use dujiang_api::{AccessClass, DcId, Scope};
 
-use crate::{Action, Role};
+use crate::{Action, Grant, Role};
 
 /// Attributes of a request's target: `resource` in Cedar.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,8 +27,8 @@ pub struct Object {
     pub zone: Option<String>,
     /// The tenant it belongs to.
     pub tenant: Option<String>,
-    /// The hierarchical name that the scope of a tenant role must contain. Policies see it only through `Role`.
-    pub owner: Option<String>,
+    /// The scope that a grant must contain.
+    pub scope: Scope,
 }
 
 /// The types and actions that policies are validated against.
@@ -43,12 +43,12 @@ fn text() -> String {
     format!(
         "entity Role enum [{roles}];
         entity AnyScope enum [{roles}];
-        entity User in [Role, AnyScope];
+        entity Staff enum [{roles}];
+         entity User in [Role, AnyScope, Staff];
         entity Object {{
             kind: String,
             class: String,
-            name: String,
-            data_centers: Set<String>,
+            name: String, scope: String, data_centers: Set<String>,
             zone?: String,
             tenant?: String,
         }};
@@ -68,6 +68,7 @@ static ACTION: Type = Type(LazyLock::new(|| named("Action")));
 static OBJECT: Type = Type(LazyLock::new(|| named("Object")));
 static ROLE: Type = Type(LazyLock::new(|| named("Role")));
 static ANY_SCOPE: Type = Type(LazyLock::new(|| named("AnyScope")));
+static STAFF: Type = Type(LazyLock::new(|| named("Staff")));
 static USER: Type = Type(LazyLock::new(|| named("User")));
 
 fn named(name: &str) -> EntityTypeName {
@@ -80,15 +81,26 @@ impl Type {
     }
 }
 
-/// The user entity, with its roles for the target and its roles in any scope.
-pub(super) fn user(
-    name: &str,
-    for_object: &BTreeSet<Role>,
-    in_any_scope: &BTreeSet<Role>,
-) -> Entity {
-    let roles = for_object.iter().map(|role| ROLE.uid(role.as_str()));
-    let any_scope = in_any_scope.iter().map(|role| ANY_SCOPE.uid(role.as_str()));
-    Entity::new_no_attrs(USER.uid(name), roles.chain(any_scope).collect())
+/// The user entity, with the groups that `policies.cedar` describes. `for_object` are its roles for the target.
+pub(super) fn user(name: &str, for_object: &BTreeSet<Role>, grants: &BTreeSet<Grant>) -> Entity {
+    let mut groups = HashSet::new();
+    for role in for_object {
+        groups.insert(ROLE.uid(role.as_str()));
+        groups.insert(ANY_SCOPE.uid(role.as_str()));
+    }
+
+    for Grant { role, scope, .. } in grants {
+        if role.is_tenant_role() {
+            groups.insert(ANY_SCOPE.uid(role.as_str()));
+        } else if scope.is_platform() {
+            groups.insert(STAFF.uid(role.as_str()));
+            groups.insert(ANY_SCOPE.uid(role.as_str()));
+        } else {
+            groups.insert(ANY_SCOPE.uid(Role::Member.as_str()));
+        }
+    }
+
+    Entity::new_no_attrs(USER.uid(name), groups)
 }
 
 /// The entity of a known target.
@@ -100,7 +112,7 @@ pub(super) fn object(object: &Object) -> Result<Entity, String> {
         data_centers,
         zone,
         tenant,
-        owner: _,
+        scope,
     } = object;
 
     let text = |text: &str| RestrictedExpression::new_string(text.to_owned());
@@ -109,6 +121,7 @@ pub(super) fn object(object: &Object) -> Result<Entity, String> {
         ("kind".to_owned(), text(kind)),
         ("class".to_owned(), text(class.as_str())),
         ("name".to_owned(), text(name)),
+        ("scope".to_owned(), text(scope.as_str())),
         (
             "data_centers".to_owned(),
             RestrictedExpression::new_set(data_centers),

@@ -1,7 +1,6 @@
 //! Tests of the built-in policies and of custom policy evaluation.
 
 use cedar_policy::{Context, Entities, Request};
-use dujiang_api::DcId;
 
 use super::*;
 
@@ -191,10 +190,10 @@ fn roles_are_additive() {
     };
     assert_eq!(decide(&grants(["operator", "approver"])), Ok(()));
 
-    let denied = decide(&grants(["operator", "approver@chengdu-1"]));
+    let denied = decide(&grants(["operator", "approver@dc:chengdu-1"]));
     assert_eq!(
         denied,
-        Err("operations.approve is not permitted for operator, approver@chengdu-1".to_owned())
+        Err("operations.approve is not permitted for operator, approver@dc:chengdu-1".to_owned())
     );
 
     let denied = decide(&[].into());
@@ -231,7 +230,7 @@ fn scoped_grant_covers_only_its_data_center() {
             .is_ok()
     };
 
-    let one = grants(["operator@chengdu-1"]);
+    let one = grants(["operator@dc:chengdu-1"]);
     assert!(may(&one, &unit(["chengdu-1"])));
     assert!(!may(&one, &unit(["guiyang-1"])));
     assert!(
@@ -243,15 +242,15 @@ fn scoped_grant_covers_only_its_data_center() {
         "a global object needs a global grant"
     );
 
-    let two = grants(["operator@chengdu-1", "operator@guiyang-1"]);
+    let two = grants(["operator@dc:chengdu-1", "operator@dc:guiyang-1"]);
     assert!(may(&two, &unit(["chengdu-1", "guiyang-1"])));
     assert!(!may(&two, &unit(["chengdu-1", "guiyang-1", "kunming-1"])));
 
     // Scopes of different roles do not combine.
-    let mixed = grants(["operator@chengdu-1", "approver@guiyang-1"]);
+    let mixed = grants(["operator@dc:chengdu-1", "approver@dc:guiyang-1"]);
     assert!(!may(&mixed, &unit(["chengdu-1", "guiyang-1"])));
     assert!(may(
-        &grants(["operator", "operator@chengdu-1"]),
+        &grants(["operator", "operator@dc:chengdu-1"]),
         &unit(["guiyang-1"])
     ));
 }
@@ -267,28 +266,28 @@ fn tenant_roles_apply_only_within_their_scope() {
             "member@emei",
             ResourcesWrite,
             TenantWorkload,
-            "emei-loans-dev",
+            "emei/loans/dev",
             true,
         ),
         (
             "member@emei",
             MachinesExec,
             TenantWorkload,
-            "emeishan-loans-dev-web",
+            "emeishan/loans/dev",
             false,
         ),
         (
-            "member@emei-loans",
+            "member@emei/loans",
             ResourcesRead,
             TenantWorkload,
-            "emei-cards-dev-web",
+            "emei/cards/dev",
             false,
         ),
         (
             "member",
             ResourcesRead,
             TenantWorkload,
-            "emei-loans-dev-web",
+            "emei/loans/dev",
             false,
         ),
         ("member@emei", ResourcesWrite, TenantPolicy, "emei", false),
@@ -310,17 +309,58 @@ fn tenant_roles_apply_only_within_their_scope() {
             false,
         ),
         ("tenant-admin@emei", ResourcesWrite, Catalog, "", false),
-        ("tenant-admin@emei", ResourcesRead, Platform, "emei", false),
+        ("tenant-admin@emei", ResourcesRead, Platform, "", false),
+        ("tenant-admin@emei", ResourcesRead, Platform, "emei", true),
     ] {
         let object = Object {
             class,
-            owner: Some(owner.to_owned()),
+            scope: owner.parse().unwrap(),
             ..Object::default()
         };
         let allowed = policies
             .authorize("li", &grants([grant]), action, &object)
             .is_ok();
         assert_eq!(allowed, expected, "{grant} {action} {class:?} {owner}");
+    }
+}
+
+#[test]
+fn no_role_in_a_tenant_applies_outside_it_or_changes_its_terms() {
+    let policies = Policies::built_in();
+    let scoped: BTreeSet<Grant> = Role::ALL
+        .map(|role| format!("{role}@emei").parse().unwrap())
+        .into();
+    let allows = |grants: &BTreeSet<Grant>, action, class, scope: &str| {
+        let object = Object {
+            class,
+            scope: scope.parse().unwrap(),
+            ..Object::default()
+        };
+        policies.authorize("li", grants, action, &object).is_ok()
+    };
+
+    for action in Action::ALL.iter().copied() {
+        for scope in ["", "emeishan/loans/dev"] {
+            let class = AccessClass::Workload;
+            assert_eq!(
+                allows(&scoped, action, class, scope),
+                allows(&grants(["member"]), action, class, scope),
+                "{action} in {scope}"
+            );
+        }
+    }
+
+    for (class, scope, expected) in [
+        (AccessClass::Workload, "emei", true),
+        (AccessClass::TenantAccount, "emei", false),
+        (AccessClass::Restricted, "emei", false),
+        (AccessClass::Catalog, "", false),
+    ] {
+        assert_eq!(
+            allows(&scoped, Action::ResourcesWrite, class, scope),
+            expected,
+            "{class:?}"
+        );
     }
 }
 
@@ -438,7 +478,7 @@ fn any_scope_never_denies_a_permitted_request() {
     ];
     let people = [
         grants(["operator"]),
-        grants(["operator@chengdu-1", "approver@guiyang-1"]),
+        grants(["operator@dc:chengdu-1", "approver@dc:guiyang-1"]),
     ];
 
     let mut permitted = 0;
@@ -680,7 +720,7 @@ fn requests_conform_to_schema() {
     let all_roles = Role::ALL.into();
 
     for object in [full, Object::default()] {
-        let user = schema::user("li", &all_roles, &all_roles);
+        let user = schema::user("li", &all_roles, &Role::ALL.map(Grant::from).into());
         let object = schema::object(&object).unwrap();
         let uids = (user.uid(), object.uid());
         Entities::from_entities([user, object], Some(&schema::SCHEMA)).unwrap();

@@ -22,6 +22,8 @@ use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet, ScopeLevel};
 
 /// A template is passed in one environment variable, which Linux limits to 128 KiB.
 const TEMPLATE_BYTES_MAX: usize = 96 << 10;
+/// Leaves room in a DNS label for the scope's tag, and for the suffixes of its units and their failovers.
+const NAME_LEN_MAX: usize = 32;
 /// Bounds the gateway's work per request.
 const ROUTES_MAX: usize = 64;
 /// An application's name is also that of its database, role and process. PostgreSQL and the platform use these.
@@ -104,9 +106,15 @@ impl Kind for ApplicationSpec {
             );
         }
 
+        errors.require(
+            new.scope().is_built_in() || name.len() <= NAME_LEN_MAX,
+            "metadata.name",
+            format!("must have at most {NAME_LEN_MAX} characters"),
+        );
+
         let is_taken = others
-            .get::<UnitSpec>(name)
-            .is_some_and(|unit| unit.spec.application.as_str() != name);
+            .get::<UnitSpec>(new.id())
+            .is_some_and(|unit| unit.spec.application.as_str() != new.id());
         errors.require(
             !(spec.database && is_taken),
             "spec.database",
@@ -124,15 +132,11 @@ impl Kind for ApplicationSpec {
             "spec.sdk",
             "cannot change",
         );
-        errors.require(
-            old.is_none_or(|old| old.spec.environment == spec.environment),
-            "spec.environment",
-            "cannot change",
-        );
+
         validate_resources(spec, others, errors);
         validate_hostnames(new, others, errors);
         validate_routes(&spec.routes, errors);
-        validate_shared_routes(spec, others, errors);
+        validate_shared_routes(new, others, errors);
         errors.nested("spec.auth", spec.auth.iter().flat_map(AuthSpec::validate));
         errors.nested(
             "spec.hooks",
@@ -166,12 +170,12 @@ impl Kind for ApplicationSpec {
             spec.port,
             1024..=u64::from(u16::MAX - 2 * INSTANCES_MAX - 1),
         );
-        validate_ports(spec, others, errors);
+        validate_ports(new, others, errors);
 
         for unit in others
             .list::<UnitSpec>()
             .iter()
-            .filter(|unit| unit.spec.application.as_str() == name)
+            .filter(|unit| unit.spec.application.as_str() == new.id())
         {
             let missing = join(unit.spec.replicas.difference(&spec.data_centers));
             let message = format!(
@@ -196,7 +200,8 @@ impl Kind for ApplicationSpec {
 }
 
 /// Instances share each host's address with its gateway, its databases and the instances of other applications.
-fn validate_ports(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut FieldErrors) {
+fn validate_ports(new: &Application, others: &ResourceSet, errors: &mut FieldErrors) {
+    let spec = &new.spec;
     let field = "spec.port";
     let ports = spec.ports();
     errors.check(
@@ -219,14 +224,14 @@ fn validate_ports(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut Fie
     for other in others.list::<ApplicationSpec>() {
         let overlaps = ports.start < other.spec.ports().end && other.spec.port < ports.end;
         if overlaps && !other.spec.data_centers.is_disjoint(&spec.data_centers) {
-            overlap(other.name());
+            overlap(&other.name_for(new.scope()));
         }
     }
 
     for unit in others.list::<UnitSpec>() {
         let overlaps = unit.spec.port.is_some_and(|port| ports.contains(&port));
         if overlaps && !unit.spec.replicas.is_disjoint(&spec.data_centers) {
-            overlap(unit.name());
+            overlap(&unit.name_for(new.scope()));
         }
     }
 
@@ -403,7 +408,10 @@ fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &
     let hostnames = &application.spec.hostnames;
     errors.length(field, hostnames.len(), 0..=8);
     for hostname in hostnames.iter().filter(|name| *name != ANY_HOST).take(8) {
-        errors.check(field, check_hostname(hostname, application.name(), others));
+        errors.check(
+            field,
+            check_hostname(hostname, application.id(), application.scope(), others),
+        );
         if let Some(api) = others
             .list::<ApiSpec>()
             .iter()
@@ -411,14 +419,18 @@ fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &
         {
             errors.add(
                 field,
-                format!("{hostname} requires API keys for {}", api.name()),
+                format!(
+                    "{hostname} requires API keys for {}",
+                    api.name_for(application.scope())
+                ),
             );
         }
     }
 }
 
 /// On the hostnames that no application owns, the longest prefix wins. It may take requests only from a catch-all route.
-fn validate_shared_routes(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut FieldErrors) {
+fn validate_shared_routes(new: &Application, others: &ResourceSet, errors: &mut FieldErrors) {
+    let spec = &new.spec;
     if !spec.shares_default_host() {
         return;
     }
@@ -437,7 +449,7 @@ fn validate_shared_routes(spec: &ApplicationSpec, others: &ResourceSet, errors: 
             {
                 errors.add(
                     &format!("spec.routes[{index}].prefix"),
-                    format!("{prefix} overlaps {taken}, a route of {}; use another prefix, or a hostname of its own", other.name()),
+                    format!("{prefix} overlaps {taken}, a route of {}; use another prefix, or a hostname of its own", other.name_for(new.scope())),
                 );
             }
         }

@@ -91,20 +91,20 @@ impl Kind for DataCenterSpec {
             .iter()
             .filter(|unit| unit.spec.replicas.iter().any(is_this))
         {
-            let message = format!("{port} is used by the database of {}", unit.name());
+            let message = format!("{port} is used by the database of {}", unit.path());
             errors.require(unit.spec.port != Some(port), "spec.gateway.port", message);
             users.push(unit.key());
         }
 
         for application in others.list::<ApplicationSpec>() {
-            let message = format!("{port} is the DNS port of {}", application.name());
+            let message = format!("{port} is the DNS port of {}", application.path());
             errors.require(
                 application.spec.dns_port() != Some(port),
                 "spec.gateway.port",
                 message,
             );
 
-            let message = format!("{port} is used by an instance of {}", application.name());
+            let message = format!("{port} is used by an instance of {}", application.path());
             let is_local = application.spec.data_centers.iter().any(is_this);
             errors.require(
                 !(is_local && application.spec.ports().contains(&port)),

@@ -6,14 +6,15 @@ use jiff::Timestamp;
 
 use crate::backup::BackupRepositorySpec;
 use crate::host::HostSpec;
+use crate::kind::qualify;
 use crate::platform::{ApplicationSpec, DataCenterSpec, TimingProfile};
 use crate::unit::{
     BUFFERS_MB_MIN, Claim, Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
 };
 use crate::validation::{join, suggestion};
 use crate::{
-    AccessClass, AuthzAttributes, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet,
-    ScopeLevel, Slot, SlotRange, parameters,
+    AccessClass, AuthzAttributes, DcId, Epoch, FieldError, FieldErrors, Kind, Reference,
+    ResourceSet, Scope, ScopeLevel, Slot, SlotRange, parameters,
 };
 
 /// Each replica costs the primary a WAL sender and a base backup.
@@ -78,6 +79,10 @@ impl Kind for UnitSpec {
         }
     }
 
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        qualify(scope, "spec.application", &mut self.application)
+    }
+
     fn validate(new: &Unit, old: Option<&Unit>, others: &ResourceSet, errors: &mut FieldErrors) {
         let spec = &new.spec;
         let units = others.list::<Self>();
@@ -86,7 +91,7 @@ impl Kind for UnitSpec {
             validate_slots(spec, &units, errors);
         }
 
-        validate_port(spec, &units, others, errors);
+        validate_port(new, &units, others, errors);
         errors.range(
             "spec.buffers_mb",
             spec.buffers_mb,
@@ -154,10 +159,8 @@ impl Kind for UnitSpec {
     }
 
     fn attributes(unit: &Unit) -> AuthzAttributes {
-        let application = Some(unit.spec.application.clone());
         AuthzAttributes {
             data_centers: [unit.status.home.clone()].into(),
-            application,
             ..AuthzAttributes::default()
         }
     }
@@ -237,7 +240,8 @@ fn validate_slots(spec: &UnitSpec, units: &[Unit], errors: &mut FieldErrors) {
     }
 }
 
-fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: &mut FieldErrors) {
+fn validate_port(new: &Unit, units: &[Unit], others: &ResourceSet, errors: &mut FieldErrors) {
+    let spec = &new.spec;
     let (field, Some(port)) = ("spec.port", spec.port) else {
         return;
     };
@@ -264,12 +268,15 @@ fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: 
     }) {
         errors.add(
             field,
-            format!("{port} is used by the database of {}", unit.name()),
+            format!(
+                "{port} is used by the database of {}",
+                unit.name_for(new.scope())
+            ),
         );
     }
 
     for application in others.list::<ApplicationSpec>() {
-        let name = application.name();
+        let name = application.name_for(new.scope());
         let other = &application.spec;
         errors.require(
             other.dns_port() != Some(port),

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use dujiang_api::{Object, tenancy};
+use dujiang_api::Object;
+use dujiang_api::scope::name_of;
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -165,11 +166,9 @@ impl Export<'_> {
     }
 
     fn usage(&self, tariff: &Tariff, charge: &Charge) -> Row {
-        let Interval {
-            resource, scope, ..
-        } = charge.interval;
+        let resource = &charge.interval.resource;
         let meter = charge.meter;
-        let (plural, name) = resource.split_once('/').unwrap_or_default();
+        let (plural, id) = resource.split_once('/').unwrap_or_default();
         let (service_category, service_name, service_subcategory) = match meter {
             Meter::Cpu | Meter::Memory => ("Compute", "Machines", "Virtual Machines"),
             Meter::Storage => ("Storage", "Disks", "Block Storage"),
@@ -177,8 +176,7 @@ impl Export<'_> {
             Meter::Database => ("Databases", "Unit databases", "Relational Databases"),
         };
 
-        let environment =
-            Some(scope.clone()).filter(|scope| tenancy::is_within(scope, self.tenant));
+        let environment = charge.interval.environment().map(String::from);
         Row {
             charge_category: "Usage",
             charge_frequency: "Usage-Based",
@@ -190,7 +188,7 @@ impl Export<'_> {
             contracted_unit_price: Some(charge.price()),
             list_unit_price: Some(charge.price()),
             resource_id: Some(resource.clone()),
-            resource_name: Some(name.to_owned()),
+            resource_name: Some(name_of(id).to_owned()),
             resource_type: Some(plural.to_owned()),
             service_category,
             service_name,

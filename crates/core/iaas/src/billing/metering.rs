@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Kind as _, tenancy};
+use dujiang_api::{Kind as _, Scope, ScopeLevel};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ pub struct Interval {
     pub payer: String,
     /// The resource's store key.
     pub resource: String,
-    /// The resource's environment, or `applications/NAME`.
+    /// The resource's environment, or `applications/ID` for a share of an application that is not the payer's.
     pub scope: String,
     /// What was used.
     pub quantities: Quantities,
@@ -41,6 +41,12 @@ pub struct Interval {
 impl Interval {
     /// The store key prefix of all intervals.
     pub const PREFIX: &str = "usage/";
+
+    /// The payer's environment that holds the resource; `None` for a share.
+    pub fn environment(&self) -> Option<Scope> {
+        let scope: Scope = self.scope.parse().ok()?;
+        (scope.level() == ScopeLevel::Environment).then_some(scope)
+    }
 
     /// Its store key.
     pub fn key(&self) -> String {
@@ -113,7 +119,6 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
         };
 
     for (plural, metadata, status) in inventory.workloads() {
-        let name = &metadata.name;
         let deleted_at = inventory.deleted_at(metadata);
         let used = status
             .provisioned
@@ -125,29 +130,30 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             (Meter::Storage, used.storage_gib),
         ];
 
-        let scope = tenancy::environment(name).unwrap_or_default();
         add(
-            tenancy::tenant(name),
-            format!("{plural}/{name}"),
-            scope,
+            metadata.scope.tenant().unwrap_or(UNALLOCATED),
+            format!("{plural}/{}", metadata.id()),
+            metadata.scope.as_str(),
             &quantities,
             deleted_at.or(status.provisioned_at),
         );
     }
 
     for (name, application) in &inventory.applications {
+        let path = application.path();
         let shares = inventory
             .tenants
             .iter()
-            .filter_map(|(tenant, it)| Some((tenant.as_str(), *it.spec.shares.get(name)?)));
+            .filter_map(|(payer, tenant)| Some((payer.as_str(), *tenant.spec.shares.get(&path)?)));
         let mut shares: Vec<(&str, u64)> = shares
             .map(|(tenant, percent)| (tenant, percent.into()))
             .collect();
-        let owner = application
-            .spec
-            .environment
-            .as_deref()
-            .map_or(UNALLOCATED, tenancy::tenant);
+        // The built-in environment serves all tenants, and only their shares are invoiced.
+        let environment = application.scope();
+        let owner = environment
+            .tenant()
+            .filter(|_| !environment.is_built_in())
+            .unwrap_or(UNALLOCATED);
 
         shares.retain(|(tenant, _)| *tenant != owner);
         shares.push((
@@ -155,7 +161,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum()),
         ));
 
-        let scope = ApplicationSpec::key(name);
+        let key = ApplicationSpec::key(name);
         let spec = &application.spec;
         let instances = if spec.suspended {
             0
@@ -164,10 +170,15 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
         };
 
         for (payer, percent) in shares {
+            let scope = if payer == owner && owner != UNALLOCATED {
+                environment.as_str()
+            } else {
+                &key
+            };
             add(
                 payer,
-                scope.clone(),
-                &scope,
+                key.clone(),
+                scope,
                 &[(Meter::Instance, instances * percent)],
                 None,
             );
@@ -180,7 +191,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
                 add(
                     payer,
                     UnitSpec::key(unit_name),
-                    &scope,
+                    scope,
                     &[(Meter::Database, replicas * percent)],
                     None,
                 );

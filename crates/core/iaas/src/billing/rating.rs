@@ -269,7 +269,7 @@ pub struct CostReport {
     pub tenants: BTreeMap<String, Decimal>,
     /// The part of shared applications that no tenant pays for, which completes `tenants`.
     pub unallocated: Decimal,
-    /// By environment, or by `applications/NAME`.
+    /// By environment, or by `applications/ID` for a share.
     pub scopes: BTreeMap<String, Decimal>,
     /// By meter.
     pub meters: BTreeMap<Meter, Decimal>,

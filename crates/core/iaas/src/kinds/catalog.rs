@@ -15,6 +15,9 @@ use crate::allocation::{Allocation, Quota};
 /// The names that a zone can have.
 pub const ZONES: [&str; 3] = ["dev-test", "dmz", "internal"];
 
+/// The zone of the built-in environment.
+pub const INTERNAL: &str = "internal";
+
 /// A security zone, which spans data centers: `dev-test`, `dmz` or `internal`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -209,7 +212,7 @@ pub struct TemplateSpec {
     /// The quota of an environment that sets none.
     #[serde(default)]
     pub quota: Quota,
-    /// The machines to create, by the last part of their names.
+    /// The machines to create, by name.
     #[serde(default)]
     pub machines: BTreeMap<String, TemplateMachine>,
 }

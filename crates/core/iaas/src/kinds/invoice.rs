@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use dujiang_api::kind::qualify;
 use dujiang_api::platform::Empty;
 use dujiang_api::{
-    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, tenancy,
+    AccessClass, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -166,7 +167,7 @@ pub struct InvoiceSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InvoiceLine {
-    /// The environment, or `applications/NAME` for a share of an application.
+    /// The environment, or `applications/ID` for a share of an application.
     pub scope: String,
     /// What was measured.
     pub meter: Meter,
@@ -200,10 +201,9 @@ impl Kind for InvoiceSpec {
     }
 
     fn references(invoice: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<TenantSpec>(
-            "metadata.name",
-            tenancy::tenant(invoice.name()),
-        )]
+        Reference::to_scope("metadata.scope", invoice.scope())
+            .into_iter()
+            .collect()
     }
 
     fn check_deletion(invoice: &Object<Self>) -> Result<(), String> {
@@ -214,7 +214,7 @@ impl Kind for InvoiceSpec {
     }
 }
 
-/// A correction of an invoice, named `INVOICE-NAME`. It becomes a line of the tenant's next invoice.
+/// A correction of an invoice. It becomes a line of the tenant's next invoice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AdjustmentSpec {
@@ -252,18 +252,16 @@ impl Kind for AdjustmentSpec {
         AdjustmentStatus::default()
     }
 
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        qualify(scope, "spec.invoice", &mut self.invoice)
+    }
+
     fn validate(
         new: &Object<Self>,
         old: Option<&Object<Self>>,
         _: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let message = format!("must start with {}-", new.spec.invoice);
-        errors.require(
-            tenancy::is_within(new.name(), &new.spec.invoice),
-            "metadata.name",
-            message,
-        );
         validate_text("spec.reason", &new.spec.reason, errors);
         errors.require(
             !new.spec.reason.trim().is_empty(),

@@ -1,8 +1,8 @@
 //! Machines: system containers and virtual machines.
 
-use dujiang_api::kind::Harmless;
+use dujiang_api::kind::{Harmless, qualify};
 use dujiang_api::{
-    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, tenancy,
+    AccessClass, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -10,12 +10,12 @@ use utoipa::ToSchema;
 
 use super::catalog::{FlavorSpec, MachineType};
 use super::provision::{
-    ProvisionStatus, validate_in_environment, validate_sibling, validate_text, validate_unchanged,
+    ProvisionStatus, validate_in_environment, validate_text, validate_unchanged,
 };
 use super::scopes::EnvironmentSpec;
 
-/// The last part of the name of the network that machines use by default.
-const DEFAULT_NETWORK: &str = "default";
+/// The name of the network that machines use by default.
+pub(crate) const DEFAULT_NETWORK: &str = "default";
 const USER_DATA_BYTES_MAX: usize = 16 << 10;
 const SSH_KEY_BYTES_MAX: usize = 2 << 10;
 
@@ -30,7 +30,7 @@ pub enum Power {
     Stopped,
 }
 
-/// A system container or virtual machine, named `TENANT-PROJECT-ENV-NAME`.
+/// A system container or virtual machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MachineSpec {
@@ -45,7 +45,7 @@ pub struct MachineSpec {
     /// Whether it runs.
     #[serde(default)]
     pub power: Power,
-    /// Its network. By default `TENANT-PROJECT-ENV-default`, which is created if it does not exist.
+    /// Its network. By default `default`, which is created if it does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
     /// OpenSSH public keys, which cloud-init installs at the first boot.
@@ -59,14 +59,13 @@ pub struct MachineSpec {
     pub anti_affinity: Option<String>,
 }
 
-/// The name of a machine's network.
+/// The id of a machine's network.
 pub fn network_of(machine: &Object<MachineSpec>) -> String {
-    let environment = tenancy::environment(machine.name()).unwrap_or_default();
     machine
         .spec
         .network
         .clone()
-        .unwrap_or_else(|| format!("{environment}-{DEFAULT_NETWORK}"))
+        .unwrap_or_else(|| machine.scope().id_of(DEFAULT_NETWORK))
 }
 
 impl Kind for MachineSpec {
@@ -92,6 +91,12 @@ impl Kind for MachineSpec {
         ProvisionStatus::default()
     }
 
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        self.network
+            .iter_mut()
+            .try_for_each(|network| qualify(scope, "spec.network", network))
+    }
+
     fn validate(
         new: &Object<Self>,
         old: Option<&Object<Self>>,
@@ -101,7 +106,6 @@ impl Kind for MachineSpec {
         let spec = &new.spec;
         let old = old.map(|old| &old.spec);
         validate_in_environment(&new.metadata, others, errors);
-        validate_sibling(new.name(), "spec.network", spec.network.as_deref(), errors);
         validate_text(
             "spec.anti_affinity",
             spec.anti_affinity.as_deref().unwrap_or_default(),

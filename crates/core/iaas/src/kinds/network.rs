@@ -6,21 +6,22 @@ use std::net::Ipv4Addr;
 
 use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::host::HostSpec;
-use dujiang_api::kind::Harmless;
+use dujiang_api::kind::{Harmless, qualify};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{
-    AccessClass, Condition, DcId, FieldErrors, Kind, Object, ResourceSet, ScopeLevel,
+    AccessClass, AuthzAttributes, Condition, DcId, FieldError, FieldErrors, Kind, Object,
+    ResourceSet, Scope, ScopeLevel,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::provision::{
-    ProvisionStatus, validate_in_environment, validate_sibling, validate_text, validate_unchanged,
+    ProvisionStatus, validate_in_environment, validate_text, validate_unchanged,
 };
 use super::scopes::EnvironmentSpec;
 
-/// An isolated /24 subnet in one pool, named `TENANT-PROJECT-ENV-NAME`.
+/// An isolated /24 subnet in one pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkSpec {
@@ -59,7 +60,7 @@ impl Kind for NetworkSpec {
     }
 }
 
-/// A system outside the pools, such as a minicomputer, named `TENANT-PROJECT-ENV-NAME`. It is in its environment's zone.
+/// A system outside the pools, such as a minicomputer. It is in its environment's zone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExternalSystemSpec {
@@ -99,13 +100,23 @@ impl Kind for ExternalSystemSpec {
         HostSpec::PLURAL,
         ApplicationSpec::PLURAL,
     ];
-    // Only the platform's administrators can vouch for who owns an address.
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
+    // Only the platform's administrators can vouch for who owns an address.
     const ACCESS: AccessClass = AccessClass::TenantAccount;
     const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.description")];
 
     fn initial_status(&self, _: Timestamp) -> ExternalSystemStatus {
         ExternalSystemStatus::default()
+    }
+
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        let application = self
+            .backend
+            .as_mut()
+            .and_then(|backend| backend.legacy_of.as_mut());
+        application.map_or(Ok(()), |application| {
+            qualify(scope, "spec.backend.legacy_of", application)
+        })
     }
 
     fn validate(
@@ -142,13 +153,69 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// Permits connections into an environment from another one. It is named after the destination's environment.
+/// One end of a flow: a whole environment, or one machine or external system in it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    /// The environment.
+    pub environment: Scope,
+    /// The name of the machine or external system.
+    pub name: Option<String>,
+}
+
+impl Endpoint {
+    /// The message for a text that [`Self::parse`] rejects.
+    pub const SYNTAX: &str =
+        "must be TENANT/PROJECT/ENVIRONMENT[/NAME], or a name in the same environment";
+
+    /// Parses the scope of an environment, `SCOPE/NAME`, or a name in the environment `base`.
+    pub fn parse(base: &Scope, text: &str) -> Option<Self> {
+        let is_environment = |scope: &Scope| scope.level() == ScopeLevel::Environment;
+        if let Some(environment) = text.parse().ok().filter(is_environment) {
+            return Some(Self {
+                environment,
+                name: None,
+            });
+        }
+
+        let (environment, name) = base.resolve(text).ok()?;
+        is_environment(&environment).then(|| Self {
+            environment,
+            name: Some(name.to_owned()),
+        })
+    }
+
+    /// The source and the destination of a valid rule.
+    pub fn of_rule(rule: &Object<FlowRuleSpec>) -> Option<(Self, Self)> {
+        Self::parse(rule.scope(), &rule.spec.from).zip(Self::parse(rule.scope(), &rule.spec.to))
+    }
+
+    /// The id of the machine or external system.
+    pub fn id(&self) -> Option<String> {
+        self.name.as_ref().map(|name| self.environment.id_of(name))
+    }
+
+    /// Whether it is `other`, or the environment of `other`.
+    pub fn contains(&self, other: &Self) -> bool {
+        self.environment == other.environment && (self.name.is_none() || self.name == other.name)
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => f.write_str(&self.environment.path_of(name)),
+            None => f.write_str(self.environment.as_str()),
+        }
+    }
+}
+
+/// Permits connections into an environment from another one. It belongs to the destination's environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FlowRuleSpec {
-    /// The source: an environment, a machine or an external system.
+    /// The source: the scope of an environment, or `SCOPE/NAME` of a machine or external system.
     pub from: String,
-    /// The destination: the rule's environment, or a machine or external system in it.
+    /// The destination: the rule's own scope, or the name of a machine or external system in it.
     pub to: String,
     /// The protocol.
     #[serde(default)]
@@ -192,6 +259,15 @@ impl Kind for FlowRuleSpec {
         FlowRuleStatus::default()
     }
 
+    // A rule also opens the ACL of its source.
+    fn attributes(rule: &Object<Self>) -> AuthzAttributes {
+        let source = Endpoint::parse(rule.scope(), &rule.spec.from);
+        AuthzAttributes {
+            other_scope: source.map(|source| source.environment),
+            ..AuthzAttributes::default()
+        }
+    }
+
     fn validate(
         new: &Object<Self>,
         old: Option<&Object<Self>>,
@@ -199,10 +275,16 @@ impl Kind for FlowRuleSpec {
         errors: &mut FieldErrors,
     ) {
         validate_in_environment(&new.metadata, others, errors);
-        validate_sibling(new.name(), "spec.to", Some(&new.spec.to), errors);
-        errors.check(
+        errors.require(
+            Endpoint::parse(new.scope(), &new.spec.to)
+                .is_some_and(|to| to.environment == *new.scope()),
+            "spec.to",
+            format!("must be in the environment {}", new.scope()),
+        );
+        errors.require(
+            Endpoint::parse(new.scope(), &new.spec.from).is_some(),
             "spec.from",
-            dujiang_api::ids::check_name(&new.spec.from).map_err(|error| error.to_string()),
+            Endpoint::SYNTAX,
         );
         validate_unchanged(
             "spec.from",

@@ -1,6 +1,6 @@
 //! The status of resources that an engine provisions, and the validation rules that they share.
 
-use dujiang_api::{Condition, ConditionStatus, FieldErrors, ObjectMeta, ResourceSet, tenancy};
+use dujiang_api::{Condition, ConditionStatus, FieldErrors, ObjectMeta, ResourceSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -94,35 +94,17 @@ pub fn is_ready(conditions: &[Condition]) -> bool {
         .any(|condition| condition.kind == READY && condition.status == ConditionStatus::True)
 }
 
-/// Checks that a new resource is named after an existing environment.
+/// Checks that a resource's environment exists. It is no reference, because deleting an environment deletes its contents.
 pub(super) fn validate_in_environment(
     metadata: &ObjectMeta,
     others: &ResourceSet,
     errors: &mut FieldErrors,
 ) {
-    let message = match tenancy::environment(&metadata.name).filter(|name| *name != metadata.name) {
-        None => "must be TENANT-PROJECT-ENV-NAME; see `dujiang get environments`".to_owned(),
-        Some(name) if others.document("Environment", name).is_none() => {
-            format!("environment {name} does not exist")
-        }
-        Some(_) => return,
-    };
-    errors.add("metadata.name", message);
-}
-
-/// Checks that a reference stays within the environment of `name`.
-pub(super) fn validate_sibling(
-    name: &str,
-    field: &str,
-    target: Option<&str>,
-    errors: &mut FieldErrors,
-) {
-    let environment = tenancy::environment(name);
-    let message = format!("must be in the environment {}", environment.unwrap_or(name));
+    let scope = &metadata.scope;
     errors.require(
-        target.is_none_or(|target| tenancy::environment(target) == environment),
-        field,
-        message,
+        scope.is_built_in() || others.document("Environment", &scope.id()).is_some(),
+        "metadata.scope",
+        format!("environment {scope} does not exist; see `dujiang get environments`"),
     );
 }
 

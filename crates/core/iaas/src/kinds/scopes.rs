@@ -4,20 +4,18 @@ use std::collections::BTreeMap;
 
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::scope::SEGMENT_LEN_MAX;
 use dujiang_api::{
-    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel, tenancy,
+    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::catalog::ZoneSpec;
+use super::catalog::{INTERNAL, ZoneSpec};
 use super::provision::{validate_text, validate_unchanged};
 use crate::allocation::{Allocation, Quota};
 use crate::money::Money;
-
-/// The maximum length of one part of a scope's name, which leaves 24 characters for a resource's own name.
-const PART_LEN_MAX: usize = 12;
 
 /// The status of a tenant, project or environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -26,21 +24,12 @@ pub struct ScopeStatus {
     pub used: Allocation,
 }
 
-fn validate_name(name: &str, pattern: &str, errors: &mut FieldErrors) {
-    let is_part = |part: &str| {
-        part.len() <= PART_LEN_MAX
-            && part.starts_with(|character: char| character.is_ascii_lowercase())
-    };
-    let is_valid =
-        name.split('-').count() == pattern.split('-').count() && name.split('-').all(is_part);
-    let message = format!(
-        "must be {pattern}, where a part has 1 to {PART_LEN_MAX} letters and digits and no hyphen"
+fn validate_name(name: &str, errors: &mut FieldErrors) {
+    errors.require(
+        name.len() <= SEGMENT_LEN_MAX,
+        "metadata.name",
+        format!("must have at most {SEGMENT_LEN_MAX} characters"),
     );
-    errors.require(is_valid, "metadata.name", message);
-}
-
-fn parent<K: Kind>(name: &str) -> Option<Reference> {
-    tenancy::parent(name).map(|parent| Reference::to::<K>("metadata.name", parent))
 }
 
 /// An organization with its own users, quota and invoices.
@@ -56,7 +45,8 @@ pub struct TenantSpec {
     /// The monthly cost above which an alert fires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub budget: Option<Money>,
-    /// By application, the percentage of its instances and databases that this tenant pays for.
+    /// By application, the percentage of its instances and databases that this tenant pays for. A key is
+    /// `SCOPE/NAME`, or only the name in the built-in environment.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shares: BTreeMap<String, u8>,
 }
@@ -87,7 +77,7 @@ impl Kind for TenantSpec {
         _: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        validate_name(new.name(), "TENANT", errors);
+        validate_name(new.name(), errors);
         validate_text("spec.display", &new.spec.display, errors);
         errors.require(
             new.spec.budget.is_none_or(|budget| budget.0 > 0),
@@ -96,7 +86,18 @@ impl Kind for TenantSpec {
         );
 
         for (application, percent) in &new.spec.shares {
-            errors.range(&format!("spec.shares.{application}"), *percent, 1..=100);
+            let field = format!("spec.shares.{application}");
+            errors.range(&field, *percent, 1..=100);
+
+            // With a second spelling, the shares of an application could exceed 100 %.
+            let is_canonical = Scope::PLATFORM
+                .resolve(application)
+                .is_ok_and(|(scope, _)| scope.is_platform() || !scope.is_built_in());
+            errors.require(
+                is_canonical,
+                &field,
+                "must be SCOPE/NAME, or only NAME in the built-in environment",
+            );
         }
     }
 
@@ -105,12 +106,13 @@ impl Kind for TenantSpec {
             .spec
             .shares
             .keys()
-            .map(|name| Reference::to::<ApplicationSpec>("spec.shares", name))
+            .filter_map(|path| Scope::PLATFORM.resolve_id(path))
+            .map(|id| Reference::to::<ApplicationSpec>("spec.shares", id))
             .collect()
     }
 }
 
-/// A tenant's team or system, named `TENANT-PROJECT`.
+/// A tenant's team or system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ProjectSpec {
@@ -153,16 +155,18 @@ impl Kind for ProjectSpec {
         _: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        validate_name(new.name(), "TENANT-PROJECT", errors);
+        validate_name(new.name(), errors);
         validate_text("spec.display", &new.spec.display, errors);
     }
 
     fn references(project: &Object<Self>) -> Vec<Reference> {
-        parent::<TenantSpec>(project.name()).into_iter().collect()
+        Reference::to_scope("metadata.scope", project.scope())
+            .into_iter()
+            .collect()
     }
 }
 
-/// A project's resources in one zone, named `TENANT-PROJECT-ENV`. Deleting it deletes them.
+/// A project's resources in one zone. Deleting it deletes them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EnvironmentSpec {
@@ -208,7 +212,7 @@ impl Kind for EnvironmentSpec {
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        validate_name(new.name(), "TENANT-PROJECT-ENV", errors);
+        validate_name(new.name(), errors);
         validate_unchanged(
             "spec.zone",
             &new.spec.zone,
@@ -220,6 +224,12 @@ impl Kind for EnvironmentSpec {
             &new.spec.template,
             old.map(|old| &old.spec.template),
             errors,
+        );
+
+        errors.require(
+            !new.inner_scope().is_built_in() || new.spec.zone == INTERNAL,
+            "spec.zone",
+            format!("must be {INTERNAL} for the built-in environment"),
         );
 
         let needs_approval = others
@@ -238,7 +248,7 @@ impl Kind for EnvironmentSpec {
 
     fn references(environment: &Object<Self>) -> Vec<Reference> {
         let zone = Reference::to::<ZoneSpec>("spec.zone", &environment.spec.zone);
-        parent::<ProjectSpec>(environment.name())
+        Reference::to_scope("metadata.scope", environment.scope())
             .into_iter()
             .chain([zone])
             .collect()

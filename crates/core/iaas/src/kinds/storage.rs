@@ -1,18 +1,23 @@
 //! Volumes, and snapshots of machines and volumes.
 
-use dujiang_api::kind::Harmless;
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, ScopeLevel};
+use dujiang_api::kind::{Harmless, qualify};
+use dujiang_api::{
+    AccessClass, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::machine::MachineSpec;
 use super::provision::{
-    DISK_GIB_MAX, ProvisionStatus, validate_in_environment, validate_sibling, validate_unchanged,
+    DISK_GIB_MAX, ProvisionStatus, validate_in_environment, validate_unchanged,
 };
 use super::scopes::EnvironmentSpec;
 
-/// A file system that outlives the machine that mounts it, named `TENANT-PROJECT-ENV-NAME`.
+/// A mounted volume is a device with the volume's id, and must not replace one of these.
+const MACHINE_DEVICES: [&str; 2] = ["root", "eth0"];
+
+/// A file system that outlives the machine that mounts it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeSpec {
@@ -63,6 +68,12 @@ impl Kind for VolumeSpec {
         ProvisionStatus::default()
     }
 
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        self.attachment.iter_mut().try_for_each(|attachment| {
+            qualify(scope, "spec.attachment.machine", &mut attachment.machine)
+        })
+    }
+
     fn validate(
         new: &Object<Self>,
         old: Option<&Object<Self>>,
@@ -70,11 +81,10 @@ impl Kind for VolumeSpec {
         errors: &mut FieldErrors,
     ) {
         validate_in_environment(&new.metadata, others, errors);
-        validate_sibling(
-            new.name(),
-            "spec.attachment.machine",
-            new.spec.machine(),
-            errors,
+        errors.require(
+            !MACHINE_DEVICES.contains(&new.id()),
+            "metadata.name",
+            "is the name of a device of every machine; choose another",
         );
         errors.range(
             "spec.size_gib",
@@ -127,7 +137,7 @@ pub struct SnapshotSpec {
 }
 
 impl SnapshotSpec {
-    /// The plural and name of the source.
+    /// The plural and id of the source.
     pub fn source(&self) -> (&'static str, &str) {
         match &self.machine {
             Some(machine) => (MachineSpec::PLURAL, machine),
@@ -164,6 +174,17 @@ impl Kind for SnapshotSpec {
         ProvisionStatus::default()
     }
 
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        if let Some(machine) = &mut self.machine {
+            qualify(scope, "spec.machine", machine)?;
+        }
+        if let Some(volume) = &mut self.volume {
+            qualify(scope, "spec.volume", volume)?;
+        }
+
+        Ok(())
+    }
+
     fn validate(
         new: &Object<Self>,
         old: Option<&Object<Self>>,
@@ -175,18 +196,6 @@ impl Kind for SnapshotSpec {
             new.spec.machine.is_some() != new.spec.volume.is_some(),
             "spec",
             "set either machine or volume",
-        );
-        validate_sibling(
-            new.name(),
-            "spec.machine",
-            new.spec.machine.as_deref(),
-            errors,
-        );
-        validate_sibling(
-            new.name(),
-            "spec.volume",
-            new.spec.volume.as_deref(),
-            errors,
         );
         validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
     }

@@ -5,9 +5,9 @@ use dujiang_iaas::kinds;
 use jiff::SignedDuration;
 use serde_json::json;
 
-use crate::fixture::{Cloud, machine, unit};
+use crate::fixture::{Cloud, id, machine, unit};
 
-const WEB: &str = "emei-web-dev-web";
+const WEB: &str = "emei/web/dev/web";
 
 #[test]
 fn kinds_deny_unknown_fields_and_name_registered_kinds() {
@@ -34,7 +34,7 @@ fn first_machine_creates_the_default_network() {
     let first = cloud.put("Machine", WEB, machine("small"));
     assert_eq!(
         (first.created[0].name(), &first.created[0].status["address"]),
-        ("emei-web-dev-default", &json!("10.0.0.0/24"))
+        ("default", &json!("10.0.0.0/24"))
     );
     assert_eq!(
         (
@@ -44,14 +44,14 @@ fn first_machine_creates_the_default_network() {
         (&json!("10.0.0.2"), "dev-test")
     );
 
-    let second = cloud.put("Machine", "emei-web-dev-db", machine("small"));
+    let second = cloud.put("Machine", "emei/web/dev/db", machine("small"));
     assert_eq!(
         (second.created.len(), &second.document.status["address"]),
         (0, &json!("10.0.0.3"))
     );
     assert_eq!(
         cloud
-            .put("Machine", "leshan-web-dev-web", machine("small"))
+            .put("Machine", "leshan/web/dev/web", machine("small"))
             .document
             .status["address"],
         "10.0.1.2"
@@ -62,21 +62,26 @@ fn first_machine_creates_the_default_network() {
 fn rejects_invalid_requests() {
     let mut cloud = Cloud::new();
     cloud.put("Machine", WEB, machine("large"));
-    cloud.put("Machine", "leshan-web-dev-web", machine("small"));
-    cloud.put("Environment", "emei-web-edge", json!({"zone": "dmz"}));
+    cloud.put("Machine", "leshan/web/dev/web", machine("small"));
+    cloud.put("Environment", "emei/web/edge", json!({"zone": "dmz"}));
     cloud.put(
         "Volume",
-        "emei-web-dev-data",
-        json!({"size_gib": 2, "attachment": {"machine": WEB, "path": "/a"}}),
+        "emei/web/dev/data",
+        json!({"size_gib": 2, "attachment": {"machine": "web", "path": "/a"}}),
     );
 
     let attached = |machine: &str, path: &str| json!({"size_gib": 1, "attachment": {"machine": machine, "path": path}});
     let list = |from: &str| json!({"effective_from": from, "currency": "EUR", "prices": cloud.document("PriceList", "first").spec["prices"]});
     for (kind, name, spec, expected) in [
-        ("Tenant", "two-words", json!({}), "must be TENANT"),
+        (
+            "Tenant",
+            "a-name-of-twenty-five-chr",
+            json!({}),
+            "at most 24",
+        ),
         (
             "Project",
-            "nobody-web",
+            "nobody/web",
             json!({}),
             "Tenant nobody does not exist",
         ),
@@ -88,86 +93,86 @@ fn rejects_invalid_requests() {
         ),
         (
             "Environment",
-            "emei-web-dev",
+            "emei/web/dev",
             json!({"zone": "dmz"}),
             "cannot change",
         ),
         (
             "Environment",
-            "emei-web-x",
+            "emei/web/x",
             json!({"zone": "dmz", "expires_at": "2030-01-01T00:00:00Z"}),
             "cannot expire",
         ),
         (
             "Machine",
-            "emei-web-dev",
+            "emei/web/dev",
             machine("small"),
-            "must be TENANT-PROJECT-ENV-NAME",
+            "must be TENANT/PROJECT/ENVIRONMENT",
         ),
         (
             "Machine",
-            "emei-web-edge-a",
+            "emei/web/edge/a",
             machine("large"),
             "dmz does not offer large",
         ),
         ("Machine", WEB, machine("small"), "cannot shrink"),
         (
             "Machine",
-            "emei-web-dev-a",
+            "emei/web/dev/a",
             json!({"flavor": "small", "type": "virtual-machine"}),
             "lack KVM",
         ),
         (
             "Machine",
-            "emei-web-dev-a",
-            json!({"flavor": "small", "network": "leshan-web-dev-default"}),
-            "must be in the environment",
+            "emei/web/dev/a",
+            json!({"flavor": "small", "network": id("leshan/web/dev/default")}),
+            "must be in the scope",
         ),
         (
             "Machine",
-            "emei-web-dev-a",
+            "emei/web/dev/a",
             json!({"flavor": "small", "ssh_keys": ["-----BEGIN"]}),
             "OpenSSH",
         ),
         (
             "Volume",
-            "emei-web-dev-data",
+            "emei/web/dev/data",
             json!({"size_gib": 1}),
             "not between 2",
         ),
         (
             "Volume",
-            "emei-web-dev-a",
+            "emei/web/dev/a",
             json!({"size_gib": 500}),
             "too little free storage_gib",
         ),
         (
             "Volume",
-            "emei-web-dev-a",
-            attached("leshan-web-dev-web", "/b"),
-            "must be in the environment",
+            "emei/web/dev/a",
+            attached(&id("leshan/web/dev/web"), "/b"),
+            "must be in the scope",
         ),
         (
             "Volume",
-            "emei-web-dev-a",
-            attached(WEB, "/b/../etc"),
+            "emei/web/dev/a",
+            attached("web", "/b/../etc"),
             "normalized",
         ),
         (
             "Volume",
-            "emei-web-dev-a",
-            attached(WEB, "/a"),
+            "emei/web/dev/a",
+            attached("web", "/a"),
             "is mounted there",
         ),
         (
             "Snapshot",
-            "emei-web-dev-a",
-            json!({"machine": "leshan-web-dev-web"}),
-            "must be in the environment",
+            "emei/web/dev/a",
+            json!({"machine": id("leshan/web/dev/web")}),
+            "must be in the scope",
         ),
         (
             "ExternalSystem",
-            "emei-web-dev-a",
+            "emei/web/dev/a",
             json!({"address": "10.0.1.2", "health_port": 1}),
             "belongs to pool",
         ),
@@ -192,8 +197,8 @@ fn rejects_invalid_requests() {
 fn every_enclosing_quota_applies_to_creation_growth_and_snapshots() {
     for (kind, scope, mut spec) in [
         ("Tenant", "emei", json!({})),
-        ("Project", "emei-web", json!({})),
-        ("Environment", "emei-web-dev", json!({"zone": "dev-test"})),
+        ("Project", "emei/web", json!({})),
+        ("Environment", "emei/web/dev", json!({"zone": "dev-test"})),
     ] {
         let mut cloud = Cloud::new();
         cloud.put("Machine", WEB, machine("small"));
@@ -202,12 +207,12 @@ fn every_enclosing_quota_applies_to_creation_growth_and_snapshots() {
         cloud.put(kind, scope, spec);
 
         let expected = format!("{scope} is over quota");
-        cloud.assert_rejects("Machine", "emei-web-dev-db", machine("small"), &expected);
+        cloud.assert_rejects("Machine", "emei/web/dev/db", machine("small"), &expected);
         cloud.assert_rejects("Machine", WEB, machine("large"), &expected);
         cloud.assert_rejects(
             "Snapshot",
-            "emei-web-dev-copy",
-            json!({"machine": WEB}),
+            "emei/web/dev/copy",
+            json!({"machine": "web"}),
             &expected,
         );
 
@@ -217,11 +222,11 @@ fn every_enclosing_quota_applies_to_creation_growth_and_snapshots() {
             WEB,
             json!({"flavor": "small", "image": "linux", "power": "stopped"}),
         );
-        cloud.put("Machine", "leshan-web-dev-db", machine("large"));
+        cloud.put("Machine", "leshan/web/dev/db", machine("large"));
         cloud.mark_deleted("Machine", WEB);
         cloud.assert_rejects(
             "Volume",
-            "emei-web-dev-data",
+            "emei/web/dev/data",
             json!({"size_gib": 1}),
             &expected,
         );
@@ -263,7 +268,7 @@ fn template_is_admitted_as_a_whole() {
     let spec = json!({"zone": "dev-test", "template": "pair"});
     assert_eq!(
         cloud
-            .put("Environment", "emei-web-one", spec.clone())
+            .put("Environment", "emei/web/one", spec.clone())
             .created
             .len(),
         3
@@ -271,11 +276,11 @@ fn template_is_admitted_as_a_whole() {
 
     cloud.assert_rejects(
         "Machine",
-        "emei-web-one-c",
+        "emei/web/one/c",
         machine("small"),
         "over quota for machines",
     );
-    cloud.assert_rejects("Environment", "emei-web-two", spec, "too little free cpu");
+    cloud.assert_rejects("Environment", "emei/web/two", spec, "too little free cpu");
 }
 
 #[test]
@@ -287,7 +292,7 @@ fn unreachable_pool_takes_nothing_new_but_allows_stopping() {
     });
     cloud.assert_rejects(
         "Machine",
-        "emei-web-dev-db",
+        "emei/web/dev/db",
         machine("small"),
         "is not ready",
     );
@@ -304,14 +309,14 @@ fn anti_affinity_takes_one_online_host_each() {
     let spec = json!({"flavor": "small", "image": "linux", "anti_affinity": "db"});
     let members = ["a", "b"].map(|name| {
         cloud
-            .put("Machine", &format!("emei-web-dev-{name}"), spec.clone())
+            .put("Machine", &format!("emei/web/dev/{name}"), spec.clone())
             .document
             .status["member"]
             .take()
     });
     assert_eq!(members, ["one", "two"]);
 
-    cloud.assert_rejects("Machine", "emei-web-dev-c", spec, "anti-affinity group db");
+    cloud.assert_rejects("Machine", "emei/web/dev/c", spec, "anti-affinity group db");
 }
 
 #[test]
@@ -332,21 +337,21 @@ fn moved_machine_holds_capacity_once() {
 #[test]
 fn recognizes_crossing_flows_and_dependents() {
     let mut cloud = Cloud::new();
-    let prod = "emei-web-prod-web";
+    let prod = "emei/web/prod/web";
     let rule =
-        |from: &str| json!({"from": from, "to": "emei-web-dev", "ports": [80], "reason": "test"});
+        |from: &str| json!({"from": from, "to": "emei/web/dev", "ports": [80], "reason": "test"});
     for (kind, name, spec, expected) in [
         ("Machine", WEB, machine("small"), false),
         ("Machine", prod, machine("small"), false),
         (
             "Environment",
-            "emei-web-test",
+            "emei/web/test",
             json!({"zone": "dev-test"}),
             false,
         ),
-        ("FlowRule", "emei-web-dev-a", rule("emei-web-test"), false),
-        ("FlowRule", "emei-web-dev-b", rule("emei-web-prod"), true),
-        ("FlowRule", "emei-web-dev-c", rule("leshan-web-dev"), true),
+        ("FlowRule", "emei/web/dev/a", rule("emei/web/test"), false),
+        ("FlowRule", "emei/web/dev/b", rule("emei/web/prod"), true),
+        ("FlowRule", "emei/web/dev/c", rule("leshan/web/dev"), true),
     ] {
         assert_eq!(
             cloud.put(kind, name, spec).crosses_boundary,
@@ -358,9 +363,9 @@ fn recognizes_crossing_flows_and_dependents() {
     for (kind, name, expected) in [
         ("Machine", WEB, Ok(())),
         ("Machine", prod, Ok(())),
-        ("Environment", "emei-web-dev", Ok(())),
-        ("Environment", "emei-web-prod", Err(409)),
-        ("VirtualNetwork", "emei-web-dev-default", Err(409)),
+        ("Environment", "emei/web/dev", Ok(())),
+        ("Environment", "emei/web/prod", Err(409)),
+        ("VirtualNetwork", "emei/web/dev/default", Err(409)),
         ("Pool", "internal", Err(409)),
         ("PriceList", "first", Err(409)),
     ] {
@@ -378,14 +383,14 @@ fn deletion_is_reversible_until_the_retention_period_ends() {
     let mut cloud = Cloud::new();
     cloud.put("Machine", WEB, machine("small"));
     cloud.mark_deleted("Machine", WEB);
-    cloud.mark_deleted("Environment", "emei-web-dev");
-    cloud.assert_rejects("Machine", "emei-web-dev-db", machine("small"), "is deleted");
+    cloud.mark_deleted("Environment", "emei/web/dev");
+    cloud.assert_rejects("Machine", "emei/web/dev/db", machine("small"), "is deleted");
 
     let after = |cloud: &Cloud, plural, name, hours| {
         undelete(
             &cloud.inventory,
             plural,
-            name,
+            &id(name),
             cloud.now + SignedDuration::from_hours(hours),
         )
     };
@@ -396,7 +401,7 @@ fn deletion_is_reversible_until_the_retention_period_ends() {
             .contains("undelete it first")
     );
 
-    cloud.store(after(&cloud, "environments", "emei-web-dev", 1).unwrap());
+    cloud.store(after(&cloud, "environments", "emei/web/dev", 1).unwrap());
     assert!(
         after(&cloud, "machines", WEB, 7 * 24)
             .unwrap_err()

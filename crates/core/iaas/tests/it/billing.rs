@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::fixture::{Cloud, machine};
 
-const VOLUME: &str = "emei-web-dev-data";
+const VOLUME: &str = "emei/web/dev/data";
 
 /// The metering controller with a simulated store and clocks. `cloud.now` is the wall clock.
 struct Simulation {
@@ -131,7 +131,7 @@ fn resized_and_deleted_volume_is_billed_once_at_each_size() {
 #[test]
 fn stopped_machine_pays_for_its_disk_and_unknown_one_keeps_paying() {
     let mut simulation = Simulation::new();
-    let name = "emei-web-dev-web";
+    let name = "emei/web/dev/web";
     simulation.cloud.put("Machine", name, machine("small"));
 
     let mut meters = |change: fn(&mut Cloud, &str)| {
@@ -163,7 +163,7 @@ fn stopped_machine_pays_for_its_disk_and_unknown_one_keeps_paying() {
         1
     );
     assert_eq!(
-        meters(|cloud, _| cloud.mark_deleted("Environment", "emei-web-dev")),
+        meters(|cloud, _| cloud.mark_deleted("Environment", "emei/web/dev")),
         0
     );
 }

@@ -1,6 +1,6 @@
 //! A cloud with three zones, two tenants and a ready pool per zone, behind the same checks as the API server's.
 
-use dujiang_api::{Document, Problem, ResourceSet};
+use dujiang_api::{Document, Problem, ResourceSet, Scope};
 use dujiang_iaas::admission::{Admitted, admit};
 use dujiang_iaas::{Inventory, kinds};
 use jiff::Timestamp;
@@ -73,11 +73,11 @@ impl Cloud {
 
         for tenant in ["emei", "leshan"] {
             cloud.put("Tenant", tenant, json!({}));
-            cloud.put("Project", &format!("{tenant}-web"), json!({}));
+            cloud.put("Project", &format!("{tenant}/web"), json!({}));
             for (environment, zone) in [("dev", "dev-test"), ("prod", "internal")] {
                 cloud.put(
                     "Environment",
-                    &format!("{tenant}-web-{environment}"),
+                    &format!("{tenant}/web/{environment}"),
                     json!({"zone": zone}),
                 );
             }
@@ -90,15 +90,16 @@ impl Cloud {
     pub(crate) fn try_put(
         &mut self,
         kind: &str,
-        name: &str,
+        path: &str,
         spec: Value,
     ) -> Result<Admitted, Problem> {
+        let (scope, name) = Scope::PLATFORM.resolve(path).unwrap();
         let input = Value::from_iter([
             ("kind", json!(kind)),
-            ("metadata", json!({"name": name})),
+            ("metadata", json!({"name": name, "scope": scope})),
             ("spec", spec),
         ]);
-        let old = self.resources.document(kind, name).cloned();
+        let old = self.resources.document(kind, &id(path)).cloned();
         let mut new = kinds::registry().apply(&mut self.resources.clone(), &input, self.now)?;
         let mut new_uid = || {
             self.uids += 1;
@@ -117,53 +118,53 @@ impl Cloud {
     }
 
     #[track_caller]
-    pub(crate) fn put(&mut self, kind: &str, name: &str, spec: Value) -> Admitted {
-        self.try_put(kind, name, spec).unwrap()
+    pub(crate) fn put(&mut self, kind: &str, path: &str, spec: Value) -> Admitted {
+        self.try_put(kind, path, spec).unwrap()
     }
 
     /// Asserts that a write fails with an error that contains `expected`.
     #[track_caller]
-    pub(crate) fn assert_rejects(&self, kind: &str, name: &str, spec: Value, expected: &str) {
+    pub(crate) fn assert_rejects(&self, kind: &str, path: &str, spec: Value, expected: &str) {
         let error = self
             .clone()
-            .try_put(kind, name, spec)
+            .try_put(kind, path, spec)
             .unwrap_err()
             .to_string();
         assert!(error.contains(expected), "{error}");
     }
 
-    pub(crate) fn document(&self, kind: &str, name: &str) -> Document {
-        self.resources.document(kind, name).unwrap().clone()
+    pub(crate) fn document(&self, kind: &str, path: &str) -> Document {
+        self.resources.document(kind, &id(path)).unwrap().clone()
     }
 
     /// Changes a record as a controller would.
-    pub(crate) fn edit(&mut self, kind: &str, name: &str, change: impl FnOnce(&mut Document)) {
-        let mut document = self.document(kind, name);
+    pub(crate) fn edit(&mut self, kind: &str, path: &str, change: impl FnOnce(&mut Document)) {
+        let mut document = self.document(kind, path);
         change(&mut document);
         self.store(document);
     }
 
     /// Records that the engine provides what the resource requested.
-    pub(crate) fn provision(&mut self, kind: &str, name: &str) {
+    pub(crate) fn provision(&mut self, kind: &str, path: &str) {
         let now = self.now;
-        self.edit(kind, name, |document| {
+        self.edit(kind, path, |document| {
             document.status["provisioned"] = document.status["requested"].clone();
             document.status["provisioned_at"] = json!(now);
         });
     }
 
-    pub(crate) fn mark_deleted(&mut self, kind: &str, name: &str) {
+    pub(crate) fn mark_deleted(&mut self, kind: &str, path: &str) {
         let now = self.now;
-        self.edit(kind, name, |document| {
+        self.edit(kind, path, |document| {
             document.metadata.deleted_at = Some(now)
         });
     }
 
-    pub(crate) fn purge(&mut self, kind: &str, name: &str) {
-        self.resources.remove(kind, name);
+    pub(crate) fn purge(&mut self, kind: &str, path: &str) {
+        self.resources.remove(kind, &id(path));
         self.inventory.update(
             &kinds::registry().find(kind).unwrap().info.plural,
-            name,
+            &id(path),
             None,
         );
     }
@@ -182,6 +183,11 @@ impl Cloud {
         );
         self.put("Unit", "unit-1", unit("0-9", 5401));
     }
+}
+
+/// The id of the resource at `SCOPE/NAME`.
+pub(crate) fn id(path: &str) -> String {
+    Scope::PLATFORM.resolve_id(path).unwrap()
 }
 
 pub(crate) fn unit(slots: &str, port: u16) -> Value {

@@ -296,8 +296,8 @@ fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decisio
     };
     let from = status.home.clone();
     let mut change = change(view, status, reason);
-    let unit = UnitId::new(view.unit.metadata.name.clone()).ok();
-    let id = OperationId::new(format!("failover-{}-{epoch}", view.unit.metadata.name)).ok();
+    let unit = UnitId::new(view.unit.id()).ok();
+    let id = OperationId::new(format!("failover-{}-{epoch}", view.unit.id())).ok();
 
     if let Some(id) = interrupted {
         change = change.record_event(id, None, OperationState::Failed);

@@ -40,11 +40,11 @@ pub fn unlink(status: &mut UnitStatus) {
 /// The interruption.
 pub fn check_link(source: &Unit, target: &Unit) -> Result<(), String> {
     for (unit, peer) in [(source, target), (target, source)] {
-        let name = unit.name();
+        let name = unit.id();
         let status = &unit.status;
         match status
             .link()
-            .filter(|link| link.peer.as_str() == peer.name())
+            .filter(|link| link.peer.as_str() == peer.id())
             .and_then(|link| link.epoch)
         {
             Some(epoch) if epoch == status.epoch && status.phase == Phase::Serving => {}

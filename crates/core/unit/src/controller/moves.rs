@@ -128,7 +128,7 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
 
 /// Describes each gateway that does not hold the unit's requests yet, or still has some in flight.
 pub fn undrained_gateways(view: &View) -> Vec<String> {
-    let unit = UnitId::new(view.unit.metadata.name.clone());
+    let unit = UnitId::new(view.unit.id());
     // Unreachable gateways are not waited for. If one is still alive, the epoch check rejects its requests
     // and it retries them.
     let alive_ms_max = view.timing.gateway_alive_ms();

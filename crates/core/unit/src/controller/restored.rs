@@ -196,7 +196,7 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
 }
 
 fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) -> Decision {
-    let id = OperationId::new(format!("failover-{}-{}", unit.metadata.name, status.epoch)).ok();
+    let id = OperationId::new(format!("failover-{}-{}", unit.id(), status.epoch)).ok();
     let from = status.home.clone();
     let mut change = change(
         view,
@@ -212,7 +212,7 @@ fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) 
         return change.update_operation(OperationState::Running).decide();
     }
 
-    if let (Some(id), Ok(unit)) = (id, UnitId::new(unit.metadata.name.clone())) {
+    if let (Some(id), Ok(unit)) = (id, UnitId::new(unit.id())) {
         change.status.operation = Some(id.clone());
         change = change.record_event(id, Some(Failover { unit, from }), OperationState::Running);
     }

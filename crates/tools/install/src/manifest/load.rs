@@ -16,7 +16,7 @@ use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::resource::API_VERSION;
 use dujiang_api::unit::FailoverPolicy;
 use dujiang_api::validation::{decode, join};
-use dujiang_api::{DcId, Document, DynKind, FieldError, Kind, ResourceSet};
+use dujiang_api::{DcId, Document, DynKind, FieldError, Kind, ResourceSet, Scope};
 use dujiang_iaas::kinds;
 use dujiang_pki::IssuancePolicy;
 use dujiang_yaml::stringify_numbers;
@@ -290,7 +290,18 @@ impl Loader {
         check_name(&name)
             .map_err(|error| self.checker.add(format!("{path}.name"), error.to_string()))
             .ok()?;
-        if !self.checker.define(kind.key(&name), path) {
+        // The manifest's own applications and units are in the built-in environment.
+        let mut metadata = json!({"name": name});
+        let mut id = name.clone();
+        if kind.access.is_tenant_owned()
+            && let Some(value) = spec.remove("scope")
+        {
+            let scope: Scope = self.decode(&format!("{path}.scope"), &value)?;
+            id = scope.id_of(&name);
+            metadata["scope"] = value;
+        }
+
+        if !self.checker.define(kind.key(&id), path) {
             return None;
         }
 
@@ -311,7 +322,6 @@ impl Loader {
             }
         };
 
-        let metadata = json!({"name": name});
         let document = json!({"apiVersion": API_VERSION, "kind": kind.info.kind, "metadata": metadata, "spec": spec});
         let errors = kinds::registry()
             .apply(&mut self.admitted, &document, Timestamp::now())
@@ -322,7 +332,7 @@ impl Loader {
 
         let admitted = self
             .admitted
-            .document(&kind.info.kind, &name)
+            .document(&kind.info.kind, &id)
             .filter(|document| !document.spec.is_null())?
             .clone();
         self.checker

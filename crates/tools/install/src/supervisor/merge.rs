@@ -12,7 +12,7 @@ use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::status::Status;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, Kind};
+use dujiang_api::{Code, Kind, Scope};
 use dujiang_client::{Client, Error, Precondition};
 use dujiang_service::files;
 use jiff::Timestamp;
@@ -69,7 +69,10 @@ pub(crate) async fn apply(
         for mut item in client.dynamic(plural).list(None).await? {
             let key = format!(
                 "{plural}/{}",
-                item["metadata"]["name"].as_str().unwrap_or_default()
+                item["metadata"]["id"]
+                    .as_str()
+                    .or(item["metadata"]["name"].as_str())
+                    .unwrap_or_default()
             );
             live.insert(key, item["spec"].take());
         }
@@ -114,7 +117,8 @@ pub(crate) async fn apply(
         plan.add_one(
             BackupRepositorySpec::KIND,
             BackupRepositorySpec::PLURAL,
-            name.to_owned(),
+            &Scope::PLATFORM,
+            name,
             &spec,
         );
     }
@@ -128,7 +132,8 @@ pub(crate) async fn apply(
         plan.add_one(
             &kind.kind,
             &kind.plural,
-            resource.name().to_owned(),
+            resource.scope(),
+            resource.name(),
             &resource.spec,
         );
     }
@@ -168,20 +173,20 @@ async fn send(client: &Client, writes: &[Write], report: &dyn Fn(&str)) -> Resul
     let mut is_complete = true;
     for Write {
         plural,
-        name,
+        id,
         document,
         precondition,
     } in writes
     {
         match client
             .dynamic(plural)
-            .put(name, document, *precondition)
+            .put(id, document, *precondition)
             .await
         {
             Ok(response) if response["kind"] == OperationSpec::KIND => {
                 let operation = response["metadata"]["name"].as_str().unwrap_or_default();
                 report(&format!(
-                    "{plural}/{name} awaits approval: dujiang approve {operation}"
+                    "{plural}/{id} awaits approval: dujiang approve {operation}"
                 ));
             }
             Ok(_) => continue,
@@ -191,7 +196,7 @@ async fn send(client: &Client, writes: &[Write], report: &dyn Fn(&str)) -> Resul
                     || (!is_complete && problem.code == Code::RequestInvalid) =>
             {
                 report(&format!(
-                    "{plural}/{name} is not applied yet: {}",
+                    "{plural}/{id} is not applied yet: {}",
                     problem.detail
                 ));
             }
@@ -230,7 +235,7 @@ pub(crate) fn write_settings(manifest: &Manifest, data: &DataDir) -> Result<(), 
 
 struct Write {
     plural: String,
-    name: String,
+    id: String,
     document: Value,
     precondition: Option<Precondition>,
 }
@@ -250,9 +255,11 @@ impl Plan<'_> {
         I: Clone + Display + Ord,
         S: Kind,
     {
+        let scope = Scope::built_in().truncate(S::LEVEL);
         let mut effective = BTreeMap::new();
         for (name, spec) in specs {
-            let Some(merged) = self.add_one(S::KIND, S::PLURAL, name.to_string(), &json!(spec))
+            let Some(merged) =
+                self.add_one(S::KIND, S::PLURAL, &scope, &name.to_string(), &json!(spec))
             else {
                 continue;
             };
@@ -265,8 +272,16 @@ impl Plan<'_> {
     }
 
     /// Returns the merged spec, or `None` for a resource that stays deleted.
-    fn add_one(&mut self, kind: &str, plural: &str, name: String, file: &Value) -> Option<Value> {
-        let key = format!("{plural}/{name}");
+    fn add_one(
+        &mut self,
+        kind: &str,
+        plural: &str,
+        scope: &Scope,
+        name: &str,
+        file: &Value,
+    ) -> Option<Value> {
+        let id = scope.id_of(name);
+        let key = format!("{plural}/{id}");
         self.applied.specs.insert(key.clone(), file.clone());
 
         let base = self.base.specs.get(&key);
@@ -291,11 +306,12 @@ impl Plan<'_> {
         };
 
         if live != Some(&spec) {
-            let document = json!({"kind": kind, "metadata": {"name": name}, "spec": spec});
+            let document =
+                json!({"kind": kind, "metadata": {"name": name, "scope": scope}, "spec": spec});
             let precondition = live.is_none().then_some(Precondition::Absent);
             self.writes.push(Write {
                 plural: plural.to_owned(),
-                name,
+                id,
                 document,
                 precondition,
             });
@@ -413,11 +429,14 @@ mod tests {
         };
         let live = BTreeMap::new();
         let mut plan = plan(&base, &live);
-        assert_eq!(plan.add_one("Unit", "units", "u".to_owned(), &spec), None);
+        assert_eq!(
+            plan.add_one("Unit", "units", &Scope::built_in(), "u", &spec),
+            None
+        );
 
         plan.applied.restored_at = Some(Timestamp::UNIX_EPOCH);
         assert_eq!(
-            plan.add_one("Unit", "units", "u".to_owned(), &spec),
+            plan.add_one("Unit", "units", &Scope::built_in(), "u", &spec),
             Some(spec)
         );
         assert_eq!(plan.writes.len(), 1);

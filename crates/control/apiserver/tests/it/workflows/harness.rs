@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use dujiang_api::Scope;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_apiserver::operations::{CONTROLLER, ServerDriver, controller_operation};
 use dujiang_workflow::testing::FaultPlan;
@@ -77,7 +78,7 @@ pub(crate) async fn check(kind: &str, case: &mut dyn Case) {
         let (driver, _) = ServerDriver::new(&app, kind).unwrap();
         let operation = case.started().unwrap_or_else(|| {
             let spec = driver.spec(&params).unwrap();
-            let mut operation = controller_operation(spec, "test");
+            let mut operation = controller_operation(spec, "test", &Scope::PLATFORM);
             operation.spec = operation.spec.by("test");
             operation
         });

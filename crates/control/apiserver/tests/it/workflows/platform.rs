@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, cases, stored};
 use crate::fleet::{Fleet, UNIT, dc, drain_of, operations, serving};
 use crate::server::{TestServer, data_center, host};
-use crate::tenants::make_cloud;
+use crate::tenants::{id, make_cloud};
 
 const UNIT_KEY: &str = "units/unit-1";
 
@@ -141,25 +141,28 @@ impl PlatformCase {
                 make_cloud(&server).await;
                 server
                     .put(
-                        "/v1/environments/emei-web-prod",
+                        "/v1/environments/prod?scope=emei/web",
                         &json!({"spec": {"zone": "internal"}}),
                     )
                     .await;
 
                 let system = json!({"spec": {"address": "127.0.0.1", "health_port": 1}});
                 server
-                    .put("/v1/externalsystems/emei-web-prod-host", &system)
+                    .put("/v1/externalsystems/host?scope=emei/web/prod", &system)
                     .await;
 
                 let mut environment = app
-                    .require::<EnvironmentSpec>("emei-web-prod")
+                    .require::<EnvironmentSpec>(&id("emei/web/prod"))
                     .await
                     .unwrap();
                 environment.metadata.deleted_at = Some(now);
                 app.save(environment).await.unwrap();
                 (
-                    json!({"kind": "environments", "object": "emei-web-prod"}),
-                    ("environments/emei-web-prod", "/metadata/deleted_at"),
+                    json!({"kind": "environments", "object": id("emei/web/prod")}),
+                    (
+                        &*format!("environments/{}", id("emei/web/prod")).leak(),
+                        "/metadata/deleted_at",
+                    ),
                 )
             }
             "change-user" => {

@@ -1,0 +1,63 @@
+//! Turns the names in an operation's parameters into ids.
+//!
+//! Only the target of an operation is authorized. Every other resource that it names must therefore be in the same scope.
+
+use dujiang_api::FieldError;
+use dujiang_api::scope::{name_of, sibling_id};
+use serde_json::Value;
+
+use crate::error::ApiResult;
+use crate::scopes::RequestScope;
+use crate::state::App;
+
+/// The parameters that name a resource below the platform, as JSON pointers with the plural of its kind. The first one
+/// that an operation has determines the scope. `object` precedes them all, and has the kind in `kind`.
+const REFERENCES: [(&str, &str); 10] = [
+    ("/unit", "units"),
+    ("/database", "units"),
+    ("/application", "applications"),
+    ("/snapshot", "snapshots"),
+    ("/wave", "waves"),
+    ("/pipeline", "pipelines"),
+    ("/release", "releases"),
+    ("/into", "units"),
+    ("/plan/application", "applications"),
+    ("/job/migrate/application", "applications"),
+];
+
+/// The parameters with ids in place of names.
+///
+/// # Errors
+/// 400 if they name resources in different scopes.
+pub(super) fn qualify(app: &App, requested: &RequestScope, params: &Value) -> ApiResult<Value> {
+    let object = ("/object", params["kind"].as_str().unwrap_or_default());
+    let mut qualified = params.clone();
+    let mut target: Option<String> = None;
+
+    for (pointer, plural) in [object].into_iter().chain(REFERENCES) {
+        let Some((Value::String(name), kind)) =
+            qualified.pointer_mut(pointer).zip(app.kinds.get(plural))
+        else {
+            continue;
+        };
+
+        let Some(target) = &target else {
+            *name = requested.id_of(kind, name)?;
+            target = Some(name.clone());
+            continue;
+        };
+
+        let id = sibling_id(target, name_of(name));
+        if *name != id && name != name_of(&id) {
+            let field = format!("params{}", pointer.replace('/', "."));
+            return Err(vec![FieldError::new(
+                &field,
+                "must be in the scope of the operation's target",
+            )]
+            .into());
+        }
+        *name = id;
+    }
+
+    Ok(qualified)
+}
