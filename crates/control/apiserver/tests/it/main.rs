@@ -20,6 +20,7 @@ mod factors;
 mod fleet;
 mod hosts;
 mod incus;
+mod isolation;
 mod join;
 mod malformed;
 mod mtls;

@@ -369,3 +369,46 @@ fn falls_back_to_the_same_data_center_first() {
             .eq([3, 2])
     );
 }
+
+#[test]
+fn service_names_resolve_within_the_callers_environment_and_subscriptions() {
+    let id = |path: &str| dujiang_api::Scope::PLATFORM.resolve_id(path).unwrap();
+    let caller = id("emei/web/dev/web");
+
+    let mut table = table();
+    for (path, is_granted) in [
+        ("emei/web/dev/web", false),
+        ("emei/web/dev/cart", false),
+        ("leshan/web/dev/cart", true),
+        ("leshan/web/dev/rates", true),
+        ("leshan/web/dev/rates-2", true),
+        ("leshan/web/dev/payroll", false),
+        ("leshan/web/dev/mail", true),
+        ("leshan/web/uat/mail", true),
+    ] {
+        let grant = Grant {
+            caller: caller.clone(),
+            ..Grant::default()
+        };
+        let route = ApplicationRoute {
+            grants: is_granted.then_some(grant).into_iter().collect(),
+            ..ApplicationRoute::default()
+        };
+        table.applications.insert(id(path).parse().unwrap(), route);
+    }
+
+    let compiled = CompiledTable::new(&table, &host("a"));
+    for (service, expected) in [
+        ("web", Some("emei/web/dev/web")),
+        ("cart", Some("emei/web/dev/cart")),
+        ("rates", Some("leshan/web/dev/rates")),
+        ("mail", None),
+        ("shop", None),
+        (&id("leshan/web/dev/payroll"), None),
+    ] {
+        let callee = compiled
+            .service(&caller, service)
+            .map(|index| compiled.applications[index].id.to_string());
+        assert_eq!(callee, expected.map(id), "{service}");
+    }
+}

@@ -1,0 +1,196 @@
+//! What a user of another tenant may get from each kind, endpoint and workflow parameter. Nothing has a default.
+
+use serde_json::{Value, json};
+
+use crate::tenants::id;
+
+/// The environment of the tenant under attack.
+pub(super) const VICTIM: &str = "emeishan/web/dev";
+/// The name of each of its resources.
+pub(super) const NAME: &str = "payroll";
+
+/// Who can read the resources of a kind.
+pub(super) enum Readers {
+    /// No tenant.
+    Staff,
+    /// Every tenant.
+    Everyone,
+    /// Their owner. The victim gets one with this spec.
+    Owner(Value),
+    /// Their owner. The victim has one anyway.
+    OwnerOfExisting,
+}
+
+/// `standard` is a valid standard's spec, and `operation` the metadata of an unfinished operation.
+pub(super) fn readers(plural: &str, standard: &Value, operation: &Value) -> Readers {
+    let spec = match plural {
+        "backuprepositories" | "datacenters" | "freezewindows" | "hosts" | "pools"
+        | "registries" => return Readers::Staff,
+        "flavors" | "images" | "pricelists" | "standards" | "templates" | "zones" => {
+            return Readers::Everyone;
+        }
+        "environments" | "operations" | "projects" | "tenants" => return Readers::OwnerOfExisting,
+        "adjustments" => json!({"invoice": NAME, "amount": "1.00", "reason": "test"}),
+        "apis" => json!({"application": NAME, "version": "v1", "owner": "a", "prefixes": ["/"]}),
+        "applications" => json!({"command": "a", "data_centers": ["a"], "instances": 1,
+            "port": 9100, "routes": []}),
+        "configs" => json!({"values": {}}),
+        "externalsystems" => json!({"address": "127.0.0.1", "health_port": 1}),
+        "flowrules" => json!({"from": "a/b/c", "to": NAME, "ports": [1], "reason": "test"}),
+        "invoices" => json!({"month": "2020-01", "currency": "EUR", "lines": [], "total": "0.00"}),
+        "machines" => json!({"flavor": "small"}),
+        "migrationsets" => json!({"migrations": []}),
+        "networks" => json!({}),
+        "pipelines" => json!({"stages": []}),
+        "pipelinesecrets" | "secrets" => json!({"secrets": {}}),
+        "releases" => json!({"pipeline": id("emeishan/web/payroll"), "number": 1, "digest": "",
+            "package_sha256": "", "reference": "", "components": 0, "findings": 0, "created_by": "",
+            "provenance": {"commit": "", "committed_at": "2020-01-01T00:00:00Z"},
+            "tests": {"passed": 0, "failed": 0, "skipped": 0}, "origin": "built", "trusted": false}),
+        "rollouts" => json!({"operation": operation["name"], "operation_uid": operation["uid"],
+            "template": {}, "traffic": {"window": 0, "percent": 0, "units": [], "cohorts": []}}),
+        "snapshots" => json!({"machine": NAME}),
+        "subscriptions" => json!({"api": NAME, "application": NAME, "requests_per_second": 1}),
+        "tenantstandards" => standard.clone(),
+        "units" => json!({"application": NAME, "home": "a", "replicas": ["a"], "slots": ["0-9"],
+            "durability": "asynchronous"}),
+        "volumes" => json!({"size_gib": 1}),
+        "waivers" => json!({"standard": "a", "subjects": [NAME], "reason": "test",
+            "expires_at": "2020-01-01T00:00:00Z"}),
+        "waves" => json!({"application": NAME, "source": NAME, "selector": "a", "mapping": {}}),
+        _ => panic!("state who can read {plural}"),
+    };
+
+    Readers::Owner(spec)
+}
+
+/// A value of a workflow's parameter. One that names a resource in a scope names the victim's.
+pub(super) fn parameter(name: &str) -> Value {
+    match name {
+        "database" | "into" | "object" | "pipeline" | "snapshot" | "unit" | "wave" => json!(NAME),
+        "release" => json!(format!("{NAME}-1")),
+        "plan" => json!({"application": NAME, "revision": 1, "lock_timeout_ms": 1}),
+        "job" => json!({"migrate": parameter("plan")}),
+        "kind" => json!("units"),
+        "copy" | "dc" | "from" | "host" | "member" | "pool" | "reason" | "stage" | "to" | "uid"
+        | "version" => json!("a"),
+        "generation" | "pid" | "wave_size" => json!(1),
+        "as_of" => json!("2020-01-01T00:00:00Z"),
+        // These are optional, and name no resource in a scope.
+        "attended" | "change" | "commit" | "full" | "home" | "moves" | "rate" | "seconds"
+        | "selector" | "series" | "slots" | "terminate" => Value::Null,
+        _ => panic!(
+            "give the parameter {name} a value; if it names a resource, also list it in references.rs"
+        ),
+    }
+}
+
+/// Endpoints that hold no tenant's data, or only the caller's credentials.
+pub(super) const PUBLIC: &[&str] = &[
+    "GET /healthz",
+    "GET /openapi.json",
+    "GET /readyz",
+    "GET /v1/api-resources",
+    "GET /v1/billing/estimate",
+    "GET /v1/engine-certificate",
+    "GET /v1/jwks",
+    "GET /v1/release-key",
+    "GET /v1/schemas/{kind}",
+    "DELETE /v1/session",
+    "GET /v1/session",
+    "POST /v1/session",
+    "GET /v1/session/oidc",
+    "POST /v1/session/oidc",
+    "POST /v1/session/password",
+    "GET /v1/session/second-factor",
+    "POST /v1/session/second-factor",
+    "GET /v1/workflows",
+];
+
+/// Collections from which the victim's items are left out.
+pub(super) const FILTERED: &[&str] = &[
+    "GET /api/v1/label/{name}/values",
+    "GET /api/v1/status/{of}",
+    "GET /api/v1/{call}",
+    "POST /api/v1/{call}",
+    "GET /api/v2/silences",
+    "GET /api/v2/{call}",
+    "GET /v1/audit",
+    "GET /v1/billing/costs",
+    "GET /v1/billing/export",
+    "GET /v1/compliance",
+    "GET /v1/databases",
+    "GET /v1/logs",
+    "GET /v1/logs/tail",
+    "GET /v1/operations",
+    "GET /v1/status",
+    "GET /v1/status/watch",
+    "GET /v1/watch",
+    "GET /v1/{kind}",
+];
+
+/// Endpoints that respond with 403, because their target is the victim's or the platform's.
+pub(super) const DENIED: &[&str] = &[
+    "DELETE /api/v2/silence/{id}",
+    "POST /api/v2/silences",
+    "GET /metrics",
+    "POST /v1/agents/{host}/report",
+    "GET /v1/agents/{host}/watch",
+    "POST /v1/applications/{name}/bindings",
+    "POST /v1/applications/{name}/database-credentials",
+    "GET /v1/applications/{name}/reports/{report}",
+    "GET /v1/applications/{name}/schema",
+    "POST /v1/applications/{name}/tokens",
+    "GET /v1/evidence",
+    "POST /v1/evidence",
+    "GET /v1/evidence/{id}",
+    "GET /v1/flows/check",
+    "POST /v1/gateways/{host}/report",
+    "GET /v1/hosts/{name}/responses",
+    "POST /v1/identities",
+    "PUT /v1/images/{name}/content",
+    "POST /v1/join",
+    "GET /v1/keyring",
+    "PUT /v1/machines/{name}/content",
+    "POST /v1/machines/{name}/exec",
+    "POST /v1/operations",
+    "POST /v1/operations/{name}/approve",
+    "POST /v1/operations/{name}/cancel",
+    "POST /v1/operations/{name}/fault",
+    "POST /v1/operations/{name}/pause",
+    "POST /v1/operations/{name}/reject",
+    "POST /v1/operations/{name}/resume",
+    "PUT /v1/operations/{name}/status",
+    "PUT /v1/pipelines/{name}/content",
+    "GET /v1/pipelines/{name}/metrics",
+    "POST /v1/pipelines/{name}/operations/{id}",
+    "GET /v1/pipelines/{name}/operations/{id}/log",
+    "POST /v1/pipelines/{name}/webhook",
+    "POST /v1/preflight-checks",
+    "GET /v1/preflight-checks/{id}",
+    "GET /v1/readiness",
+    "GET /v1/releases/{name}/content",
+    "GET /v1/routing",
+    "GET /v1/routing/watch",
+    "GET /v1/store/backup",
+    "POST /v1/store/compact",
+    "GET /v1/tokens",
+    "POST /v1/tokens",
+    "DELETE /v1/tokens/{id}",
+    "GET /v1/units/{name}/backups",
+    "POST /v1/units/{name}/copies/{copy}/open",
+    "GET /v1/units/{name}/losses",
+    "GET /v1/units/{name}/sessions",
+    "POST /v1/units/{name}/write-credentials",
+    "GET /v1/users",
+    "DELETE /v1/users/{name}",
+    "GET /v1/users/{name}",
+    "PUT /v1/users/{name}",
+    "POST /v1/users/{name}/reset",
+    "GET /v1/users/{name}/tokens",
+    "POST /v1/users/{name}/tokens",
+    "DELETE /v1/users/{name}/tokens/{id}",
+    "DELETE /v1/{kind}/{name}",
+    "GET /v1/{kind}/{name}",
+    "PUT /v1/{kind}/{name}",
+];

@@ -1,0 +1,210 @@
+//! Two tenants that use the same names, each without help from the platform's staff.
+
+use dujiang_api::Document;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::browser::{Browser, signed_in};
+use crate::server::{TestServer, data_center};
+use crate::tenants::{id, make_cloud, put, send};
+
+fn application(tenant: &str) -> Value {
+    json!({"command": "web", "image": "web:1", "data_centers": ["a", "b"], "instances": 1,
+        "port": 9000 + 100 * tenant.len(), "routes": [], "hostnames": [format!("{tenant}.localhost")],
+        "database": true, "cpu_millis": 10, "memory_mib": 16})
+}
+
+/// An administrator of `emei` and an application team of `emeishan`, each with an application `web` and its parts.
+async fn start() -> (TestServer, Browser, Browser) {
+    let mut server = TestServer::with_platform().await;
+    make_cloud(&server).await;
+
+    // Users can deploy containers whether or not the test runs as root.
+    for (name, number) in [("a", 11), ("b", 12)] {
+        let mut dc = data_center(number);
+        dc["spec"]["kubernetes"] = json!({"kubeconfig": "/kubeconfig", "sidecar_image": "sidecar"});
+        server.put(&format!("/v1/datacenters/{name}"), &dc).await;
+    }
+
+    let console = server.open_console().await;
+    let li = signed_in(&server, console, "li", &["tenant-admin@emei"]).await;
+    let wang = signed_in(&server, console, "wang", &["application-team@emeishan/web"]).await;
+
+    let stage = json!({"name": "dev", "environment": "dev", "application": "web"});
+    for (user, tenant) in [(&li, "emei"), (&wang, "emeishan")] {
+        for (plural, spec) in [
+            ("applications", application(tenant)),
+            ("configs", json!({"values": {"tenant": tenant}})),
+            ("secrets", json!({"secrets": {"key": tenant}})),
+            ("apis", api("web")),
+            ("pipelines", json!({"stages": [stage]})),
+            ("pipelinesecrets", json!({"secrets": {"key": tenant}})),
+        ] {
+            let key = format!("{plural}/web?scope={tenant}/web/dev");
+            let (status, body) = put(user, &key, spec).await;
+            assert_eq!(status, 201, "{key}: {body}");
+        }
+    }
+
+    server
+        .wait_for("/v1/status", |status| {
+            status["units"].as_object().unwrap().len() == 2
+        })
+        .await;
+    (server, li, wang)
+}
+
+fn api(application: &str) -> Value {
+    json!({"application": application, "version": "v1", "owner": "a", "prefixes": ["/"]})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_tenant_sees_its_own_application() {
+    let (server, li, wang) = start().await;
+
+    for (user, tenant) in [(&li, "emei"), (&wang, "emeishan")] {
+        let scope = format!("{tenant}/web/dev");
+        let reset = json!({"type": "allow-failover", "params": {"unit": "web"}});
+        let response = server
+            .request(Method::POST, &format!("/v1/operations?scope={scope}"))
+            .json(&reset)
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(response.status(), 201);
+
+        for plural in ["applications", "units", "configs", "secrets", "operations"] {
+            let response = user
+                .request(Method::GET, &format!("/v1/{plural}"))
+                .send()
+                .await
+                .unwrap();
+            let items = response.json::<Value>().await.unwrap()["items"].take();
+            let [item]: [Document; 1] = serde_json::from_value(items).unwrap();
+            assert_eq!(item.scope().as_str(), scope, "{plural}");
+        }
+
+        let unit = server.get(&format!("/v1/units/web?scope={scope}")).await;
+        assert_eq!(unit["spec"]["application"], id(&format!("{scope}/web")));
+
+        // The run is permitted, and finds the tenant's pipeline.
+        let run = json!({"type": "pipeline-run", "params": {"pipeline": "web"}});
+        let (status, text) = send(
+            user,
+            Method::POST,
+            &format!("/v1/operations?scope={scope}"),
+            &run,
+        )
+        .await;
+        assert!(
+            status == 409 && text.contains("web has no source"),
+            "{text}"
+        );
+    }
+
+    for path in ["/v1/status", "/v1/audit", "/v1/databases"] {
+        let (_, text) = send(&li, Method::GET, path, &json!({})).await;
+        assert!(
+            text.contains(&id("emei/web/dev/web")) && !text.contains(&id("emeishan/web/dev/web")),
+            "{path}: {text}"
+        );
+    }
+
+    server
+        .wait_for("/v1/billing/costs?scope=emei/web/dev", |costs| {
+            costs["meters"]["database"].is_string()
+        })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn references_and_errors_stay_within_the_tenant() {
+    let (server, li, _) = start().await;
+    let foreign = id("emeishan/web/dev/web");
+    let subscription =
+        |api: &str| json!({"api": api, "application": "web", "requests_per_second": 1});
+    let pipeline = |environment: &str, application: &str| json!({"stages": [{"name": "a", "environment": environment, "application": application}]});
+
+    for (key, spec, status, expected) in [
+        ("apis/other", api(&foreign), 400, "must be in the scope"),
+        // The built-in environment has an application of this name.
+        ("apis/other", api("shop"), 400, "shop does not exist"),
+        (
+            "secrets/shop",
+            json!({"secrets": {}}),
+            400,
+            "shop does not exist",
+        ),
+        (
+            "pipelines/other",
+            pipeline("dev", &foreign),
+            400,
+            "must be in the scope",
+        ),
+        (
+            "pipelines/other",
+            pipeline("emeishan/web/dev", "web"),
+            400,
+            "an environment of emei/web",
+        ),
+        (
+            "subscriptions/other",
+            subscription(&foreign),
+            400,
+            "is not a reference",
+        ),
+        (
+            "subscriptions/other",
+            subscription("emeishan/web/dev/web"),
+            403,
+            "in both scopes",
+        ),
+        (
+            "subscriptions/other",
+            subscription("emeishan/web/dev/none"),
+            403,
+            "in both scopes",
+        ),
+        (
+            "applications/other",
+            application("emeishan"),
+            400,
+            "another tenant's application",
+        ),
+    ] {
+        let (actual, problem) = put(&li, &format!("{key}?scope=emei/web/dev"), spec).await;
+        assert!(
+            actual == status && problem.to_string().contains(expected),
+            "{key}: {problem}"
+        );
+    }
+
+    let moved = json!({"metadata": {"scope": "emeishan/web/dev"}, "spec": {"values": {}}});
+    let (status, _) = send(
+        &li,
+        Method::PUT,
+        "/v1/configs/web?scope=emei/web/dev",
+        &moved,
+    )
+    .await;
+    assert_eq!(status, 400);
+
+    // Staff have a role in both tenants.
+    server
+        .put(
+            "/v1/subscriptions/payroll?scope=emeishan/web/dev",
+            &json!({"spec": subscription("emei/web/dev/web")}),
+        )
+        .await;
+    let (status, text) = send(
+        &li,
+        Method::DELETE,
+        "/v1/apis/web?scope=emei/web/dev",
+        &json!({}),
+    )
+    .await;
+    assert!(
+        status == 409 && !text.contains("payroll") && !text.contains("emeishan"),
+        "{text}"
+    );
+}
