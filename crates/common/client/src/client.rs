@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use dujiang_api::Scope;
 use dujiang_api::error::chain;
 use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
@@ -25,6 +26,7 @@ pub struct Client {
     /// Index of the endpoint to try first.
     pub(crate) current: Arc<AtomicUsize>,
     pub(crate) on_warning: fn(&str),
+    scope: Scope,
 }
 
 impl Client {
@@ -61,6 +63,7 @@ impl Client {
             failures: endpoints.iter().map(|_| Arc::default()).collect(),
             current: Arc::default(),
             on_warning: |_| (),
+            scope: Scope::PLATFORM,
         }
     }
 
@@ -71,6 +74,51 @@ impl Client {
             http,
             ..self.clone()
         }
+    }
+
+    /// A client of the same servers that resolves names in `scope`, and lists only what lies within it.
+    #[must_use]
+    pub fn with_scope(&self, scope: &Scope) -> Self {
+        Self {
+            scope: scope.clone(),
+            ..self.clone()
+        }
+    }
+
+    /// A client of the same servers that resolves names in the built-in environment, and lists all that it may read.
+    /// A new client is unscoped.
+    #[must_use]
+    pub fn unscoped(&self) -> Self {
+        self.with_scope(&Scope::PLATFORM)
+    }
+
+    /// The scope of its requests; [`Scope::PLATFORM`] if it has none.
+    pub fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
+    /// Splits `NAME` or `SCOPE/NAME` into a client for that scope and a name that is safe in a URL path.
+    ///
+    /// Fails with [`Error::Config`] if the reference would address a different resource.
+    pub fn resolve<'a>(&self, reference: &'a str) -> Result<(Self, &'a str), Error> {
+        if reference.contains('/') {
+            let (scope, name) = self
+                .scope
+                .resolve(reference)
+                .map_err(|error| Error::Config(error.to_string()))?;
+            return Ok((self.with_scope(&scope), name));
+        }
+
+        if reference.is_empty()
+            || reference.starts_with('.')
+            || reference.contains(['\\', '?', '#', '%'])
+        {
+            return Err(Error::Config(format!(
+                "{reference:?} is not a valid resource name"
+            )));
+        }
+
+        Ok((self.clone(), reference))
     }
 
     /// Passes the text of each `Warning` header to `handler`.
@@ -110,6 +158,7 @@ impl Client {
             failures: self.failures[index..=index].into(),
             current: Arc::default(),
             on_warning: self.on_warning,
+            scope: self.scope.clone(),
         };
         (0..self.endpoints.len()).map(single).collect()
     }

@@ -203,6 +203,12 @@ impl Request {
             url.query_pairs_mut().append_pair(name, value);
         }
 
+        // The other paths are those of Prometheus and Alertmanager, which have no such parameter.
+        let scope = self.client.scope();
+        if !scope.is_platform() && self.path.starts_with("/v1/") {
+            url.query_pairs_mut().append_pair("scope", scope.as_str());
+        }
+
         let request = self.client.http.request(self.method.clone(), url);
         let request = self.headers.iter().fold(request, |request, (name, value)| {
             request.header(*name, value)

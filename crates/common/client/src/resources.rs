@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::events::EventStream;
 use crate::request::{Precondition, Request};
 
-/// The resources of one kind, decoded as `T`.
+/// The resources of one kind, decoded as `T`. A `name` is `NAME` in the client's scope, `SCOPE/NAME` or an id.
 #[derive(Debug, Clone)]
 pub struct Resources<T> {
     client: Client,
@@ -54,12 +54,14 @@ impl<T: DeserializeOwned> Resources<T> {
 
     /// Gets a resource.
     pub async fn get(&self, name: &str) -> Result<T, Error> {
-        self.client.get(&self.path(name)?).await
+        let (client, path) = self.locate(name)?;
+        client.get(&path).await
     }
 
     /// Gets a resource, or `None` if it does not exist.
     pub async fn get_opt(&self, name: &str) -> Result<Option<T>, Error> {
-        self.client.get_opt(&self.path(name)?).await
+        let (client, path) = self.locate(name)?;
+        client.get_opt(&path).await
     }
 
     /// Lists all pages of resources that match a label selector such as `zone=dmz,!canary`.
@@ -122,7 +124,8 @@ impl<T: DeserializeOwned> Resources<T> {
     }
 
     fn write(&self, method: Method, name: &str) -> Result<Request, Error> {
-        let request = self.client.request(method, &self.path(name)?);
+        let (client, path) = self.locate(name)?;
+        let request = client.request(method, &path);
         Ok(if self.dry_run {
             request.query("dry_run", "true")
         } else {
@@ -130,13 +133,9 @@ impl<T: DeserializeOwned> Resources<T> {
         })
     }
 
-    /// Rejects names that would address a different resource.
-    fn path(&self, name: &str) -> Result<String, Error> {
-        if name.is_empty() || name.starts_with('.') || name.contains(['/', '\\', '?', '#', '%']) {
-            return Err(Error::Config(format!(
-                "{name:?} is not a valid resource name"
-            )));
-        }
-        Ok(format!("/v1/{}/{name}", self.plural))
+    /// The client for a resource's scope, and the resource's URL path.
+    fn locate(&self, reference: &str) -> Result<(Client, String), Error> {
+        let (client, name) = self.client.resolve(reference)?;
+        Ok((client, format!("/v1/{}/{name}", self.plural)))
     }
 }

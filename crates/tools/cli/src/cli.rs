@@ -28,6 +28,7 @@ Exit codes:
 
 Environment:
   DUJIANG_DATA, DUJIANG_CONTROL, DUJIANG_IDENTITY  defaults of the global options
+  DUJIANG_CONTEXT, DUJIANG_SCOPE                   likewise
   DUJIANG_LOG                                      log filter, e.g. dujiang_agent=debug,info
   NO_COLOR                                         disables colors";
 
@@ -137,6 +138,7 @@ register! {
     "Access" {
         Login => login,
         Logout => logout,
+        Context => context,
         User => user,
         Operator => operator,
         AppToken => app_token,

@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 
+use dujiang_api::Scope;
 use dujiang_client::Client;
 use dujiang_install::data_dir::{is_installed_host, xdg_dir};
 use dujiang_install::{Failure, RunState, operator_file};
@@ -11,13 +12,25 @@ use dujiang_pki::Identity;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Builder;
 
-use crate::login::Login;
+use crate::config_file::{ConfigFile, NamedContext};
 use crate::output::Paint;
 
 /// Options that every command accepts.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Globals {
+    /// The tenant, project or environment, such as emei/loans/dev [default: that of the context]
+    #[arg(long, global = true, env = "DUJIANG_SCOPE", hide_env = true)]
+    scope: Option<Scope>,
+    /// The credentials and default scope; see `dujiang context` [default: the current context]
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_CONTEXT",
+        value_name = "NAME",
+        hide_env = true
+    )]
+    context: Option<String>,
     /// Data directory [default: /var/lib/dujiang for root, else ~/.local/share/dujiang]
     #[arg(
         long,
@@ -109,19 +122,66 @@ impl Context {
         })
     }
 
-    /// A client for the stored login, or [`Self::local_client`] if there is none or a global option is set.
-    pub fn client(&self) -> Result<Client, Failure> {
-        let client = match &self.globals {
-            Globals {
-                data: None,
-                identity: None,
-                control,
-            } if control.is_empty() => {
-                Login::find()?.map_or_else(|| self.local_client(), |login| login.client())
-            }
-            _ => self.local_client(),
+    /// The value of `--context`.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.globals.context.as_deref()
+    }
+
+    /// The value of `--scope`.
+    pub(crate) fn explicit_scope(&self) -> Option<&Scope> {
+        self.globals.scope.as_ref()
+    }
+
+    /// Whether an option selects a platform or a certificate, to which the current context does not apply.
+    pub(crate) fn bypasses_current(&self) -> bool {
+        self.globals.data.is_some() || self.selects_certificate()
+    }
+
+    fn selects_certificate(&self) -> bool {
+        self.globals.identity.is_some() || !self.globals.control.is_empty()
+    }
+
+    /// The credentials and the scope that the options select.
+    pub(crate) fn selected(&self) -> Result<NamedContext, Failure> {
+        let mut selected = if self.name().is_none() && self.bypasses_current() {
+            NamedContext::default()
+        } else {
+            ConfigFile::load()?.select(self.name())?.clone()
         };
-        Ok(client?.on_warning(|text| {
+        if selected.login.is_some() && self.selects_certificate() {
+            return Err(Failure::usage(
+                "--context names a login, which cannot be combined with --identity or --control",
+            ));
+        }
+
+        if let Some(scope) = self.explicit_scope() {
+            selected.scope = scope.clone();
+        }
+
+        Ok(selected)
+    }
+
+    /// Fails if a file names a scope that contradicts `--scope`. The default scope of a context yields to the file.
+    pub(crate) fn check_scope(&self, declared: &Scope) -> Result<(), Failure> {
+        match self.explicit_scope() {
+            Some(explicit) if !explicit.contains(declared) && !declared.contains(explicit) => {
+                let message = format!("the file names the scope {declared}, not {explicit}");
+                Err(Failure::usage(message)
+                    .hint("change the file, or omit --scope and DUJIANG_SCOPE"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A client with the selected credentials and scope.
+    pub fn client(&self) -> Result<Client, Failure> {
+        let NamedContext { login, scope } = self.selected()?;
+        let client = match login {
+            Some(login) => login.client()?,
+            None => self.local_client()?,
+        };
+
+        Ok(client.with_scope(&scope).on_warning(|text| {
             drop(writeln!(
                 io::stderr(),
                 "{} {text}",
@@ -130,7 +190,7 @@ impl Context {
         }))
     }
 
-    /// A client with a certificate, for `--control` or the platform in the data directory.
+    /// An unscoped client with a certificate, for `--control` or the platform in the data directory.
     pub fn local_client(&self) -> Result<Client, Failure> {
         let urls = self
             .required_controls()

@@ -31,6 +31,7 @@ pub(crate) async fn delete(
     } else {
         ("", "")
     };
+    let (client, name) = client.resolve(name)?;
     let request = client.request(Method::DELETE, &format!("/v1/{plural}/{name}{query}"));
     let response = request
         .precondition(revision.map(Precondition::Revision))

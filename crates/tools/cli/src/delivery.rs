@@ -1,9 +1,12 @@
 //! What the commands `pipeline`, `release` and `rollout` share.
 
+use dujiang_api::ScopeLevel;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_client::Client;
 use dujiang_install::Failure;
 use serde_json::json;
+
+use crate::scopes;
 
 /// The operations of a pipeline that `is_wanted` selects, oldest first.
 pub(crate) async fn operations_of(
@@ -11,7 +14,14 @@ pub(crate) async fn operations_of(
     pipeline: &str,
     is_wanted: impl Fn(&OperationSpec) -> bool,
 ) -> Result<Vec<Operation>, Failure> {
-    let mut all = client.resources::<OperationSpec>().list(None).await?;
+    let project = scopes::at_level(client.scope(), ScopeLevel::Project)?;
+    let pipeline = project.qualify(pipeline);
+
+    let mut all = client
+        .with_scope(&project)
+        .resources::<OperationSpec>()
+        .list(None)
+        .await?;
     all.retain(|operation| operation.spec.target.name == pipeline && is_wanted(&operation.spec));
     all.sort_by_key(|operation| operation.metadata.created_at);
     Ok(all)

@@ -3,6 +3,7 @@
 pub mod changes;
 pub mod cli;
 pub mod commands;
+mod config_file;
 pub mod context;
 mod deletion;
 mod delivery;
@@ -16,5 +17,6 @@ pub mod output;
 pub mod progress;
 mod provision;
 pub mod resources;
+mod scopes;
 pub mod table;
 pub mod token;

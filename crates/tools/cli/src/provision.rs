@@ -14,7 +14,7 @@ use crate::format::parse_duration;
 use crate::operations;
 use crate::output::{self, Format};
 use crate::progress::Progress;
-use crate::resources::text;
+use crate::resources::{reference, text};
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -139,7 +139,7 @@ impl WriteOptions {
         plural: &str,
         mut resource: Value,
     ) -> Result<Value, Failure> {
-        let name = text(&resource["metadata"]["name"]);
+        let name = reference(&resource);
         let progress = Progress::new();
         let started = Instant::now();
         let hint = format!("the platform keeps trying; see `dujiang describe {plural} {name}`");

@@ -1,11 +1,14 @@
 //! Selects and prints resources of any kind, using only the API server's discovery document.
 
+use dujiang_api::Scope;
 use dujiang_api::discovery::{Discovery, KindInfo};
 use dujiang_client::Client;
 use dujiang_install::Failure;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::context::Context;
+use crate::scopes::ListScope;
 use crate::{format, output};
 
 /// The value of `--output` in resource commands.
@@ -41,14 +44,21 @@ impl ResourceFormat {
 pub(crate) struct Selection {
     /// Resource kind, plural or short name; see `dujiang api-resources`
     kind: String,
-    /// Resource name
+    /// Resource name, or SCOPE/NAME
+    #[arg(conflicts_with = "all_scopes")]
     pub(crate) name: Option<String>,
     /// Label selector, such as zone=dmz,tier!=test,owner,!legacy
     #[arg(short = 'l', long, conflicts_with = "name", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) selector: Option<String>,
+    #[command(flatten)]
+    list_scope: ListScope,
 }
 
 impl Selection {
+    pub(crate) fn client(&self, context: &Context) -> Result<Client, Failure> {
+        self.list_scope.client(context)
+    }
+
     pub(crate) async fn kind(&self, client: &Client) -> Result<KindInfo, Failure> {
         find_kind(&discover(client).await?, &self.kind).cloned()
     }
@@ -81,6 +91,33 @@ pub(crate) fn find_kind<'a>(discovery: &'a Discovery, word: &str) -> Result<&'a 
 
 pub(crate) fn name(resource: &Value) -> &str {
     resource["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+pub(crate) fn id(resource: &Value) -> &str {
+    resource["metadata"]["id"]
+        .as_str()
+        .unwrap_or_else(|| name(resource))
+}
+
+/// The scope of a resource that the server has returned.
+pub(crate) fn scope(resource: &Value) -> Scope {
+    text(&resource["metadata"]["scope"])
+        .parse()
+        .unwrap_or_default()
+}
+
+/// `SCOPE/NAME`, which addresses the resource whatever the client's scope is.
+pub(crate) fn reference(resource: &Value) -> String {
+    scope(resource).path_of(name(resource))
+}
+
+/// `SCOPE/NAME` for display, or only the name in a built-in scope.
+pub(crate) fn path(resource: &Value) -> String {
+    if scope(resource).is_built_in() {
+        name(resource).to_owned()
+    } else {
+        reference(resource)
+    }
 }
 
 /// Formats a JSON value for display: strings without quotes, and null as an empty string.

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use dujiang_api::publication::{ApiSpec, PublicationZone, SubscriptionSpec};
+use dujiang_api::scope::name_of;
 use dujiang_api::{AppId, Kind as _};
 use dujiang_client::{Client, Precondition};
 use dujiang_install::Failure;
 use jiff::Timestamp;
+use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -17,7 +19,6 @@ use crate::context::Context;
 use crate::edit::{self, edit, existing};
 use crate::format::parse_duration;
 use crate::output::{self, Format};
-use crate::resources::text;
 use crate::table::Table;
 
 /// Publish an API, or subscribe to one
@@ -63,7 +64,7 @@ enum Command {
         after_help = "Example:\n  dujiang api subscribe hello-v1 --external partner --rate 20"
     )]
     Subscribe {
-        /// The API
+        /// The API; SCOPE/NAME if it lies in another environment
         api: String,
         /// The consuming application
         #[arg(
@@ -185,9 +186,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 requests_per_second: *rate,
             };
 
+            let (_, api_name) = client.resolve(api)?;
             let name = external
                 .clone()
-                .or_else(|| Some(format!("{}-{api}", application.as_ref()?)))
+                .or_else(|| Some(format!("{}-{api_name}", application.as_ref()?)))
                 .unwrap_or_default();
             let mut response = context.block_on(edit(client, &name, |_| Ok(spec.clone())))?;
             match (key, args.output) {
@@ -225,13 +227,23 @@ impl CreateArgs {
     }
 }
 
+/// A subscriber's limit, and its requests within a period.
+#[derive(Serialize)]
+struct ApiUsage {
+    consumer: String,
+    subscription: String,
+    requests_per_second: u32,
+    requests: f64,
+}
+
 async fn consumers(
     client: &Client,
     api: &str,
     since: Duration,
     format: Format,
 ) -> Result<(), Failure> {
-    client.resources::<ApiSpec>().get(api).await?;
+    let resource = client.resources::<ApiSpec>().get(api).await?;
+    let api = resource.id();
     let calls = format!("dujiang_gateway_calls_total{{api=\"{api}\"}}");
     let seconds = since.as_secs().max(1);
 
@@ -242,28 +254,46 @@ async fn consumers(
         &format!("sum by (caller) (({new}) or increase({calls}[{seconds}s]))"),
     )
     .await?;
-    let subscriptions = client.resources::<SubscriptionSpec>().list(None).await?;
-    let rows = subscriptions.iter().filter(|subscription| subscription.spec.api == api).map(|candidate| {
-        let caller = candidate.spec.application.as_ref().map_or(candidate.name(), AppId::as_str);
-        let count = counts.iter().find(|(labels, _)| labels.get("caller").is_some_and(|label| label == caller));
-        let requests = count.map_or(0.0, |(_, count)| count.ceil());
-        json!({"consumer": caller, "subscription": candidate.name(), "requests_per_second": candidate.spec.requests_per_second, "requests": requests})
-    });
 
+    let mut consumers = Vec::new();
+    for subscription in client
+        .unscoped()
+        .resources::<SubscriptionSpec>()
+        .list(None)
+        .await?
+    {
+        let spec = &subscription.spec;
+        if subscription.scope().resolve_id(&spec.api).as_deref() != Some(api) {
+            continue;
+        }
+
+        let caller = spec
+            .application
+            .as_ref()
+            .map_or(subscription.id(), AppId::as_str);
+        let count = counts
+            .iter()
+            .find(|(labels, _)| labels.get("caller").is_some_and(|label| label == caller));
+        consumers.push(ApiUsage {
+            consumer: name_of(caller).to_owned(),
+            subscription: subscription.path(),
+            requests_per_second: spec.requests_per_second,
+            requests: count.map_or(0.0, |(_, count)| count.ceil()),
+        });
+    }
     if format == Format::Json {
-        return output::json(&rows.collect::<Value>());
+        return output::json(&consumers);
     }
 
     let mut table = Table::new(&["CONSUMER", "SUBSCRIPTION", "LIMIT", "REQUESTS"]);
-    for row in rows {
-        let limit = format!("{}/s", row["requests_per_second"]);
-        let requests = row["requests"].as_f64().unwrap_or_default();
+    for usage in consumers {
+        let limit = format!("{}/s", usage.requests_per_second);
         table.row(
             [
-                text(&row["consumer"]),
-                text(&row["subscription"]),
+                usage.consumer,
+                usage.subscription,
                 limit,
-                requests.to_string(),
+                usage.requests.to_string(),
             ]
             .map(Into::into),
         );

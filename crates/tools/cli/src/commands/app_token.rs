@@ -17,7 +17,7 @@ use crate::output::{self, Format};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  dujiang app-token shop --subject li --scope orders:read,orders:write
+  dujiang app-token shop --subject li --oauth-scope orders:read,orders:write
   dujiang app-token shop --subject batch --claim tenant=north --ttl 10m -o json")]
 pub struct Args {
     /// The application that accepts the token
@@ -25,8 +25,8 @@ pub struct Args {
     /// The client that the token identifies (the `sub` claim)
     #[arg(long)]
     subject: String,
-    /// Scopes to grant; repeat the option or separate them with commas
-    #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
+    /// OAuth scopes to grant; repeat the option or separate them with commas
+    #[arg(long = "oauth-scope", value_name = "SCOPE", value_delimiter = ',')]
     scopes: Vec<String>,
     /// An additional claim; can be repeated
     #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = parse_pair)]

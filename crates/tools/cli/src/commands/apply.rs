@@ -3,8 +3,8 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use dujiang_api::Code;
 use dujiang_api::diff::{self, Diff};
+use dujiang_api::{Code, Scope, ScopeLevel};
 use dujiang_client::{Client, Error, Precondition};
 use dujiang_install::manifest::{Checks, Manifest};
 use dujiang_install::{Failure, validate_batch};
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::output;
 use crate::provision::awaits_approval;
-use crate::resources::{ResourceFormat, discover, find_kind, name, text};
+use crate::resources::{ResourceFormat, discover, find_kind, name, path, scope, text};
 
 const BYTES_MAX: u64 = 16 << 20;
 
@@ -23,7 +23,8 @@ const BYTES_MAX: u64 = 16 << 20;
 FILE is YAML or JSON: documents with apiVersion, kind, metadata and spec (separated by ---, or as a
 list), or a platform manifest, of which the resources are applied.
 The documents are validated together, then written in order. Each replaces the resource's whole
-spec. If metadata.revision is set, it must be current.
+spec. If metadata.revision is set, it must be current. A document without metadata.scope gets the
+selected scope, except in a platform manifest.
 
 Examples:
   dujiang get unit unit-1 -o yaml > unit.yaml
@@ -43,7 +44,7 @@ pub struct Args {
 
 /// The effect of applying one document.
 pub(super) struct Change {
-    /// `plural/name`.
+    /// `PLURAL/[SCOPE/]NAME`.
     pub(super) key: String,
     pub(super) old: Option<Value>,
     pub(super) new: Value,
@@ -75,7 +76,7 @@ impl Change {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let documents = read(&args.filename)?;
+    let documents = read_in_scope(&args.filename, context)?;
     let mut written = Vec::new();
     let suffix = if args.dry_run { " (dry run)" } else { "" };
     context.block_on(apply(
@@ -103,7 +104,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 /// Writes the documents in order and reports each change.
 pub(super) async fn apply(
     client: &Client,
-    documents: Vec<Value>,
+    mut documents: Vec<Value>,
     dry_run: bool,
     mut report: impl FnMut(Change),
 ) -> Result<(), Failure> {
@@ -119,8 +120,12 @@ pub(super) async fn apply(
         )));
     }
 
+    for (document, kind) in documents.iter_mut().zip(&kinds) {
+        default_scope(document, client.scope(), kind.level)?;
+    }
+
     let validated = if documents.len() > 1 {
-        validate_batch(client, &documents).await?
+        validate_batch(&client.unscoped(), &documents).await?
     } else {
         vec![None]
     };
@@ -128,9 +133,9 @@ pub(super) async fn apply(
     let mut has_pending_approvals = false;
 
     for ((document, kind), validated) in documents.iter().zip(kinds).zip(validated) {
-        let resources = client.dynamic(&kind.plural);
+        let resources = client.with_scope(&scope(document)).dynamic(&kind.plural);
         let name = name(document);
-        let key = format!("{}/{name}", kind.plural);
+        let key = format!("{}/{}", kind.plural, path(document));
         let old = resources.get_opt(name).await?;
         let revision = document["metadata"]["revision"]
             .as_u64()
@@ -169,6 +174,34 @@ pub(super) async fn apply(
     Ok(())
 }
 
+/// Validates `metadata.scope`, or sets it to the part of `selected` that owns resources at `level`.
+fn default_scope(document: &mut Value, selected: &Scope, level: ScopeLevel) -> Result<(), Failure> {
+    let Some(metadata) = document["metadata"].as_object_mut() else {
+        return Ok(());
+    };
+
+    let scope = match metadata.remove("scope") {
+        Some(declared) => serde_json::from_value(declared)
+            .map_err(|error| Failure::usage(format!("metadata.scope: {error}")))?,
+        None => selected.truncate(level),
+    };
+    if !scope.is_platform() {
+        metadata.insert("scope".to_owned(), scope.as_str().into());
+    }
+
+    Ok(())
+}
+
+/// Like [`read`], but fails if a document contradicts `--scope`.
+pub(super) fn read_in_scope(file: &Path, context: &Context) -> Result<Vec<Value>, Failure> {
+    let documents = read(file)?;
+    for document in &documents {
+        context.check_scope(&scope(document))?;
+    }
+
+    Ok(documents)
+}
+
 /// Reads the documents of a file, or of standard input for `-`.
 pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
     let invalid =
@@ -192,7 +225,13 @@ pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
         match value {
             Value::Array(items) => documents.extend(items),
             _ if value.get("platform").is_some() => {
-                return Ok(Manifest::parse(file, &source, Checks::Portable)?.documents);
+                // A manifest means the same in every context, so even an empty scope is made explicit.
+                let mut documents = Manifest::parse(file, &source, Checks::Portable)?.documents;
+                for document in &mut documents {
+                    document["metadata"]["scope"] = scope(document).as_str().into();
+                }
+
+                return Ok(documents);
             }
             document => documents.push(document),
         }

@@ -173,7 +173,8 @@ fn list(args: &List, context: &Context) -> Result<(), Failure> {
 
 /// Fetches all retained entries, oldest first.
 fn fetch_all(context: &Context) -> Result<Vec<Entry>, Failure> {
-    let client = context.client()?;
+    // The hash chain spans all scopes.
+    let client = context.client()?.unscoped();
     context.block_on(async {
         let mut entries = Vec::new();
         let mut next = None;

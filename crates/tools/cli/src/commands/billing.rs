@@ -11,6 +11,7 @@ use dujiang_install::Failure;
 use crate::context::Context;
 use crate::output::{self, Format};
 use crate::provision::{describe_estimate, estimate};
+use crate::scopes::ListScope;
 use crate::table::{Cell, Table, Tone};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,7 +33,7 @@ pub struct Args {
 enum Command {
     /// Show a month's costs so far, by tenant, environment and meter
     #[command(
-        after_help = "Examples:\n  dujiang billing costs\n  dujiang billing costs --scope emei-loans --month 2026-11 -o json"
+        after_help = "Examples:\n  dujiang billing costs\n  dujiang billing costs --scope emei/loans --month 2026-11 -o json"
     )]
     Costs {
         #[command(flatten)]
@@ -63,24 +64,24 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct Selection {
-    /// A tenant, project or environment [default: all that you may read]
-    #[arg(long)]
-    scope: Option<String>,
+    #[command(flatten)]
+    list_scope: ListScope,
     /// The month in UTC+8 [default: the current one]
     #[arg(long, value_name = "YYYY-MM")]
     month: Option<String>,
 }
 
 impl Selection {
-    fn request(&self, client: &Client, path: &str) -> Request {
-        let parameters = [("scope", &self.scope), ("month", &self.month)];
-        let given = parameters
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value.as_ref()?)));
-        given.fold(
-            client.request(Method::GET, path).timeout(TIMEOUT),
-            |request, (name, value)| request.query(name, value),
-        )
+    fn request(&self, context: &Context, path: &str) -> Result<Request, Failure> {
+        let request = self
+            .list_scope
+            .client(context)?
+            .request(Method::GET, path)
+            .timeout(TIMEOUT);
+        Ok(match &self.month {
+            Some(month) => request.query("month", month),
+            None => request,
+        })
     }
 }
 
@@ -91,7 +92,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         match &args.command {
             Command::Costs { selection, output } => {
                 let report: CostReport = selection
-                    .request(client, "/v1/billing/costs")
+                    .request(context, "/v1/billing/costs")?
                     .json()
                     .await?;
                 if *output == Format::Json {
@@ -116,7 +117,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             Command::Export(selection) => {
                 output::response(
                     selection
-                        .request(client, "/v1/billing/export")
+                        .request(context, "/v1/billing/export")?
                         .send()
                         .await?,
                 )
@@ -127,7 +128,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 async fn print_costs(client: &Client, report: &CostReport) -> Result<(), Failure> {
-    let tenants = client.resources::<TenantSpec>().list(None).await?;
+    let tenants = client
+        .unscoped()
+        .resources::<TenantSpec>()
+        .list(None)
+        .await?;
     // Four decimal places show the first seconds of usage.
     let amount = |cost: Decimal| {
         Cell::from(format!(

@@ -55,7 +55,7 @@ struct DrainArgs {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (Command::Drain(drain) | Command::Undrain(drain)) = &args.command;
-    let client = context.client()?;
+    let client = context.client()?.unscoped();
     let progress = Progress::new();
     let drains = context.block_on(async {
         let (operation, drains): (_, DrainResult) = match args.command {

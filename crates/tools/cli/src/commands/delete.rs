@@ -5,7 +5,7 @@ use dujiang_install::Failure;
 use crate::context::Context;
 use crate::deletion::{DeleteOptions, delete};
 use crate::progress::confirm;
-use crate::resources::{ResourceFormat, Selection, name};
+use crate::resources::{ResourceFormat, Selection, path, reference};
 use crate::{format, output};
 
 /// Delete resources that nothing depends on
@@ -32,7 +32,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let client = context.client()?;
+    let client = args.selection.client(context)?;
     context.block_on(async {
         let kind = args.selection.kind(&client).await?;
         if let Some(name) = &args.selection.name {
@@ -49,7 +49,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             confirm(&format!(
                 "Delete the {} {}?",
                 kind.plural,
-                format::join(items.iter().map(name))
+                format::join(items.iter().map(path))
             ))?;
         }
 
@@ -63,7 +63,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 &args.options,
                 &client,
                 &kind.plural,
-                name(item),
+                &reference(item),
                 item["metadata"]["revision"].as_u64(),
             )
             .await?;

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::format;
 use crate::output::{self, Paint};
-use crate::resources::{Selection, name, text};
+use crate::resources::{Selection, path, text};
 use crate::table::Table;
 
 /// Lists in `status` that are printed as tables, and their columns.
@@ -27,7 +27,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(Args { selection }: &Args, context: &Context) -> Result<(), Failure> {
-    let client = context.client()?;
+    let client = selection.client(context)?;
     let items = context.block_on(async {
         Ok(selection
             .fetch(&client, &selection.kind(&client).await?)
@@ -68,7 +68,7 @@ fn describe(mut resource: Value, paint: Paint) -> String {
     let title = paint.bold(format_args!(
         "{} {}",
         text(&resource["kind"]),
-        name(&resource)
+        path(&resource)
     ));
     format!("{title}\n{}{}", fields.render(paint), sections.concat())
 }

@@ -22,7 +22,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let documents = apply::read(&args.filename)?;
+    let documents = apply::read_in_scope(&args.filename, context)?;
     let paint = Paint::stdout();
     let mut lines = Vec::new();
     context.block_on(apply::apply(

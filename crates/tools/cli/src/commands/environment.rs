@@ -11,10 +11,11 @@ use jiff::Timestamp;
 use crate::context::Context;
 use crate::format::parse_duration;
 use crate::provision::{WriteOptions, awaits_approval};
+use crate::resources;
 
 /// Create an environment
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  dujiang env create emei-loans-trial --template web --ttl 8h")]
+#[command(after_help = "Example:\n  dujiang env create emei/loans/trial --template web --ttl 8h")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,
@@ -24,10 +25,10 @@ pub struct Args {
 enum Command {
     /// Create an environment, and wait for the machines of its template
     #[command(after_help = "Examples:
-  dujiang env create emei-loans-trial --template web --ttl 8h
-  dujiang env create emei-loans-prod --zone internal")]
+  dujiang env create emei/loans/trial --template web --ttl 8h
+  dujiang env create emei/loans/prod --zone internal")]
     Create {
-        /// The name: TENANT-PROJECT-ENV
+        /// A name in the selected project, or TENANT/PROJECT/NAME
         name: String,
         /// The zone: dev-test, dmz or internal
         #[arg(long, default_value = "dev-test")]
@@ -67,11 +68,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(async {
         let response = options.submit(client, name, &spec).await?;
         if !awaits_approval(&response) {
-            for machine in client
-                .dynamic(MachineSpec::PLURAL)
-                .list(Some(&format!("environment={name}")))
-                .await?
-            {
+            let environment = resources::scope(&response)
+                .child(resources::name(&response))
+                .map_err(|error| Failure::usage(error.to_string()))?;
+            let machines = client.with_scope(&environment).dynamic(MachineSpec::PLURAL);
+            for machine in machines.list(None).await? {
                 options.wait(client, MachineSpec::PLURAL, machine).await?;
             }
         }

@@ -9,7 +9,7 @@ use crate::output::{self, Format, Paint};
 
 /// Explain whether a connection is allowed
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  dujiang flow check emei-loans-dev emei-loans-prod 5432")]
+#[command(after_help = "Example:\n  dujiang flow check emei/loans/dev emei/loans/prod 5432")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,
@@ -19,10 +19,10 @@ pub struct Args {
 enum Command {
     /// Explain the verdict for one connection; exits with 1 if it is denied
     #[command(
-        after_help = "Example:\n  dujiang flow check emei-loans-dev-web emei-loans-prod-db 5432"
+        after_help = "Example:\n  dujiang flow check emei/loans/dev/web emei/loans/prod/db 5432"
     )]
     Check {
-        /// The source: an environment, a machine or an external system
+        /// The source: an environment's scope, or a machine or external system as NAME or SCOPE/NAME
         from: String,
         /// The destination
         to: String,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dujiang_api::ScopeLevel;
 use dujiang_api::discovery::KindInfo;
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_client::{Client, Event, Method};
@@ -11,7 +12,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::resources::{ResourceFormat, Selection, name, text};
+use crate::resources::{ResourceFormat, Selection, id, name, scope, text};
 use crate::table::{Cell, Table};
 use crate::{format, output};
 
@@ -24,7 +25,9 @@ Examples:
   dujiang get units
   dujiang get unit unit-1 -o yaml
   dujiang get applications -l zone=internal
-  dujiang get operations --watch")]
+  dujiang get machines --scope emei/loans
+  dujiang get environment emei/loans/dev
+  dujiang get operations -A --watch")]
 pub struct Args {
     #[command(flatten)]
     selection: Selection,
@@ -38,7 +41,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let client = context.client()?;
+    let client = args.selection.client(context)?;
     context.block_on(async {
         let kind = args.selection.kind(&client).await?;
         if args.watch {
@@ -72,9 +75,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 fn headings(kind: &KindInfo) -> Vec<String> {
     let columns = kind.columns.iter().map(|column| column.name.as_str());
+    let scope = (kind.level != ScopeLevel::Platform).then_some("SCOPE");
+
     ["NAME"]
         .into_iter()
         .chain(columns)
+        .chain(scope)
         .chain(["AGE"])
         .map(str::to_uppercase)
         .collect()
@@ -84,14 +90,24 @@ fn row(kind: &KindInfo, resource: &Value) -> Vec<String> {
     let created_at = text(&resource["metadata"]["created_at"]).parse();
     let age = created_at.map_or_else(|_| "-".to_owned(), |at| format::age(Timestamp::now(), at));
     let columns = kind.columns.iter().map(|column| column.cell(resource));
+    let scope = (kind.level != ScopeLevel::Platform).then(|| scope(resource).to_string());
+
     [name(resource).to_owned()]
         .into_iter()
         .chain(columns)
+        .chain(scope)
         .chain([age])
         .collect()
 }
 
 async fn watch(args: &Args, client: &Client, kind: &KindInfo) -> Result<(), Failure> {
+    let (client, selected) = match &args.selection.name {
+        Some(reference) => {
+            let (client, name) = client.resolve(reference)?;
+            (client, Some(name))
+        }
+        None => (client.clone(), None),
+    };
     let connect = async || {
         let request = client
             .request(Method::GET, "/v1/watch")
@@ -112,10 +128,7 @@ async fn watch(args: &Args, client: &Client, kind: &KindInfo) -> Result<(), Fail
         while let Ok(event) = events.next().await {
             let mut changes = update(&mut resources, &event)?;
             changes.retain(|(_, item)| {
-                args.selection
-                    .name
-                    .as_ref()
-                    .is_none_or(|selected| selected == name(item))
+                selected.is_none_or(|selected| selected == name(item) || selected == id(item))
             });
             print_changes(&changes, args.output, kind, &mut widths)?;
         }
@@ -141,7 +154,7 @@ fn update(
             let items = event.json::<ResourceList<Value>>()?.items;
             let deleted = resources
                 .keys()
-                .filter(|old| items.iter().all(|item| name(item) != *old))
+                .filter(|old| items.iter().all(|item| id(item) != *old))
                 .cloned()
                 .collect();
             (items, deleted)
@@ -156,7 +169,7 @@ fn update(
         .filter_map(|name| Some(("deleted", resources.remove(name)?)))
         .collect();
     for item in items {
-        match resources.insert(name(&item).to_owned(), item.clone()) {
+        match resources.insert(id(&item).to_owned(), item.clone()) {
             None => changes.push(("added", item)),
             Some(old) if old != item => changes.push(("modified", item)),
             Some(_) => {}

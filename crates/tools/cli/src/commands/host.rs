@@ -93,7 +93,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (spec, options) = match &args.command {
         Command::Add(args) => return add(args, context),
         Command::Remove { host, options } => {
-            let client = context.client()?;
+            let client = context.client()?.unscoped();
             return context.block_on(deletion::delete(
                 options,
                 &client,
@@ -137,7 +137,7 @@ fn add(args: &Add, context: &Context) -> Result<(), Failure> {
         capacity,
     };
 
-    let client = context.client()?;
+    let client = context.client()?.unscoped();
     let document = json!({"spec": spec});
     let host = context.call(client.dynamic(HostSpec::PLURAL).put(
         name.as_str(),

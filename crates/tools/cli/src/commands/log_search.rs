@@ -1,5 +1,7 @@
 //! Searches the logs of all data centers through the API, for `dujiang logs`.
 
+use dujiang_api::Scope;
+use dujiang_api::scope::name_of;
 use dujiang_client::{Client, Method, Request};
 use dujiang_install::Failure;
 use dujiang_logs::{Line, Page};
@@ -7,6 +9,7 @@ use jiff::Timestamp;
 
 use crate::context::Context;
 use crate::output::{self, Format, Paint};
+use crate::scopes;
 
 const PAGE_SIZE: usize = 1_000;
 
@@ -38,15 +41,21 @@ pub struct Search {
 type Filter = (&'static str, Option<String>);
 
 impl Search {
-    pub(super) fn filters(&self) -> Vec<Filter> {
-        vec![
+    pub(super) fn filters(&self, scope: &Scope) -> Result<Vec<Filter>, Failure> {
+        let unit = self
+            .unit
+            .as_ref()
+            .map(|unit| scopes::id_of(scope, unit.as_str()))
+            .transpose()?;
+
+        Ok(vec![
             ("query", self.query.clone()),
             ("from", self.since.map(|time| time.to_string())),
             ("to", self.until.map(|time| time.to_string())),
             ("trace", self.trace.clone()),
             ("level", self.level.map(|level| level.to_string())),
-            ("unit", self.unit.as_ref().map(ToString::to_string)),
-        ]
+            ("unit", unit),
+        ])
     }
 }
 
@@ -131,7 +140,8 @@ fn show(line: &Line, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => output::json_line(line),
         Format::Table => {
-            let label = Paint::stdout().cyan(format_args!("{}/{}", line.dc, line.process));
+            let label =
+                Paint::stdout().cyan(format_args!("{}/{}", line.dc, name_of(&line.process)));
             output::line(format_args!("{label} | {line}"))
         }
     }

@@ -3,18 +3,19 @@
 use dujiang_client::Method;
 use dujiang_install::Failure;
 
+use crate::config_file::ConfigFile;
 use crate::context::Context;
-use crate::login::Login;
 use crate::output;
 
-/// Sign out and revoke the CLI's token
+/// Sign out: revoke the current context's token, and delete the context
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  dujiang logout")]
 pub struct Args {}
 
 /// Runs the command.
 pub fn run(_: &Args, context: &Context) -> Result<(), Failure> {
-    let Some(login) = Login::find().or_else(|_| Login::delete().map(|()| None))? else {
+    let mut config = ConfigFile::load()?;
+    let Some(login) = config.select(context.name())?.login.take() else {
         return output::line("not signed in");
     };
 
@@ -29,7 +30,8 @@ pub fn run(_: &Args, context: &Context) -> Result<(), Failure> {
             _ => Ok(()),
         }
     });
-    Login::delete()?;
+    config.remove(context.name());
+    config.save()?;
 
     let expiry = login.expires_at;
     let hint = format!(

@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::log_search::{self, Search};
 use crate::context::Context;
 use crate::output::{self, Format, Paint};
+use crate::scopes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum size of one read, which also limits how far back `--lines` reaches.
@@ -23,8 +24,8 @@ const CHUNK_BYTES: u64 = 1 << 20;
 NAME is a process: supervisor, control, agent, gateway, an instance such as shop-0, or a unit's database such as
 unit-1; a substring also matches. Without NAME, all logs are shown.
 
-Without a search option, the files in --data are read. With one, the API searches the logs
-of all data centers; NAME is then a process type: agent, gateway, shop, postgres.
+Without a scope or a search option, the files in --data are read. Otherwise the API searches the
+logs of all data centers; NAME is then a process type: agent, gateway, shop, postgres.
 
 QUERY consists of terms, \"quoted phrases\", fields (status=503) and exclusions (-term).
 
@@ -55,6 +56,9 @@ pub struct Args {
     search: Search,
 }
 
+/// The platform's processes that log on behalf of all scopes.
+const SHARED_PROCESSES: [&str; 4] = ["agent", "control", "gateway", "postgres"];
+
 /// A log file and the read position in it.
 #[derive(Debug)]
 struct LogFile {
@@ -77,10 +81,17 @@ struct Entry<'a> {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let mut filters = args.search.filters();
-    if filters.iter().any(|(_, value)| value.is_some()) {
+    let scope = context.selected()?.scope;
+    let mut filters = args.search.filters(&scope)?;
+    if !scope.is_platform() || filters.iter().any(|(_, value)| value.is_some()) {
+        let process = match args.name.as_deref() {
+            Some(application) if !SHARED_PROCESSES.contains(&application) => {
+                Some(scopes::id_of(&scope, application)?)
+            }
+            _ => args.name.clone(),
+        };
         filters.extend([
-            ("process", args.name.clone()),
+            ("process", process),
             ("dc", args.dc.as_ref().map(ToString::to_string)),
         ]);
         return log_search::run(&filters, args.lines, args.follow, args.output, context);

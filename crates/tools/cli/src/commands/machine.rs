@@ -20,12 +20,12 @@ const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Create, import and operate machines
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-A machine is named TENANT-PROJECT-ENV-NAME. `dujiang get zones` shows the flavors and images on offer.
+A machine lies in the selected environment. `dujiang get zones` shows the flavors and images on offer.
 List and delete machines with `dujiang get machines` and `dujiang delete machine NAME`.
 
 Examples:
-  dujiang machine create emei-loans-dev-web --flavor small --image busybox
-  dujiang machine exec emei-loans-dev-web -- uname -a")]
+  dujiang machine create web --flavor small --image busybox
+  dujiang machine exec web -- uname -a")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,
@@ -35,8 +35,8 @@ pub struct Args {
 enum Command {
     /// Create a machine from an image, and wait until it runs
     #[command(after_help = "Examples:
-  dujiang machine create emei-loans-dev-web --flavor small --image busybox --dry-run
-  dujiang machine create emei-loans-dev-db --flavor medium --image debian --ssh-key id_ed25519.pub")]
+  dujiang machine create web --flavor small --image busybox --dry-run
+  dujiang machine create db --flavor medium --image debian --ssh-key id_ed25519.pub")]
     Create {
         #[command(flatten)]
         machine: NewMachine,
@@ -55,8 +55,8 @@ enum Command {
     /// Prints a preflight report, converts the file in TMPDIR and uploads it. Where the machine needs approval, run the
     /// command again afterwards.
     #[command(after_help = "Examples:
-  dujiang machine import emei-loans-dev-crm --flavor medium --from crm.vmdk --dry-run
-  dujiang machine import emei-loans-dev-crm --flavor medium --from rootfs.tar.gz")]
+  dujiang machine import crm --flavor medium --from crm.vmdk --dry-run
+  dujiang machine import crm --flavor medium --from rootfs.tar.gz")]
     Import {
         #[command(flatten)]
         machine: NewMachine,
@@ -65,13 +65,13 @@ enum Command {
         from: PathBuf,
     },
     /// Start a stopped machine
-    #[command(after_help = "Example:\n  dujiang machine start emei-loans-dev-web")]
+    #[command(after_help = "Example:\n  dujiang machine start web")]
     Start(Existing),
     /// Shut a machine down; only its disk is billed while it is stopped
-    #[command(after_help = "Example:\n  dujiang machine stop emei-loans-dev-web")]
+    #[command(after_help = "Example:\n  dujiang machine stop web")]
     Stop(Existing),
     /// Change a machine's flavor; its disk cannot shrink
-    #[command(after_help = "Example:\n  dujiang machine resize emei-loans-dev-web --flavor medium")]
+    #[command(after_help = "Example:\n  dujiang machine resize web --flavor medium")]
     Resize {
         #[command(flatten)]
         machine: Existing,
@@ -80,9 +80,7 @@ enum Command {
         flavor: String,
     },
     /// Run a command as root for up to 15 seconds, and exit with its status
-    #[command(
-        after_help = "Example:\n  dujiang machine exec emei-loans-dev-web -- cat /etc/os-release"
-    )]
+    #[command(after_help = "Example:\n  dujiang machine exec web -- cat /etc/os-release")]
     Exec {
         /// The machine
         name: String,
@@ -97,7 +95,7 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct NewMachine {
-    /// The name: TENANT-PROJECT-ENV-NAME
+    /// The name
     name: String,
     /// The size
     #[arg(long)]
@@ -105,7 +103,7 @@ struct NewMachine {
     /// Create a virtual machine instead of a system container; needs KVM
     #[arg(long)]
     vm: bool,
-    /// The network [default: TENANT-PROJECT-ENV-default]
+    /// The network [default: default]
     #[arg(long)]
     network: Option<String>,
     /// Never share a host with another machine of this group
@@ -214,6 +212,8 @@ async fn import(client: &Client, machine: &NewMachine, source: &Path) -> Result<
         options,
         ..
     } = machine;
+    let (client, name) = client.resolve(name)?;
+    let client = &client;
     let spec = machine.spec();
     let machines = client.dynamic(MachineSpec::PLURAL);
     let existing = machines.get_opt(name).await?.filter(|machine| {
@@ -269,7 +269,7 @@ async fn exec(
     command: &[String],
     format: Format,
 ) -> Result<(), Failure> {
-    dujiang_api::ids::check_name(name).map_err(|error| Failure::usage(error.to_string()))?;
+    let (client, name) = client.resolve(name)?;
     let request = client
         .request(Method::POST, &format!("/v1/machines/{name}/exec"))
         .timeout(EXEC_TIMEOUT);

@@ -12,6 +12,7 @@ pub mod approve;
 pub mod audit;
 pub mod billing;
 pub mod config;
+pub mod context;
 pub mod control;
 pub mod datacenter;
 pub mod db;

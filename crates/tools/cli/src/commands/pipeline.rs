@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::AppId;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::scope::name_of;
 use dujiang_client::Client;
 use dujiang_install::Failure;
 use dujiang_release::build::BuildLog;
@@ -249,11 +250,14 @@ async fn status(client: &Client, name: &str, format: Format) -> Result<(), Failu
 
     let mut stages = BTreeMap::new();
     for stage in &pipeline.spec.stages {
+        // The stage may lie in another environment than the selected one.
         let application = client
+            .unscoped()
             .resources::<ApplicationSpec>()
             .get_opt(stage.application.as_str())
             .await?;
-        let release = application.and_then(|application| Some(application.spec.release?.name));
+        let release = application
+            .and_then(|application| Some(name_of(&application.spec.release?.name).to_owned()));
         let state = pipeline
             .status
             .stages
@@ -264,15 +268,21 @@ async fn status(client: &Client, name: &str, format: Format) -> Result<(), Failu
         let last = rollouts.iter().rev().find_map(|operation| {
             rollout_of(&operation.spec)
                 .filter(|rollout| rollout.stage == stage.name)
-                .map(|rollout| format!("{}: {}", rollout.release, operations::state(operation)))
+                .map(|rollout| {
+                    format!(
+                        "{}: {}",
+                        name_of(&rollout.release),
+                        operations::state(operation)
+                    )
+                })
         });
         stages.insert(&stage.name, json!({"application": stage.application, "release": release, "previous": state.previous, "rollout": last, "held_by": state.held_by}));
 
         let cells = [
             Some(stage.name.clone()),
-            Some(stage.application.to_string()),
+            Some(name_of(stage.application.as_str()).to_owned()),
             release,
-            state.previous,
+            state.previous.map(|id| name_of(&id).to_owned()),
             last,
             state.held_by,
         ];

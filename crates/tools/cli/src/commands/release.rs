@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::AppId;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::validation::join;
+use dujiang_api::{AppId, ScopeLevel};
 use dujiang_artifact::{BuildOutputs, Metadata, pack};
 use dujiang_client::Method;
 use dujiang_install::Failure;
@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::operations::{self, StartOptions};
 use crate::output::{self, Format};
 use crate::progress::Progress;
+use crate::scopes;
 use crate::table::Table;
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -99,12 +100,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::Create(args) => create(args, context),
         Command::List { pipeline, output } => {
-            let mut releases = context.call(
-                context
-                    .client()?
-                    .resources::<ReleaseSpec>()
-                    .list(Some(&format!("pipeline={pipeline}"))),
-            )?;
+            let client = context.client()?;
+            let pipeline =
+                scopes::at_level(client.scope(), ScopeLevel::Project)?.qualify(pipeline.as_str());
+            let mut releases = context.call(client.resources::<ReleaseSpec>().list(None))?;
+            releases.retain(|release| release.spec.pipeline == pipeline);
             releases.sort_by_key(|release| release.spec.number);
 
             if *output == Format::Json {

@@ -3,6 +3,7 @@
 use dujiang_api::AppId;
 use dujiang_api::canary::{HEADER_PREVIEW, TrackSample};
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::scope::name_of;
 use dujiang_client::Client;
 use dujiang_install::Failure;
 use dujiang_release::operation::{LiftHold, RollBackRelease, RolloutProgress, rollout_of};
@@ -213,7 +214,7 @@ fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
 
     output::line(format_args!(
         "{} to {}: {} ({})",
-        rollout.release,
+        name_of(&rollout.release),
         rollout.stage,
         operations::state(operation),
         operation.name()

@@ -12,9 +12,7 @@ use crate::provision::WriteOptions;
 
 /// Take and restore snapshots of machines and volumes
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Example:\n  dujiang snapshot create emei-loans-dev-monday --machine emei-loans-dev-web"
-)]
+#[command(after_help = "Example:\n  dujiang snapshot create monday --machine web")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,
@@ -23,11 +21,9 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Take a snapshot; it is billed at the size of its source, and is not a backup
-    #[command(
-        after_help = "Example:\n  dujiang snapshot create emei-loans-dev-monday --volume emei-loans-dev-data"
-    )]
+    #[command(after_help = "Example:\n  dujiang snapshot create monday --volume data")]
     Create {
-        /// The name: TENANT-PROJECT-ENV-NAME
+        /// The name
         name: String,
         /// The machine whose root disk to copy
         #[arg(long, required_unless_present = "volume", conflicts_with = "volume")]
@@ -39,7 +35,7 @@ enum Command {
         options: WriteOptions,
     },
     /// Revert a stopped machine or a volume to a snapshot; later changes are lost
-    #[command(after_help = "Example:\n  dujiang snapshot restore emei-loans-dev-monday --yes")]
+    #[command(after_help = "Example:\n  dujiang snapshot restore monday --yes")]
     Restore {
         /// The snapshot
         name: String,

@@ -52,13 +52,13 @@ enum Command {
         output: Format,
     },
     /// Publish standards from a directory, and show what they find; a new or changed rule starts at audit
+    ///
+    /// With a scope, they apply to that tenant, project or environment instead of the group.
     #[command(after_help = "Example:\n  dujiang standards publish standards --dry-run")]
     Publish {
         /// The directory of one standard, or a directory of those
         dir: PathBuf,
-        /// Add them to a tenant, project or environment, instead of the group
-        #[arg(long, value_name = "SCOPE")]
-        tenant: Option<String>,
+
         /// Only show what they would find
         #[arg(long)]
         dry_run: bool,
@@ -141,17 +141,18 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Test { dir, output } => test(dir, *output),
         Command::Publish {
             dir,
-            tenant,
             dry_run,
             output,
         } => context.block_on(async {
             let client = context.client()?;
+            let plural = if client.scope().is_platform() {
+                StandardSpec::PLURAL
+            } else {
+                TenantStandardSpec::PLURAL
+            };
+
             let mut responses = Vec::new();
-            for (id, spec) in read_standards(dir).map_err(Failure::usage)? {
-                let (plural, name) = tenant.as_ref().map_or_else(
-                    || (StandardSpec::PLURAL, id.clone()),
-                    |tenant| (TenantStandardSpec::PLURAL, format!("{tenant}-{id}")),
-                );
+            for (name, spec) in read_standards(dir).map_err(Failure::usage)? {
                 responses.push(publish(&client, plural, &name, spec, *dry_run, *output).await?);
             }
 
@@ -168,12 +169,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         } => context.block_on(async {
             let client = context.client()?;
             let enforcement = serde_json::from_value(json!(enforcement)).unwrap_or_default();
-            if client
-                .resources::<TenantStandardSpec>()
-                .get_opt(standard)
-                .await
-                .is_ok_and(|found| found.is_some())
-            {
+            if !client.scope().is_platform() {
                 let change = |old| {
                     Ok(TenantStandardSpec(StandardSpec {
                         enforcement,
@@ -211,7 +207,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 expires_at,
             };
 
-            let name = format!("{:.63}", format!("{standard}-{}", subjects[0]));
+            let name = format!(
+                "{:.63}",
+                format!("{standard}-{}", subjects[0].replace('/', "-"))
+            );
             edit::print::<WaiverSpec>(
                 context.block_on(edit(&context.client()?, name.trim_end_matches('-'), |_| {
                     Ok(spec.clone())
@@ -254,7 +253,7 @@ async fn published(client: &Client) -> Result<Rulebook, Failure> {
 
 fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
     let rulebook = match &args.standards {
-        _ if args.published => context.block_on(published(&context.client()?))?,
+        _ if args.published => context.block_on(published(&context.client()?.unscoped()))?,
         Some(dir) => Rulebook {
             standards: read_standards(dir).map_err(Failure::usage)?,
             ..Rulebook::default()

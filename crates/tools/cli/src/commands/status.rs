@@ -17,6 +17,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::context::Context;
 use crate::output::{self, Paint};
+use crate::scopes::ListScope;
 use crate::table::{Cell, Table, Tone};
 use crate::{format, operations};
 
@@ -39,6 +40,8 @@ pub struct Args {
     /// Refresh every second until Ctrl-C
     #[arg(short, long)]
     watch: bool,
+    #[command(flatten)]
+    list_scope: ListScope,
     /// Output format; wide adds the replication lag in seconds and transactions
     #[arg(short, long, value_enum, default_value_t)]
     output: StatusFormat,
@@ -54,7 +57,7 @@ enum StatusFormat {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let client = context.client()?;
+    let client = args.list_scope.client(context)?;
     let paint = Paint::stdout();
     let print = |status: Status| {
         if args.output == StatusFormat::Json {
@@ -117,10 +120,22 @@ fn witness(context: &Context) -> Option<Cell> {
 
 /// Renders the status as tables, followed by warnings and operations in progress.
 pub(super) fn render(status: &Status, wide: bool, paint: Paint) -> String {
-    let tables = [units(status), replicas(status, wide), data_centers(status)];
-    let mut sections = tables
+    let mut tables = Vec::new();
+    if !status.units.is_empty() {
+        tables.extend([units(status), replicas(status, wide)]);
+    }
+    if !status.agents.is_empty() {
+        tables.push(data_centers(status));
+    }
+
+    let mut sections: Vec<String> = tables
+        .into_iter()
         .map(|table| table.wrapped(WIDTH).render(paint))
-        .to_vec();
+        .collect();
+    if sections.is_empty() {
+        sections.push("no units found\n".to_owned());
+    }
+
     sections.extend(Some(paragraphs(notes(status), paint)).filter(|notes| !notes.is_empty()));
     sections.join("\n")
 }
@@ -141,7 +156,7 @@ fn units(status: &Status) -> Table {
         "IF THE HOME FAILS",
     ]);
 
-    for (name, view) in &status.units {
+    for view in status.units.values() {
         let unit = &view.unit.status;
         let tone = match unit.phase {
             Phase::Serving => Tone::Good,
@@ -158,7 +173,7 @@ fn units(status: &Status) -> Table {
         };
 
         table.row([
-            name.as_str().into(),
+            view.unit.path().into(),
             unit.home.as_str().into(),
             unit.epoch.to_string().into(),
             Cell::new(unit.phase.to_string(), tone),
@@ -193,7 +208,7 @@ fn failover_outcome(UnitView { unit, rpo, .. }: &UnitView) -> Cell {
 
 fn replicas(status: &Status, wide: bool) -> Table {
     let mut table = Table::new(&["UNIT", "REPLICA", "STATE", "IN SYNC SET", "LAG"]);
-    for (name, view) in &status.units {
+    for view in status.units.values() {
         for (dc, replica) in &view.replicas {
             let in_sync_set = view
                 .unit
@@ -218,7 +233,7 @@ fn replicas(status: &Status, wide: bool) -> Table {
                 )
             };
             table.row([
-                name.as_str().into(),
+                view.unit.path().into(),
                 dc.as_str().into(),
                 replica_state(replica),
                 sync.into(),
@@ -349,7 +364,7 @@ fn notes(status: &Status) -> Vec<Cell> {
                 Tone::Bad,
                 format!(
                     "{} has a replica without a host: {}",
-                    view.unit.name(),
+                    view.unit.path(),
                     condition.reason
                 ),
             );
@@ -357,7 +372,7 @@ fn notes(status: &Status) -> Vec<Cell> {
 
         unit_warnings(view, status.at, &mut add);
         for (dc, replica) in &view.replicas {
-            replica_warnings(&format!("{} in {dc}", view.unit.name()), replica, &mut add);
+            replica_warnings(&format!("{} in {dc}", view.unit.path()), replica, &mut add);
         }
     }
 
@@ -385,7 +400,7 @@ fn notes(status: &Status) -> Vec<Cell> {
 }
 
 fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, String)) {
-    let name = view.unit.name();
+    let name = view.unit.path();
     let unit = &view.unit.status;
     let durability = &view.rpo.durability;
     match (durability.fully_replicated, view.unit.spec.durability) {
@@ -419,7 +434,8 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
             add(
                 Tone::Bad,
                 format!(
-                    "data loss in {name} is unknown: {interval}; run `dujiang unit losses {name}`"
+                    "data loss in {name} is unknown: {interval}; run `dujiang unit losses {}`",
+                    view.unit.id()
                 ),
             );
         }

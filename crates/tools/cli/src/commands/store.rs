@@ -131,7 +131,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Compact => {
             // A full store may have no leader, so try each server.
             let mut result = Ok(());
-            for client in context.client()?.per_endpoint() {
+            for client in context.client()?.unscoped().per_endpoint() {
                 let request = client
                     .request(Method::POST, "/v1/store/compact")
                     .timeout(COMPACTION_TIMEOUT);

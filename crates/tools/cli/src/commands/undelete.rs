@@ -14,7 +14,7 @@ use crate::resources::{discover, find_kind};
 A deleted resource remains restorable for its zone's retention period, and is not billed meanwhile.
 
 Example:
-  dujiang undelete machine emei-loans-dev-web")]
+  dujiang undelete machine web --scope emei/loans/dev")]
 pub struct Args {
     /// Resource kind, plural or short name
     kind: String,

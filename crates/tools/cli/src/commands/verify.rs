@@ -9,6 +9,7 @@ use dujiang_install::Failure;
 use crate::context::Context;
 use crate::output::{self, Format};
 use crate::progress::Progress;
+use crate::scopes;
 
 /// Verify an application's data with its checker; exits with 1 on a violation
 #[derive(Debug, clap::Args)]
@@ -32,12 +33,13 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
+    let application = scopes::id_of(client.scope(), &args.application)?;
     let spinner = Progress::new();
     spinner.update("running the checker");
 
     let findings = context.block_on(async {
         let environment =
-            Environment::fetch(&client, context.data(), Some(&args.application)).await?;
+            Environment::fetch(&client.unscoped(), context.data(), Some(&application)).await?;
         dujiang_drill::check(&environment, args.journal.clone(), BTreeSet::new()).await
     });
     spinner.clear();

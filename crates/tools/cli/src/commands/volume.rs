@@ -9,8 +9,8 @@ use crate::provision::{WriteOptions, announce_cost};
 /// Create, attach and grow volumes
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  dujiang volume create emei-loans-dev-data --size-gib 10
-  dujiang volume attach emei-loans-dev-data --machine emei-loans-dev-web --path /srv/data")]
+  dujiang volume create data --size-gib 10
+  dujiang volume attach data --machine web --path /srv/data")]
 pub struct Args {
     #[command(subcommand)]
     command: Command,
@@ -19,12 +19,10 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Create an empty volume
-    #[command(after_help = "Example:\n  dujiang volume create emei-loans-dev-data --size-gib 10")]
+    #[command(after_help = "Example:\n  dujiang volume create data --size-gib 10")]
     Create(SizeArgs),
     /// Mount a volume in a machine of its environment
-    #[command(
-        after_help = "Example:\n  dujiang volume attach emei-loans-dev-data --machine emei-loans-dev-web --path /srv/data"
-    )]
+    #[command(after_help = "Example:\n  dujiang volume attach data --machine web --path /srv/data")]
     Attach {
         #[command(flatten)]
         volume: VolumeArgs,
@@ -36,16 +34,16 @@ enum Command {
         path: String,
     },
     /// Unmount a volume
-    #[command(after_help = "Example:\n  dujiang volume detach emei-loans-dev-data")]
+    #[command(after_help = "Example:\n  dujiang volume detach data")]
     Detach(VolumeArgs),
     /// Enlarge a volume, also while it is mounted
-    #[command(after_help = "Example:\n  dujiang volume grow emei-loans-dev-data --size-gib 20")]
+    #[command(after_help = "Example:\n  dujiang volume grow data --size-gib 20")]
     Grow(SizeArgs),
 }
 
 #[derive(Debug, clap::Args)]
 struct VolumeArgs {
-    /// The volume: TENANT-PROJECT-ENV-NAME
+    /// The volume
     name: String,
     #[command(flatten)]
     options: WriteOptions,

@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::format::{join, parse_duration};
 use crate::output;
 use crate::progress::Progress;
-use crate::resources::{Selection, name, text};
+use crate::resources::{self, Selection, text};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -60,7 +60,7 @@ impl Goal {
     /// Describes how the resource misses the goal; `None` if it meets it.
     fn unmet(&self, resource: &Value) -> Option<String> {
         let (subject, actual, is_met) = match self {
-            Self::Deleted => return Some(format!("{} still exists", name(resource))),
+            Self::Deleted => return Some(format!("{} still exists", resources::path(resource))),
             Self::Condition { kind, status } => {
                 let mut conditions = resource["status"]["conditions"]
                     .as_array()
@@ -88,7 +88,7 @@ impl Goal {
         (!is_met).then(|| {
             format!(
                 "{subject} of {} is {}",
-                name(resource),
+                resources::path(resource),
                 actual.map_or("not set".to_owned(), text)
             )
         })
@@ -104,7 +104,7 @@ pub fn run(
     }: &Args,
     context: &Context,
 ) -> Result<(), Failure> {
-    let client = context.client()?;
+    let client = selection.client(context)?;
     let progress = Progress::new();
     let started = Instant::now();
     context.block_on(async {

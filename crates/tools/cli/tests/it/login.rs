@@ -47,7 +47,7 @@ impl TestServer {
     }
 
     fn file(&self) -> PathBuf {
-        self.dir.path().join(".config/dujiang/login.json")
+        self.dir.path().join(".config/dujiang/contexts.json")
     }
 
     /// Changes a password through the console's session API.

@@ -20,7 +20,13 @@ pub(crate) const SECRET: &str = "0123456789abcdef";
 pub(crate) fn dujiang() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dujiang"));
     command.stdin(Stdio::null()).kill_on_drop(true);
-    for name in ["DUJIANG_DATA", "DUJIANG_CONTROL", "DUJIANG_IDENTITY"] {
+    for name in [
+        "DUJIANG_DATA",
+        "DUJIANG_CONTROL",
+        "DUJIANG_IDENTITY",
+        "DUJIANG_CONTEXT",
+        "DUJIANG_SCOPE",
+    ] {
         command.env_remove(name);
     }
     command

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Phase, UnitSpec};
-use dujiang_api::{AppId, ConditionStatus, Resource};
+use dujiang_api::{AppId, ConditionStatus, Resource, ScopeLevel};
 use dujiang_client::Client;
 use dujiang_install::{Failure, parse_duration};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
@@ -23,6 +23,7 @@ use crate::edit::{self, edit, existing};
 use crate::output::{self, Format};
 use crate::progress::Progress;
 use crate::provision::awaits_approval;
+use crate::scopes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -109,14 +110,14 @@ struct RolloutOptions {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::New { name, template } => {
-            template.create(name)?;
+            template.create(name, &context.selected()?.scope)?;
             output::line(format_args!(
                 "created {name}/; next: dujiang app deploy {name}"
             ))
         }
         Command::Deploy { dir, options } => {
             let project = project::read(dir)?;
-            let client = context.client()?;
+            let client = project_client(&project, context)?;
             context.block_on(async {
                 let response = deploy(&client, &project, dir).await?;
                 if awaits_approval(&response) {
@@ -126,20 +127,22 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             })
         }
         Command::Run { dir } => {
-            context.block_on(local::run(&context.client()?, &project::read(dir)?, dir))
+            let project = project::read(dir)?;
+            context.block_on(local::run(
+                &project_client(&project, context)?,
+                &project,
+                dir,
+            ))
         }
         Command::Logs {
             name,
             follow,
             lines,
             output,
-        } => log_search::run(
-            &[("process", Some(name.to_string()))],
-            *lines,
-            *follow,
-            *output,
-            context,
-        ),
+        } => {
+            let id = scopes::id_of(&context.selected()?.scope, name.as_str())?;
+            log_search::run(&[("process", Some(id))], *lines, *follow, *output, context)
+        }
         Command::Scale {
             name,
             instances,
@@ -162,9 +165,19 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
 }
 
+/// A client for the environment that the project names, or else for the selected one.
+fn project_client(project: &Project, context: &Context) -> Result<Client, Failure> {
+    let client = context.client()?;
+    let scope = project.environment.as_ref().unwrap_or(client.scope());
+    context.check_scope(scope)?;
+
+    Ok(client.with_scope(&scopes::at_level(scope, ScopeLevel::Environment)?))
+}
+
 /// Deploys a project unless its application exists, and applies the other YAML files of its directory. Returns its URLs.
 pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, Failure> {
     let project = project::read(dir)?;
+    let client = &client.with_scope(project.environment.as_ref().unwrap_or(client.scope()));
     if client
         .resources::<ApplicationSpec>()
         .get_opt(project.name.as_str())
@@ -229,7 +242,11 @@ async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value,
 
 async fn free_port(client: &Client) -> Result<Option<u16>, Failure> {
     Ok(dujiang_release::project::free_port(
-        &client.resources::<ApplicationSpec>().list(None).await?,
+        &client
+            .unscoped()
+            .resources::<ApplicationSpec>()
+            .list(None)
+            .await?,
     ))
 }
 
@@ -266,7 +283,17 @@ async fn urls(
     client: &Client,
     Application { spec, .. }: &Application,
 ) -> Result<Vec<String>, Failure> {
-    let hosts = client.resources::<HostSpec>().list(None).await?;
+    let hosts = match client.resources::<HostSpec>().list(None).await {
+        // A tenant's users cannot read the hosts, and reach the gateways through DNS.
+        Err(error) if error.status() == Some(403) => {
+            return Ok(spec
+                .hostnames
+                .iter()
+                .map(|name| format!("Host: {name}"))
+                .collect());
+        }
+        hosts => hosts?,
+    };
     let host = hosts
         .iter()
         .find(|host| spec.data_centers.contains(&host.spec.dc));
@@ -317,7 +344,8 @@ async fn wait_until_updated(
             Some((ConditionStatus::True, _)) => {
                 let units = client.resources::<UnitSpec>().list(None).await?;
                 if units.iter().all(|unit| {
-                    unit.spec.application != *name || unit.status.phase != Phase::Initializing
+                    unit.spec.application.as_str() != application.id()
+                        || unit.status.phase != Phase::Initializing
                 }) {
                     return Ok(application);
                 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use dujiang_api::AppId;
+use dujiang_api::{AppId, Scope};
 use dujiang_install::Failure;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_service::files;
@@ -21,7 +21,7 @@ pub(super) enum Template {
 
 impl Template {
     /// Creates the directory `name` with the template's files.
-    pub(super) fn create(self, name: &AppId) -> Result<(), Failure> {
+    pub(super) fn create(self, name: &AppId, scope: &Scope) -> Result<(), Failure> {
         let files: &[_] = match self {
             Self::Python => &[
                 (
@@ -60,6 +60,7 @@ impl Template {
         for (file, text) in files {
             let path = dir.join(file);
             let text = text
+                .replace("APPLICATION_NAME.localhost", &local_hostname(name, scope))
                 .replace("APPLICATION_NAME", name.as_str())
                 .replace("PROJECT_DIR", &absolute.to_string_lossy());
             fs::create_dir_all(files::parent(&path))
@@ -69,6 +70,18 @@ impl Template {
 
         Ok(())
     }
+}
+
+/// `NAME.ENVIRONMENT.PROJECT.TENANT.localhost`, so that namesakes in different scopes do not compete for a hostname.
+fn local_hostname(name: &AppId, scope: &Scope) -> String {
+    let mut labels = vec!["localhost"];
+    if !scope.is_built_in() {
+        labels.extend(scope.segments());
+    }
+    labels.push(name.as_str());
+
+    labels.reverse();
+    labels.join(".")
 }
 
 pub(crate) fn read(dir: &Path) -> Result<Project, Failure> {

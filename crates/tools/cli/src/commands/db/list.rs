@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dujiang_api::UnitId;
+use dujiang_api::scope::name_of;
+use dujiang_api::unit::UnitSpec;
 use dujiang_api::validation::join;
 use dujiang_client::Method;
 use dujiang_database::report::{BackupStatus, DatabaseSession, DatabaseView};
@@ -16,6 +18,7 @@ use crate::context::Context;
 use crate::format;
 use crate::output::{self, Format};
 use crate::progress::Progress;
+use crate::scopes;
 use crate::table::{Cell, Table, Tone};
 
 /// These requests wait for agents, and for the repository.
@@ -45,7 +48,9 @@ pub(super) fn get<T: DeserializeOwned>(path: &str, context: &Context) -> Result<
 
 pub(super) fn view(unit: &UnitId, context: &Context) -> Result<DatabaseView, Failure> {
     let mut all: BTreeMap<UnitId, DatabaseView> = get("/v1/databases", context)?;
-    all.remove(unit).ok_or_else(|| {
+    let id = scopes::qualify(&context.selected()?.scope, unit)?;
+
+    all.remove(&id).ok_or_else(|| {
         Failure::failed(format!("there is no unit {unit}")).hint("see `dujiang db list`")
     })
 }
@@ -63,6 +68,9 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
     if format == Format::Json {
         return output::json(&all);
     }
+
+    let units = context.call(context.client()?.resources::<UnitSpec>().list(None))?;
+    let paths: BTreeMap<&str, String> = units.iter().map(|unit| (unit.id(), unit.path())).collect();
 
     let mut table = Table::new(&[
         "UNIT",
@@ -87,9 +95,14 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
         };
         let reports = || view.replicas.values();
         table.row([
-            unit.as_str().into(),
+            paths
+                .get(unit.as_str())
+                .map_or(unit.as_str(), String::as_str)
+                .into(),
             match &view.peer {
-                Some(peer) if view.slots.is_empty() => format!("none (peer of {peer})").into(),
+                Some(peer) if view.slots.is_empty() => {
+                    format!("none (peer of {})", name_of(peer.as_str())).into()
+                }
                 _ => or_dash(join(&view.slots)),
             },
             view.home.as_str().into(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::scope::name_of;
 use dujiang_api::validation::join;
 use dujiang_api::{AppId, UnitId};
 use dujiang_database::operation::{FleetJob, MigrationPlan};
@@ -15,6 +16,7 @@ use super::selection::Selection;
 use crate::context::Context;
 use crate::edit::edit;
 use crate::output::{self, Format};
+use crate::scopes;
 use crate::table::{Cell, Table, Tone};
 
 /// Apply an application's pending schema migrations
@@ -82,14 +84,14 @@ fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
 
 pub(super) fn migrate(args: &MigrateArgs, context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
-    let application = args.application.clone();
+    let application = scopes::qualify(client.scope(), &args.application)?;
     if let Some(dir) = &args.dir {
         let spec = MigrationSetSpec {
             migrations: read_migrations(dir)?,
         };
         context.block_on(edit::<MigrationSetSpec>(
             &client,
-            application.as_str(),
+            args.application.as_str(),
             |_| Ok(spec.clone()),
         ))?;
     }
@@ -128,7 +130,13 @@ pub(super) fn drift(args: &DriftArgs, context: &Context) -> Result<(), Failure> 
             };
             let [version, pending, edited] =
                 [join(it.version), join(&it.pending), join(&it.edited)].map(or_dash);
-            table.row([unit.as_str().into(), version, pending, edited, objects]);
+            table.row([
+                name_of(unit.as_str()).into(),
+                version,
+                pending,
+                edited,
+                objects,
+            ]);
         }
 
         table.print()?;

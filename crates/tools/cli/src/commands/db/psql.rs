@@ -14,6 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::restore::open_copy;
 use crate::context::Context;
+use crate::scopes;
 
 /// Open a psql session, read-only by default
 ///
@@ -47,6 +48,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .map(|copy| open_copy(&args.unit, copy, args.dc.clone(), context))
         .transpose()?;
     let client = context.client()?;
+    let id = scopes::qualify(client.scope(), &args.unit)?;
     let dir = tempfile::tempdir()
         .map_err(|error| Failure::because("cannot create a temporary directory", &error))?;
     let ca_file = dir.path().join("ca.pem");
@@ -105,11 +107,8 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             .env("PGPORT", address.port().to_string());
         psql.env("PGDATABASE", application.as_str())
             .env("PGUSER", role);
-        psql.env(
-            "PGPASSWORD",
-            passwords.remove(&args.unit).unwrap_or_default().0,
-        )
-        .env("PGSSLMODE", "verify-full");
+        psql.env("PGPASSWORD", passwords.remove(&id).unwrap_or_default().0)
+            .env("PGSSLMODE", "verify-full");
         psql.env("PGSSLROOTCERT", &ca_file)
             .env("PGSSLCERT", &identity)
             .env("PGSSLKEY", &identity);

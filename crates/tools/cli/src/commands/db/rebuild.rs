@@ -15,6 +15,7 @@ use crate::context::Context;
 use crate::operations::run_inline;
 use crate::output::{self, Format};
 use crate::progress::Progress;
+use crate::scopes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -52,6 +53,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         output,
     } = args;
     let client = context.client()?;
+    let id = scopes::qualify(client.scope(), unit)?;
     let (state, quarantine) = context.block_on(async {
         let (_, request) = run_inline(
             &client,
@@ -66,7 +68,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
 
         let limit = Duration::from_secs((*timeout).into());
-        let finished = tokio::time::timeout(limit, wait(&client, unit, &request))
+        let finished = tokio::time::timeout(limit, wait(&client, &id, &request))
             .await
             .map_err(|_| {
                 Failure::failed(format!("the rebuild has not finished after {timeout} s"))

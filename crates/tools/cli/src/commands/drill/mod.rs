@@ -14,6 +14,7 @@ use dujiang_install::{Failure, parse_duration};
 use crate::context::Context;
 use crate::output::{self, Format};
 use crate::progress::Progress;
+use crate::scopes;
 
 /// Inject a fault under load, measure the outage and verify the data
 ///
@@ -177,13 +178,19 @@ struct CommonArgs {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let data = &context.drill_dir()?;
+    let selected = &context.selected()?.scope;
     let spinner = Progress::new();
     let progress = |message: &str| spinner.update(message);
     let drill = |scenario: Scenario, duration: &Option<Duration>, common: &CommonArgs| {
         let report = context.block_on(run_exclusive(data, async |cancel| {
             let client = context.local_client()?;
+            let application = common
+                .application
+                .as_deref()
+                .map(|name| scopes::id_of(selected, name))
+                .transpose()?;
             let environment = scenario
-                .environment(&client, data, common.application.as_deref())
+                .environment(&client, data, application.as_deref())
                 .await?;
             let load = LoadSpec {
                 rate: common.rate,
@@ -213,13 +220,21 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             unit,
             watch,
             common,
-        } => drill(Scenario::PrimaryCrash(unit.clone()), watch, common),
+        } => drill(
+            Scenario::PrimaryCrash(scopes::qualify(selected, unit)?),
+            watch,
+            common,
+        ),
         Command::Moves {
             unit,
             count,
             pause,
             common,
-        } => drill(Scenario::Moves(unit.clone(), *count), pause, common),
+        } => drill(
+            Scenario::Moves(scopes::qualify(selected, unit)?, *count),
+            pause,
+            common,
+        ),
         Command::RegionLoss {
             region,
             lag,
@@ -254,7 +269,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             skip_test_promotion,
         } => {
             let scope = readiness::Scope {
-                units: unit.clone(),
+                units: unit
+                    .iter()
+                    .map(|name| scopes::qualify(selected, name))
+                    .collect::<Result<_, _>>()?,
                 data_centers: dc.clone(),
                 skip_test_promotion: *skip_test_promotion,
             };

@@ -110,7 +110,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn list(context: &Context, format: Format) -> Result<(), Failure> {
-    let list: EvidenceList = context.get("/v1/evidence")?;
+    let list: EvidenceList = context.call(context.client()?.unscoped().get("/v1/evidence"))?;
     match format {
         Format::Json => output::json(&list),
         Format::Table if list.items.is_empty() => {
@@ -159,7 +159,7 @@ fn export(context: &Context, dir: &Path) -> Result<(), Failure> {
 }
 
 fn key(context: &Context, format: Format) -> Result<(), Failure> {
-    let list: EvidenceList = context.get("/v1/evidence")?;
+    let list: EvidenceList = context.call(context.client()?.unscoped().get("/v1/evidence"))?;
     match format {
         Format::Json => output::json(&BTreeMap::from([
             ("key", &list.key),
@@ -171,7 +171,7 @@ fn key(context: &Context, format: Format) -> Result<(), Failure> {
 
 /// Fetches all stored reports by ID.
 fn fetch_all(context: &Context) -> Result<BTreeMap<String, Envelope>, Failure> {
-    let client = context.client()?;
+    let client = context.client()?.unscoped();
     let progress = Progress::new();
     let envelopes = context.block_on(async {
         let list: EvidenceList = client.get("/v1/evidence").await?;

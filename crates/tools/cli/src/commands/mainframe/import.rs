@@ -20,6 +20,7 @@ use serde_json::json;
 use super::report::{self, FindingsFile};
 use crate::context::Context;
 use crate::output::{self, Format};
+use crate::scopes;
 use crate::table::Table;
 
 /// Longer than a gateway holds a request.
@@ -125,7 +126,8 @@ impl Import {
                 .access_token
         };
 
-        let mut environment = Environment::fetch(client, data, Some(name)).await?;
+        let mut environment =
+            Environment::fetch(&client.unscoped(), data, Some(application.metadata.id())).await?;
         environment.credentials.token = Some(Secret(token.clone()));
 
         let http = environment
@@ -158,11 +160,12 @@ impl Import {
 
     /// Only a platform outside production issues the token, and without a legacy backend no request can leave it.
     async fn require_rehearsal(&self, client: &Client, reason: &str) -> Result<(), Failure> {
+        let id = scopes::id_of(client.scope(), &self.application)?;
         let is_legacy = |spec: &ExternalSystemSpec| {
             spec.backend
                 .iter()
                 .flat_map(|backend| &backend.legacy_of)
-                .any(|application| application.as_str() == self.application)
+                .any(|application| application.as_str() == id)
         };
         let systems = client.resources::<ExternalSystemSpec>().list(None).await?;
 

@@ -22,7 +22,7 @@ use crate::provision::awaits_approval;
 pub(super) enum Command {
     /// Create a wave, or replace its mapping
     #[command(
-        after_help = "Example:\n  dujiang mainframe wave plan emei --application bank --source group-core-prod-zos --selector 0002 --mapping mapping.yaml"
+        after_help = "Example:\n  dujiang mainframe wave plan emei --application bank --source zos --selector 0002 --mapping mapping.yaml"
     )]
     Plan {
         /// The wave's name

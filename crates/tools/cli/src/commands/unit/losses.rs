@@ -8,6 +8,7 @@ use dujiang_install::Failure;
 
 use crate::context::Context;
 use crate::output;
+use crate::scopes;
 use crate::table::Table;
 
 /// List the records lost in forced promotions, whether each was acknowledged, and the proposed action
@@ -44,6 +45,8 @@ pub(super) fn run(
     context: &Context,
 ) -> Result<(), Failure> {
     let client = context.client()?;
+    let unit = &scopes::qualify(client.scope(), unit)?;
+    let client = client.unscoped();
     let report = context.block_on(async {
         let environment = Environment::fetch_for(&client, context.data(), unit).await?;
         let resource = client.resources::<UnitSpec>().get(unit.as_str()).await?;
