@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use dujiang_access::Grant;
 use dujiang_access::audit::Entry;
-use dujiang_api::ids::check_name;
+use dujiang_access::member;
 use dujiang_api::operation::{UserAccess, UserChange};
 use dujiang_api::validation::join;
 use dujiang_api::{Code, Revision};
@@ -18,7 +18,9 @@ use crate::codec::{self, Stored};
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
-/// Maximum number of users.
+/// Maximum number of members of one tenant.
+const MEMBERS_MAX: usize = 200;
+/// Maximum number of users that belong to no tenant.
 const USERS_MAX: usize = 1_000;
 
 /// A change that is ready to commit.
@@ -89,6 +91,9 @@ pub(crate) async fn plan(
         .map(|role| role.parse::<Grant>())
         .collect::<Result<_, _>>()
         .map_err(|error| ApiError::invalid(error.to_string()))?;
+    member::check_grants(name, &roles)
+        .map_err(|error| ApiError::invalid(format!("roles: {error}")))?;
+
     let new_roles = format!(
         "{}{}",
         join(&roles),
@@ -133,12 +138,7 @@ pub(crate) async fn plan(
         });
     }
 
-    if app.store().list(users::PREFIX).await?.entries.len() >= USERS_MAX {
-        return Err(ApiError::new(
-            Code::Rejected,
-            format!("there are already {USERS_MAX} users; delete unused ones"),
-        ));
-    }
+    check_user_limit(app, name).await?;
 
     let (password, hash) = one_time_password(app, *service, share).await?;
     let user = users::User {
@@ -163,6 +163,30 @@ pub(crate) async fn plan(
         password,
         summary,
     })
+}
+
+/// Checks that the platform, or the tenant of a member, can have one more user.
+async fn check_user_limit(app: &App, name: &str) -> ApiResult<()> {
+    let tenant = member::tenant_of(name);
+    let limit = if tenant.is_some() {
+        MEMBERS_MAX
+    } else {
+        USERS_MAX
+    };
+
+    let listing = app.store().list(users::PREFIX).await?;
+    let peers = listing
+        .entries
+        .iter()
+        .filter(|entry| member::tenant_of(&entry.key[users::PREFIX.len()..]) == tenant);
+    if peers.count() >= limit {
+        return Err(ApiError::new(
+            Code::Rejected,
+            format!("there are already {limit} users; delete unused ones"),
+        ));
+    }
+
+    Ok(())
 }
 
 /// Builds a conflict error that names the last editor from the audit log.
@@ -219,7 +243,7 @@ async fn check_scopes(
 
 pub(crate) async fn require_user(app: &App, name: &str) -> ApiResult<Stored<users::User>> {
     let missing = || ApiError::new(Code::NotFound, format!("user {name:?} does not exist"));
-    check_name(name).map_err(|_| missing())?;
+    member::check_user_name(name).map_err(|_| missing())?;
     users::get(&**app.store(), name).await?.ok_or_else(missing)
 }
 

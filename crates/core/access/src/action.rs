@@ -143,6 +143,10 @@ actions! {
     UsersRead = "users.read", Denied;
     /// Create, update, disable, reset or delete users.
     UsersWrite = "users.write", Change;
+    /// List a tenant's members.
+    MembersRead = "members.read", Denied;
+    /// Add, update, disable, reset or remove a tenant's members.
+    MembersWrite = "members.write", Change;
     /// Read the audit log.
     AuditRead = "audit.read", Denied;
 }

@@ -11,6 +11,7 @@ pub mod cef;
 pub mod grant;
 pub mod limits;
 pub mod lockout;
+pub mod member;
 pub mod password;
 pub mod policy;
 pub mod quota;

@@ -1,5 +1,7 @@
 //! Password policy: a minimum length and a blocklist, without composition rules (NIST SP 800-63B, 5.1.1.2).
 
+use crate::member;
+
 /// Shortest password, in characters.
 pub const CHARACTERS_MIN: usize = 12;
 /// Longest password, in bytes. Bounds the cost of hashing.
@@ -58,6 +60,10 @@ pub fn validate(user: &str, password: &str) -> Result<(), PasswordError> {
     }) {
         return Err(PasswordError::Common);
     }
+
+    let user = user
+        .split_once(member::SEPARATOR)
+        .map_or(user, |(name, _)| name);
 
     // A short name is part of many words.
     if user.len() >= DISTINCT_MIN && lowercase.contains(user) {

@@ -237,6 +237,20 @@ permit (
 )
 when { principal in [Role::"tenant-admin", Role::"administrator"] && resource.class == "tenant-policy" };
 
+// Members belong to a whole tenant, so a role in one of its projects does not suffice. The API server separately
+// confines their roles to that tenant.
+@id("members")
+permit (
+    principal,
+    action in [Action::"members.read", Action::"members.write"],
+    resource
+)
+when
+{
+    principal in [Role::"tenant-admin", Role::"administrator"] ||
+    (principal in Role::"auditor" && action == Action::"members.read")
+};
+
 // Day-to-day operations.
 @id("operation")
 permit (

@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::Action;
 use crate::audit::{AuditEvent, DONE};
 use crate::limits::AUDIT_ENTRIES;
+use crate::member::quota_holder;
 
 /// Distinct denials that a summary lists.
 const COUNTED_MAX: usize = 20;
@@ -32,7 +33,11 @@ pub struct AuditQuota {
 /// The quota that an event is charged to. Failed logins share one, because the caller chooses the user name.
 pub fn quota_key(event: &AuditEvent) -> &str {
     let is_failed_login = event.action == Action::SessionsCreate.as_str() && event.result != DONE;
-    if is_failed_login { "" } else { &event.user }
+    if is_failed_login {
+        ""
+    } else {
+        quota_holder(&event.user)
+    }
 }
 
 impl AuditQuota {

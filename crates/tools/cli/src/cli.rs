@@ -139,6 +139,7 @@ register! {
         Login => login,
         Logout => logout,
         Context => context,
+        Member => member,
         User => user,
         Operator => operator,
         AppToken => app_token,

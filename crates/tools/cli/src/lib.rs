@@ -1,5 +1,6 @@
 //! The `dujiang` command line, including the entry points of the platform's own processes.
 
+mod accounts;
 pub mod changes;
 pub mod cli;
 pub mod commands;

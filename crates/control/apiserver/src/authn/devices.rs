@@ -6,7 +6,7 @@
 use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dujiang_api::ids::check_name;
+use dujiang_access::member;
 use dujiang_api::protocol::Secret;
 use dujiang_store::{Result, Store};
 use ring::hmac;
@@ -52,7 +52,10 @@ pub(crate) async fn user_of(
         return Ok(None);
     };
 
-    let (Ok(()), Ok(signature)) = (check_name(name), URL_SAFE_NO_PAD.decode(signature)) else {
+    let (Ok(()), Ok(signature)) = (
+        member::check_user_name(name),
+        URL_SAFE_NO_PAD.decode(signature),
+    ) else {
         return Ok(None);
     };
     let Some(user) = users::get(store, name).await? else {

@@ -7,6 +7,7 @@ mod audit;
 mod certificates;
 mod databases;
 mod join;
+mod members;
 mod metrics;
 mod oidc;
 mod reports;
@@ -69,6 +70,10 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::AccessTokensRead, routes!(access_tokens::list));
     all.add(Action::AccessTokensWrite, routes!(access_tokens::create));
     all.add(Action::AccessTokensWrite, routes!(access_tokens::delete));
+    all.add(Action::MembersRead, routes!(members::list));
+    all.add(Action::MembersRead, routes!(members::get));
+    all.add(Action::MembersWrite, routes!(members::put, members::delete));
+    all.add(Action::MembersWrite, routes!(members::reset));
     all.add(Action::UsersRead, routes!(users::list));
     all.add(Action::UsersRead, routes!(users::get));
     all.add(Action::UsersWrite, routes!(users::put, users::delete));

@@ -10,9 +10,9 @@ use axum::response::{IntoResponse, Response};
 use dujiang_access::api::Session;
 use dujiang_access::audit::{AuditEvent, AuthMethod, DONE};
 use dujiang_access::lockout::LoginFailures;
+use dujiang_access::member;
 use dujiang_access::{Action, Grant, password};
 use dujiang_api::Code;
-use dujiang_api::ids::check_name;
 use dujiang_store::{Txn, TxnOutcome};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -207,7 +207,7 @@ impl Attempt {
         password: String,
     ) -> ApiResult<Stored<User>> {
         let store = app.audit_log.store();
-        let is_name = check_name(&self.name).is_ok();
+        let is_name = member::check_user_name(&self.name).is_ok();
         let failures = if is_name {
             Some(users::failures(store, &self.name, self.known_device).await?)
         } else {
@@ -356,7 +356,7 @@ impl Attempt {
 
     /// Hides invalid user names, which may be mistyped passwords.
     fn loggable_name(&self) -> String {
-        if check_name(&self.name).is_ok() {
+        if member::check_user_name(&self.name).is_ok() {
             self.name.clone()
         } else {
             "?".to_owned()

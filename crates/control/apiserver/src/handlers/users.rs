@@ -5,8 +5,8 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Role;
 use dujiang_access::api::{User, UserList, UserRequest};
+use dujiang_access::member;
 use dujiang_api::Code;
-use dujiang_api::ids::check_name;
 use dujiang_api::operation::{ChangeUser, OperationResponse, UserChange};
 use dujiang_cache::transaction;
 use jiff::Timestamp;
@@ -32,17 +32,18 @@ const RESERVED_NAME: &str = "supervisor";
 /// Lists users.
 #[utoipa::path(get, path = "/v1/users", tag = "users", responses((status = 200, body = UserList)))]
 pub(super) async fn list(State(app): State<App>) -> ApiResult<axum::Json<UserList>> {
+    list_of(&app, None).await
+}
+
+/// The members of a tenant, or else all users.
+pub(super) async fn list_of(app: &App, tenant: Option<&str>) -> ApiResult<axum::Json<UserList>> {
     let listing = app.store().list(users::PREFIX).await?;
     let mut items = Vec::new();
     for entry in &listing.entries {
-        items.push(
-            to_response(
-                &app,
-                &entry.key[users::PREFIX.len()..],
-                codec::decode(entry)?,
-            )
-            .await?,
-        );
+        let name = &entry.key[users::PREFIX.len()..];
+        if tenant.is_none() || member::tenant_of(name) == tenant {
+            items.push(to_response(app, name, codec::decode(entry)?).await?);
+        }
     }
 
     Ok(axum::Json(UserList { items }))
@@ -78,7 +79,7 @@ pub(super) async fn put(
         service,
     }): Json<UserRequest>,
 ) -> ApiResult<Response> {
-    check_name(&name).map_err(|error| ApiError::invalid(format!("name: {error}")))?;
+    member::check_user_name(&name).map_err(|error| ApiError::invalid(format!("name: {error}")))?;
     if name == RESERVED_NAME {
         return Err(ApiError::invalid(format!(
             "name: {RESERVED_NAME} is reserved for the platform"
@@ -94,6 +95,12 @@ pub(super) async fn put(
     if roles.is_empty() {
         return Err(ApiError::invalid(
             "roles: must not be empty; use `disabled` to block a user",
+        ));
+    }
+
+    if service && member::tenant_of(&name).is_some() {
+        return Err(ApiError::invalid(
+            "service: a member cannot be a service account; use a member's access token",
         ));
     }
 
@@ -202,6 +209,8 @@ async fn apply_or_submit(
     immediate: bool,
     status: StatusCode,
 ) -> ApiResult<Response> {
+    let immediate = immediate || is_self_service(caller, &name);
+
     if !immediate && !works_alone(app, caller).await? {
         let submitted = operations::submit(app, caller, &ChangeUser { user: name, change }).await?;
         return Ok((
@@ -226,6 +235,17 @@ async fn apply_or_submit(
         }),
     )
         .into_response())
+}
+
+/// Whether a tenant manages its own member, which needs no approval. A caller with any further role does need it, because
+/// an approver could otherwise create the requester of a change. The account's roles count, not those of its token.
+fn is_self_service(caller: &Caller, name: &str) -> bool {
+    let Some(active) = &caller.session else {
+        return false;
+    };
+
+    let mut grants = active.user.value.roles.iter();
+    member::tenant_of(name).is_some() && grants.all(|grant| member::ROLES.contains(&grant.role))
 }
 
 async fn to_response(app: &App, name: &str, user: Stored<users::User>) -> ApiResult<User> {

@@ -299,6 +299,7 @@ fn check_approval_queue(ctx: &Context, spec: &OperationSpec, scope: &Scope) -> A
 fn generate_name(kind: &str, target: &str) -> String {
     let id = Uuid::now_v7().simple().to_string();
     let prefix: String = format!("{kind}-{}", name_of(target))
+        .replace(dujiang_access::member::SEPARATOR, "-")
         .chars()
         .take(NAME_PREFIX_MAX)
         .collect();

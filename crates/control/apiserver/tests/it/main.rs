@@ -23,6 +23,7 @@ mod incus;
 mod isolation;
 mod join;
 mod malformed;
+mod members;
 mod mtls;
 mod oidc;
 mod openapi;

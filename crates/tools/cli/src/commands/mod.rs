@@ -38,6 +38,7 @@ pub mod logs;
 pub mod machine;
 pub mod mainframe;
 pub mod manifest;
+pub mod member;
 pub mod move_unit;
 pub mod operation;
 pub mod operator;

@@ -11,7 +11,7 @@ use reqwest::header::{COOKIE, SET_COOKIE};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::support::{DEADLINE, TestServer, dujiang, printed};
+use crate::support::{DEADLINE, EXAMPLE, TestServer, dujiang, printed};
 
 const PASSWORD: &str = "three fish and a weir";
 
@@ -319,5 +319,67 @@ async fn service_account_logs_in_with_token() {
     assert!(
         listed.contains("a test") && listed.contains("zhang"),
         "{listed}"
+    );
+}
+
+#[tokio::test]
+async fn contexts_select_credentials_and_scope() {
+    let server = TestServer::start().await;
+    server.apply(EXAMPLE).await;
+    let run = async |line: &str, input: &str| {
+        let output = server
+            .run(&line.split(' ').collect::<Vec<_>>(), input)
+            .await;
+        assert!(output.status.success(), "{line}: {}", printed(&output));
+        printed(&output)
+    };
+    let first_login = async |created: String| {
+        let user: User = serde_json::from_str(&created).unwrap();
+        let passwords = format!(
+            "{}\n{PASSWORD}\n{PASSWORD}\n",
+            user.one_time_password.unwrap()
+        );
+        run(
+            &format!("login {} --user {}", server.console, user.name),
+            &passwords,
+        )
+        .await
+    };
+
+    let zhao = server
+        .expect(
+            "member add zhao --role tenant-admin --scope emei -o json",
+            0,
+            "zhao@emei",
+        )
+        .await;
+    assert!(first_login(zhao).await.ends_with("scope is emei\n"));
+    let li = run("member add li --role member@emei/loans/dev -o json", "").await;
+    assert!(first_login(li).await.ends_with("scope is emei/loans/dev\n"));
+
+    assert!(!server.run(&["member", "list"], "").await.status.success());
+    assert!(
+        run("member list --context zhao@emei", "")
+            .await
+            .contains("li@emei")
+    );
+    assert!(!run("context list -o json", "").await.contains("djt_"));
+
+    run("logout", "").await;
+    run("context use zhao@emei", "").await;
+    let project = "{kind: Project, metadata: {name: cards}, spec: {}}";
+    assert!(
+        run("apply -f -", project)
+            .await
+            .contains("projects/emei/cards created")
+    );
+
+    run("context set-scope emei/cards", "").await;
+    run("env create dev", "").await;
+    assert!(!run("get environments", "").await.contains("emei/loans"));
+    let all = run("get environments -A", "").await;
+    assert!(
+        all.contains("emei/cards") && all.contains("emei/loans") && !all.contains("qingshen"),
+        "{all}"
     );
 }

@@ -199,3 +199,38 @@ async fn status_fits_100_columns() {
         );
     }
 }
+
+#[tokio::test]
+async fn resolves_names_in_the_selected_scope() {
+    let server = TestServer::start().await;
+    server.apply(EXAMPLE).await;
+    for (line, code, expected) in [
+        ("get env dev --scope emei/loans", 0, "emei/loans"),
+        (
+            "get env dev --scope qingshen/mobile/edge",
+            0,
+            "qingshen/mobile",
+        ),
+        (
+            "describe env emei/loans/dev --scope qingshen",
+            0,
+            "Environment emei/loans/dev",
+        ),
+        ("get units --scope emei", 0, "no units found"),
+        ("get units --scope emei -A", 0, "union/core/production"),
+        ("get unit unit-1 --scope emei/loans/dev", 1, "unit-1"),
+        ("delete unit unit-1 -A", 2, "cannot be used with"),
+        (
+            "app logs bank --scope emei",
+            2,
+            "TENANT/PROJECT/ENVIRONMENT",
+        ),
+        (
+            "apply -f input.yaml --scope emei",
+            2,
+            "the file names the scope",
+        ),
+    ] {
+        server.expect(line, code, expected).await;
+    }
+}

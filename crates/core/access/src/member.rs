@@ -1,0 +1,88 @@
+//! Members: the user accounts that a tenant owns and manages, named `NAME@TENANT`.
+//!
+//! A tenant's administrators can set a member's password, so a member must never be worth more than they are. Its roles
+//! are therefore confined to the tenant, whoever grants them. The separate namespace keeps a tenant from detecting,
+//! reserving or impersonating the name of any other user.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::ids::{NameError, check_name};
+
+use crate::grant::Grant;
+use crate::role::Role;
+
+/// The roles that a member can hold. An approver among them would let one person approve their own request.
+pub const ROLES: [Role; 2] = [Role::Member, Role::TenantAdmin];
+
+/// Separates a member's own name from its tenant. No other user name contains it.
+pub const SEPARATOR: char = '@';
+
+/// A grant that a member cannot hold.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a member of {tenant} cannot be {grant}; grant member@SCOPE or tenant-admin@SCOPE within {tenant}"
+)]
+pub struct ForeignGrant {
+    tenant: String,
+    grant: Grant,
+}
+
+/// The name with which a tenant's member signs in.
+pub fn user_name(tenant: &str, member: &str) -> String {
+    format!("{member}{SEPARATOR}{tenant}")
+}
+
+/// The tenant that owns an account; `None` for a user of the platform.
+pub fn tenant_of(user: &str) -> Option<&str> {
+    user.split_once(SEPARATOR).map(|(_, tenant)| tenant)
+}
+
+/// The key under which a user's quotas are counted: `@TENANT` for a member, and otherwise the user's name. A tenant thus
+/// gains nothing by creating more accounts.
+pub fn quota_holder(user: &str) -> &str {
+    user.find(SEPARATOR).map_or(user, |index| &user[index..])
+}
+
+/// Checks that a user name is `NAME` or `NAME@TENANT`.
+pub fn check_user_name(user: &str) -> Result<(), NameError> {
+    user.splitn(2, SEPARATOR).try_for_each(check_name)
+}
+
+/// Checks that a member holds only [`ROLES`], within its tenant. A user of the platform can hold any grant.
+pub fn check_grants(user: &str, grants: &BTreeSet<Grant>) -> Result<(), ForeignGrant> {
+    let Some(tenant) = tenant_of(user) else {
+        return Ok(());
+    };
+
+    let is_foreign =
+        |grant: &&Grant| !ROLES.contains(&grant.role) || grant.scope.tenant() != Some(tenant);
+    match grants.iter().find(is_foreign) {
+        Some(grant) => Err(ForeignGrant {
+            tenant: tenant.to_owned(),
+            grant: grant.clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_name_has_at_most_one_tenant() {
+        for name in ["li", "li@emei"] {
+            assert!(check_user_name(name).is_ok(), "{name}");
+        }
+        for name in ["", "li@", "@emei", "li@emei@emei", "li@emei/loans"] {
+            assert!(check_user_name(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn members_of_a_tenant_share_their_quotas() {
+        assert_eq!(quota_holder("li@emei"), quota_holder("wang@emei"));
+        assert_ne!(quota_holder("li@emei"), quota_holder("li@emeishan"));
+        assert_ne!(quota_holder("li@emei"), quota_holder("emei"));
+    }
+}
