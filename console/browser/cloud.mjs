@@ -13,13 +13,16 @@ const RESOURCES = {
   'pricelists/standard-2025': { effective_from: '2025-01-01T00:00:00+08:00', currency: 'CNY', prices: PRICES },
   'tenants/leshan': { display: 'Leshan Credit Union', quota: { cpu: 8 }, budget: '5000.00' },
   'tenants/yibin': {},
-  'projects/leshan-loans': {},
-  'projects/yibin-mobile': {},
-  'environments/leshan-loans-dev': { zone: 'dev-test' },
-  'environments/leshan-loans-edge': { zone: 'dmz' },
-  'environments/yibin-mobile-dev': { zone: 'dev-test' },
-  'flowrules/leshan-loans-edge-web': { from: 'leshan-loans-dev', to: 'leshan-loans-edge', ports: [443], reason: 'Smoke tests' },
+  'projects/loans?scope=leshan': {},
+  'projects/mobile?scope=yibin': {},
+  'environments/dev?scope=leshan/loans': { zone: 'dev-test' },
+  'environments/edge?scope=leshan/loans': { zone: 'dmz' },
+  'environments/dev?scope=yibin/mobile': { zone: 'dev-test' },
+  'flowrules/web?scope=leshan/loans/edge': { from: 'leshan/loans/dev', to: 'leshan/loans/edge', ports: [443], reason: 'Smoke tests' },
 };
+
+/** Suspended, so that the test starts no process. */
+const APPLICATION = { command: '/bin/true', instances: 1, routes: [], cpu_millis: 100, memory_mib: 64, suspended: true };
 
 export function cloudScenario(page, checkPage) {
   const { button, link, heading, navigate, put, signIn, setPassword, signOut } = actions(page);
@@ -53,9 +56,9 @@ export function cloudScenario(page, checkPage) {
     async 'shows the flow matrix and checks a connection'() {
       await navigate('Flow matrix');
       await page.getByRole('row', { name: /^dev-test Only within an environment TCP 443/ }).waitFor();
-      await page.getByRole('row', { name: /^leshan-loans-dev .*Allowed TCP 443/ }).waitFor();
-      await page.getByLabel('Source').fill('leshan-loans-dev');
-      await page.getByLabel('Destination').fill('leshan-loans-edge');
+      await page.getByRole('row', { name: /^leshan\/loans\/dev .*Allowed TCP 443/ }).waitFor();
+      await page.getByLabel('Source').fill('leshan/loans/dev');
+      await page.getByLabel('Destination').fill('leshan/loans/edge');
       for (const [port, verdict] of Object.entries({ 22: 'Denied', 443: 'Allowed' })) {
         await page.getByLabel('Port', { exact: true }).fill(port);
         await button('Check').click();
@@ -71,9 +74,10 @@ export function cloudScenario(page, checkPage) {
       await setPassword('chen');
       await heading('Leshan Credit Union').waitFor();
       await page.goto('/portal?scope=yibin');
-      await link('leshan-loans-dev').waitFor();
+      await link('leshan/loans/dev').waitFor();
       await page.getByText('0.00 / 5,000.00 CNY').waitFor();
-      assert.doesNotMatch(await page.locator('body').innerText(), /yibin|Capacity|Pools|Units|Alerts/);
+      await link('Pools').waitFor({ state: 'detached' });
+      assert.doesNotMatch(await page.locator('body').innerText(), /yibin|Capacity|Pools|Hosts|Data centers/);
       await checkPage('portal');
       const [download] = await Promise.all([page.waitForEvent('download'), link('Download FOCUS CSV').click()]);
       assert.equal(await download.failure(), null);
@@ -82,10 +86,55 @@ export function cloudScenario(page, checkPage) {
     async 'estimates the cost of a machine'() {
       await button('Create machine…').click();
       await dialog.getByText('0.1307 CNY per hour, 95.41 CNY per month').waitFor();
-      await dialog.getByLabel('Environment').selectOption('leshan-loans-edge');
+      await dialog.getByLabel('Environment').selectOption('leshan/loans/edge');
       await dialog.getByText('take effect after approval').waitFor();
       await checkPage('create-machine');
       await button('Cancel').click();
+    },
+
+    async 'offers actions while discovery is slow'() {
+      await page.route('**/v1/api-resources', () => {});
+      await page.reload();
+      await button('Create environment…').click({ trial: true });
+      await link('Projects').waitFor();
+      await page.unroute('**/v1/api-resources');
+      await page.reload();
+    },
+
+    async 'creates a project under its natural name'() {
+      await navigate('Projects');
+      await button('Create project…').click();
+      await dialog.getByLabel('Name', { exact: true }).fill('cards');
+      await dialog.getByText('leshan/cards').waitFor();
+      await checkPage('create-project');
+      await button('Save').click();
+      await heading('cards').waitFor();
+    },
+
+    async 'lists what runs in an environment, and adds a member to it'() {
+      await put('applications/web?scope=leshan/loans/dev', APPLICATION);
+      await page.goto('/');
+      await link('leshan/loans/dev').click();
+      await page.getByRole('row', { name: /^web Application/ }).waitFor();
+      await button('Add member…').click();
+      await dialog.getByLabel('Username').fill('li');
+      await checkPage('add-member');
+      await button('Save').click();
+      await dialog.getByText('One-time password of li@leshan').waitFor();
+      await button('Close').click();
+      await page.getByText('Member (leshan/loans/dev)').waitFor();
+      await checkPage('environment');
+      await link('web').click();
+      await heading('web').waitFor();
+    },
+
+    async 'removes a member'() {
+      await navigate('Members');
+      await button('Manage…').click();
+      await button('Remove member…').click();
+      await button('Remove member').click();
+      await page.getByText('No items.').waitFor();
+      await page.goto('/');
     },
 
     async 'requests an environment that needs approval'() {
@@ -93,7 +142,7 @@ export function cloudScenario(page, checkPage) {
       await dialog.getByLabel('Name').fill('web');
       await dialog.getByLabel('Zone').selectOption('dmz');
       await button('Create environment').click();
-      await heading('Apply environments/leshan-loans-web').waitFor();
+      await heading('Apply environments/web (leshan/loans').waitFor();
       await page.getByRole('row', { name: 'spec.zone – "dmz"' }).waitFor();
       await checkPage('apply-operation');
       await button('Withdraw').click();

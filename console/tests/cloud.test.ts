@@ -4,17 +4,29 @@ import type { Environment, FlowRule, Pool } from '../src/api/generated';
 import { compareAmounts, daysOfMonth, formatAmount } from '../src/model/billing';
 import { activeRules, capacityBySite, rulesBetween } from '../src/model/cloud';
 import { resultPath } from '../src/model/routes';
-import { isTenantUser, isWithin, outermost } from '../src/model/tenancy';
+import { administeredTenants, idOf, isTenantUser, isWithin, labelOf, outermost, withNames } from '../src/model/scope';
 
 test('a common prefix is not containment', () => {
-  expect(['emei', 'emei-loans', 'emeishan'].map((name) => isWithin(name, 'emei'))).toEqual([true, true, false]);
-  expect(outermost(['emei', 'emei-loans-dev', 'emeishan-web', 'emeishan-web-dev'])).toEqual(['emei', 'emeishan-web']);
+  expect(['emei', 'emei/loans', 'emeishan'].map((name) => isWithin(name, 'emei'))).toEqual([true, true, false]);
+  expect(outermost(['emei', 'emei/loans/dev', 'emeishan/web', 'emeishan/web/dev'])).toEqual(['emei', 'emeishan/web']);
 });
 
 test('a tenant’s user has a tenant role and no staff role', () => {
   expect(isTenantUser(['member', 'tenant-admin@emei'])).toBe(true);
   expect(isTenantUser(['member'])).toBe(true);
-  for (const grants of [[], ['operator@chengdu-1'], ['member@emei', 'auditor']]) expect(isTenantUser(grants)).toBe(false);
+  for (const grants of [[], ['operator@dc:chengdu-1'], ['member@emei', 'auditor']]) expect(isTenantUser(grants)).toBe(false);
+});
+
+test('only a role in a whole tenant manages its members', () => {
+  expect(isTenantUser(['operator@emei/loans'])).toBe(true);
+  expect(administeredTenants(['tenant-admin@emei', 'tenant-admin@yibin/web', 'member@leshan', 'administrator'])).toEqual(['emei']);
+});
+
+test('links use ids, and labels use names', () => {
+  const metadata = { name: 'web', scope: 'emei/loans/dev', id: 'web--abcdefgh2345' };
+  expect(resultPath('machines', { kind: 'Machine', metadata })).toBe('/machines/web--abcdefgh2345');
+  expect(withNames(`${idOf(metadata)}-0 --dry-run`)).toBe('web-0 --dry-run');
+  expect([metadata, { name: 'bank', scope: 'union/core/production' }].map(labelOf)).toEqual(['emei/loans/dev/web', 'bank']);
 });
 
 test('rounds and compares amounts exactly', () => {
@@ -43,12 +55,12 @@ test('capacity is unknown if one pool of a site is unreachable', () => {
 });
 
 test('a flow rule applies in one direction, and only to its original source', () => {
-  const spec = { from: 'a-p-web-nginx-1', to: 'a-p-db' };
-  const rules = [{ spec, status: { from_zone: 'dmz', to_zone: 'internal', from_uid: '1' } } as FlowRule];
-  expect(rulesBetween(rules, 'environments', 'a-p-web', 'a-p-db')).toEqual(rules);
+  const spec = { from: 'a/p/web/nginx-1', to: 'postgres' };
+  const rules = [{ metadata: { scope: 'a/p/db' }, spec, status: { from_zone: 'dmz', to_zone: 'internal', from_uid: '1' } } as FlowRule];
+  expect(rulesBetween(rules, 'environments', 'a/p/web', 'a/p/db')).toEqual(rules);
   expect(rulesBetween(rules, 'zones', 'dmz', 'internal')).toEqual(rules);
   expect(rulesBetween(rules, 'zones', 'internal', 'dmz')).toEqual([]);
-  const source = (metadata: object) => [{ metadata: { name: 'a-p-web', uid: '1', ...metadata } } as Environment];
+  const source = (metadata: object) => [{ metadata: { scope: 'a/p', name: 'web', uid: '1', ...metadata } } as Environment];
   expect(activeRules(rules, source({}), true)).toEqual(rules);
   for (const environments of [[], source({ uid: '2' }), source({ deleted_at: '2026-01-01T00:00:00Z' })]) {
     expect(activeRules(rules, environments, true)).toEqual([]);

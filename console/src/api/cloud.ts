@@ -46,8 +46,8 @@ export async function listKinds<Plural extends keyof Kinds>(...plurals: Plural[]
 }
 
 /** Returns the new resource, or the operation that awaits approval. */
-export const createResource = (plural: string, name: string, spec: unknown): Promise<Resource> =>
-  putResource(plural, { metadata: { name }, spec }, undefined, false);
+export const createResource = (plural: string, scope: string, name: string, spec: unknown): Promise<Resource> =>
+  putResource(plural, { metadata: { name, scope }, spec }, undefined, false);
 
 /** The price of a running machine; `null` without a price list or the permission to read costs. */
 export const getEstimate = async (flavor: string) =>

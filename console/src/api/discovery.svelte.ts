@@ -3,9 +3,15 @@ import { type JsonSchema, targetParameter } from '../model/schema';
 import type { Discovery, KindInfo, WorkflowInfo } from './generated';
 import { get } from './http';
 import { Query } from './request.svelte';
+import { session } from './session.svelte';
 
 /** Picks up server upgrades and role changes, and retries failures. */
 const REFRESH_MS = 30_000;
+/** Exceeds the server's own timeout, because abandoning a slow request and repeating it only adds load. */
+const TIMEOUT_MS = 25_000;
+
+/** Repeats a failed request once, because most pages wait for it. */
+const getPatiently = <T>(path: string) => get<T>(path, TIMEOUT_MS).catch(() => get<T>(path, TIMEOUT_MS));
 
 class DiscoveryStore {
   readonly resources = new Query<Discovery>();
@@ -15,9 +21,14 @@ class DiscoveryStore {
     return this.resources.value?.kinds ?? [];
   }
 
-  /** Whether the action is permitted on at least one resource of the kind. */
+  /**
+   * Whether to offer an action on a kind. Until discovery responds, the permission is unknown rather than denied, so the
+   * session's coarser permissions decide. The server enforces them in either case.
+   */
   can(action: string, plural: string): boolean {
-    return this.resources.value?.allowed_actions?.[plural]?.includes(action) ?? false;
+    const discovered = this.resources.value;
+    if (!discovered) return session.can(action);
+    return discovered.allowed_actions?.[plural]?.includes(action) ?? false;
   }
 
   /** The workflows that users can start, optionally only those that target `kind`. */
@@ -29,8 +40,8 @@ class DiscoveryStore {
   /** Polls until the returned function is called. */
   start(): () => void {
     const stops = [
-      this.resources.poll(REFRESH_MS, () => get('/v1/api-resources')),
-      this.workflows.poll(REFRESH_MS, () => get('/v1/workflows')),
+      this.resources.poll(REFRESH_MS, () => getPatiently('/v1/api-resources')),
+      this.workflows.poll(REFRESH_MS, () => getPatiently('/v1/workflows')),
     ];
     return () => stops.forEach((stop) => stop());
   }

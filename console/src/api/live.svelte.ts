@@ -3,13 +3,14 @@ import { listInstances } from '../model/application';
 import { type RecentMove, trackMoves } from '../model/moves';
 import { newestFirst } from '../model/operation';
 import type { Resource } from '../model/resource';
+import { idOf } from '../model/scope';
 import { Traffic } from '../model/traffic';
 import type { Application, DataCenter, Deleted, Operation, Status } from './generated';
 import { session } from './session.svelte';
 import { Stream } from './stream';
 
 const STATUS_WATCH = '/v1/status/watch';
-const resourceWatch = () => `/v1/watch?kinds=${session.isTenantUser ? '' : 'datacenters,applications,'}operations`;
+const resourceWatch = () => `/v1/watch?kinds=${session.isTenantUser ? '' : 'datacenters,'}applications,operations`;
 /** Status events further apart than this are not compared to derive rates and moves. */
 const MAX_GAP_MS = 10_000;
 
@@ -21,10 +22,10 @@ class LiveStore {
   private resources = $state.raw<Resource[]>([]);
   private stream: Stream | undefined;
 
-  readonly datacenters = $derived(this.byName<DataCenter>('DataCenter'));
-  readonly applications = $derived(this.byName<Application>('Application'));
+  readonly datacenters = $derived(this.byId<DataCenter>('DataCenter'));
+  readonly applications = $derived(this.byId<Application>('Application'));
   /** Newest first. */
-  readonly operations = $derived(newestFirst(Object.values(this.byName<Operation>('Operation'))));
+  readonly operations = $derived(newestFirst(Object.values(this.byId<Operation>('Operation'))));
   readonly units = $derived(Object.values(this.status?.units ?? {}).map(({ unit }) => unit));
   readonly instances = $derived(this.status ? listInstances(this.status, this.applications) : []);
 
@@ -55,7 +56,7 @@ class LiveStore {
         snapshot: (data) => (this.resources = (data as { items: Resource[] }).items),
         put: (data) => {
           const resource = data as Resource;
-          this.resources = [...this.without({ kind: resource.kind, name: resource.metadata.name }), resource];
+          this.resources = [...this.without({ kind: resource.kind, name: idOf(resource.metadata) }), resource];
         },
         delete: (data) => (this.resources = this.without(data as Deleted)),
       },
@@ -76,12 +77,12 @@ class LiveStore {
   }
 
   private without({ kind, name }: Pick<Deleted, 'kind' | 'name'>): Resource[] {
-    return this.resources.filter((resource) => resource.kind !== kind || resource.metadata.name !== name);
+    return this.resources.filter((resource) => resource.kind !== kind || idOf(resource.metadata) !== name);
   }
 
-  private byName<T extends Resource>(kind: T['kind']): Record<string, T> {
+  private byId<T extends Resource>(kind: T['kind']): Record<string, T> {
     const matching = this.resources.filter((resource) => resource.kind === kind);
-    return Object.fromEntries(matching.map((resource) => [resource.metadata.name, resource as T]));
+    return Object.fromEntries(matching.map((resource) => [idOf(resource.metadata), resource as T]));
   }
 }
 

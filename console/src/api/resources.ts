@@ -1,28 +1,37 @@
 /** Requests to the generic resource and operation endpoints. */
 import type { Resource, ResourceDraft } from '../model/resource';
+import { queryString } from '../model/routes';
+import { idOf, pathOf } from '../model/scope';
 import type { Operation, OperationResponse } from './generated';
 import { ApiError, apiPath, get, precondition, send } from './http';
 
 const dryRunQuery = (dryRun: boolean) => (dryRun ? '?dry_run=true' : '');
 
-/** Fetches all pages. */
-export async function listResources(plural: string, after = ''): Promise<Resource[]> {
-  const page = await get<{ items: Resource[]; next?: string }>(apiPath(plural) + (after && `?${new URLSearchParams({ after })}`));
-  return page.next ? [...page.items, ...(await listResources(plural, page.next))] : page.items;
+/** Fetches all pages of the resources within a scope, or of all that the user may read. */
+export async function listResources(plural: string, scope = '', after = ''): Promise<Resource[]> {
+  const page = await get<{ items: Resource[]; next?: string }>(apiPath(plural) + queryString({ scope, after }));
+  return page.next ? [...page.items, ...(await listResources(plural, scope, page.next))] : page.items;
+}
+
+/** `SCOPE/NAME` of the resources of several kinds, sorted, without those that are being deleted. */
+export async function listPaths(plurals: string[], scope = ''): Promise<string[]> {
+  const resources = (await Promise.all(plurals.map((plural) => listResources(plural, scope)))).flat();
+  return resources.flatMap(({ metadata }) => (metadata.deleted_at ? [] : pathOf(metadata))).sort();
 }
 
 /** Updates `original` unless it has changed, or creates a resource if there is no original. Returns an operation if approval is required. */
 export function putResource(plural: string, draft: ResourceDraft, original: Resource | undefined, dryRun: boolean) {
-  const name = (original ?? draft).metadata?.name;
+  const { name, scope = '' } = (original ?? draft).metadata ?? {};
   if (!name) throw new ApiError({ code: 'console.name_required', title: '', status: 0 });
   // The server keeps omitted metadata, but the user has removed it.
   const body = { ...draft, metadata: { owners: [], finalizers: [], ...draft.metadata, labels: draft.metadata?.labels ?? {} } };
-  return send<Resource>('PUT', apiPath(plural, name) + dryRunQuery(dryRun), body, precondition(original?.metadata.revision));
+  const query = queryString({ scope, dry_run: dryRun ? 'true' : '' });
+  return send<Resource>('PUT', apiPath(plural, name) + query, body, precondition(original?.metadata.revision));
 }
 
 /** Returns nothing if deleted, an operation if approval is required, or the resource if it has finalizers. */
 export const deleteResource = (plural: string, { metadata }: Resource, dryRun: boolean) =>
-  send<Resource | undefined>('DELETE', apiPath(plural, metadata.name) + dryRunQuery(dryRun), undefined, precondition(metadata.revision));
+  send<Resource | undefined>('DELETE', apiPath(plural, idOf(metadata)) + dryRunQuery(dryRun), undefined, precondition(metadata.revision));
 
 /** Starts operations for one dialog. Resubmitting the same parameters reuses the idempotency key. */
 export class OperationStarter {

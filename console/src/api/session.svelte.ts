@@ -1,5 +1,5 @@
 /** The user's session: password and OIDC sign-in, permissions and sign-out. */
-import { isTenantUser } from '../model/tenancy';
+import { isTenantUser } from '../model/scope';
 import type { OidcRedirect, Session } from './generated';
 import { ApiError, credentials, get, send } from './http';
 

@@ -36,7 +36,7 @@ export const queryPanels = (panels: Panel[], now: number, windowMs: number) =>
 export type LogFilter = Record<'query' | 'dc' | 'unit' | 'level', string>;
 
 /** Returns log lines, newest first. Times are in milliseconds; `before` is the previous page's `next`. */
-export function searchLogs(filter: LogFilter, page: { from: number; to?: number | undefined; limit: number; before?: string }) {
+export function searchLogs(filter: LogFilter, page: { from: number; to?: number | undefined; limit: number; before?: string; scope?: string }) {
   const [from = '', to = ''] = [page.from, page.to].map((ms) => (ms === undefined ? '' : new Date(ms).toISOString()));
   return get<LogPage>(`/v1/logs${queryString({ ...filter, ...page, from, to, limit: String(page.limit) })}`, QUERY_TIMEOUT_MS);
 }

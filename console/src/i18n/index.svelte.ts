@@ -2,6 +2,7 @@
 import type { Operation, ReportSpec } from '../api/generated';
 import { formatBytes, formatCompact, formatNumber } from '../model/format';
 import type { Panel } from '../model/panels';
+import { BUILT_IN, isWithin, withNames } from '../model/scope';
 import { type Messages, en } from './en';
 import { zh } from './zh';
 
@@ -43,8 +44,10 @@ export function translate(labels: Record<string, string>, name: string): string 
 /** Selects the current language of a text that an application provides. */
 export const localize = (text: ReportSpec['title']) => (typeof text === 'string' ? text : text[current]);
 
-export function operationTitle({ spec }: Operation): string {
-  return t().operations.describe(spec) ?? `${translate(t().workflows, spec.type)} ${spec.target?.name ?? ''}`;
+/** Names the scope as well, because an approver must know which of several namesakes is meant. */
+export function operationTitle({ metadata: { scope = '' }, spec }: Operation): string {
+  const title = withNames(t().operations.describe(spec) ?? `${translate(t().workflows, spec.type)} ${spec.target?.name ?? ''}`);
+  return isWithin(BUILT_IN, scope) ? title : `${title} (${scope})`;
 }
 
 export const formatRate = (rate: number | undefined) => (rate === undefined ? '–' : t().perSecond(formatNumber(rate)));

@@ -33,7 +33,7 @@
 </script>
 
 <ActionButton label={text.subscribe} permission={discovery.can('resources.write', 'subscriptions')} blocked={!!spec.sunset && text.closed}>
-  {#snippet dialog(onclose)}<SubscribeDialog api={metadata.name} {onclose} />{/snippet}
+  {#snippet dialog(onclose)}<SubscribeDialog api={metadata} {onclose} />{/snippet}
 </ActionButton>
 <ActionButton label={text.publish} permission={canWrite}>
   {#snippet dialog(onclose)}

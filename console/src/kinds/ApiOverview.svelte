@@ -15,6 +15,7 @@
   import { formatTime } from '../model/format';
   import type { Resource } from '../model/resource';
   import { pathTo } from '../model/routes';
+  import { idOf, withNames } from '../model/scope';
 
   let { resource }: { resource: Resource } = $props();
 
@@ -40,16 +41,16 @@
     [fields.description, spec.description || null],
     [fields.prefixes, spec.prefixes.join(', ')],
     [fields.hostname, spec.hostname],
-    [t().services.service, spec.application, pathTo('applications', spec.application)],
+    [t().services.service, withNames(spec.application), pathTo('applications', spec.application)],
   ]}
 />
-<ConsumerTable application={spec.application} api={metadata.name} />
+<ConsumerTable application={spec.application} api={idOf(metadata)} />
 <ErrorMessage problem={catalog.problem} />
 {#if others.length > 0}
   <Section title={text.versions}>
     <Table label={text.versions} columns={[fields.name, fields.version, fields.owner, fields.status]} items={others}>
-      {#snippet row({ metadata: { name }, spec })}
-        <th class="nowrap"><a href={pathTo('apis', name)}>{name}</a></th>
+      {#snippet row({ metadata, spec })}
+        <th class="nowrap"><a href={pathTo('apis', idOf(metadata))}>{metadata.name}</a></th>
         <td>{spec.version}</td>
         <td>{spec.owner}</td>
         <td>{@render lifecycle(spec)}</td>

@@ -11,11 +11,12 @@
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
   import SloTable from '../components/telemetry/SloTable.svelte';
   import { panelsOf } from '../model/panels';
+  import { idOf } from '../model/scope';
 
   let { name }: { name: string } = $props();
 
   const application = $derived(live.applications[name]);
-  const units = $derived(live.units.filter(({ spec }) => spec.application === name).map(({ metadata }) => metadata.name));
+  const units = $derived(live.units.filter(({ spec }) => spec.application === name).map(({ metadata }) => idOf(metadata)));
 </script>
 
 {#if application}<RolloutStatus {application} />{/if}

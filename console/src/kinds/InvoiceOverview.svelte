@@ -6,6 +6,7 @@
   import { formatAmount, formatMoney } from '../model/billing';
   import type { Resource } from '../model/resource';
   import { pathTo, queryString } from '../model/routes';
+  import { withNames } from '../model/scope';
 
   let { resource }: { resource: Resource } = $props();
 
@@ -13,7 +14,7 @@
   const fields = $derived(t().fields);
   const numeric = $derived([fields.quantity, fields.price, fields.amount].map((numeric) => ({ numeric })));
   const adjustments = $derived(Object.entries(spec.adjustments ?? {}).map(([name, adjustment]) => ({ name, ...adjustment })));
-  const query = $derived(queryString({ scope: metadata.name.split('-')[0]!, month: spec.month }));
+  const query = $derived(queryString({ scope: metadata.scope ?? '', month: spec.month }));
 </script>
 
 <Table
@@ -33,7 +34,7 @@
         <td class="number">{formatAmount(item.quantity, 4)} <span class="muted">{t().billing.units[item.meter]}</span></td>
         <td class="number">{item.price}</td>
       {:else}
-        <td colspan="5"><a href={pathTo('adjustments', item.name)}>{item.name}</a> {item.reason}</td>
+        <td colspan="5"><a href={pathTo('adjustments', item.name)}>{withNames(item.name)}</a> {item.reason}</td>
       {/if}
       <td class="number">{formatAmount(item.amount)}</td>
     {/if}

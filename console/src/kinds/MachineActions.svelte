@@ -15,12 +15,13 @@
   import { t } from '../i18n/index.svelte';
   import { type Resource, toDraft } from '../model/resource';
   import { resultPath } from '../model/routes';
-  import { environmentOf } from '../model/tenancy';
+  import { idOf } from '../model/scope';
   import { navigate } from '../router.svelte';
 
   let { resource }: { resource: Resource } = $props();
 
   const { metadata, spec, status } = $derived(resource as Machine);
+  const scope = $derived(metadata.scope ?? '');
   const writable = $derived(discovery.can('resources.write', 'machines'));
   const verb = $derived(spec.power === 'stopped' ? 'start' : 'stop');
   const catalog = new Query<Lists<'zones' | 'flavors'>>();
@@ -32,14 +33,13 @@
 
   /** Reads the machine again, because status updates also change its revision. */
   async function update(change: Partial<Machine['spec']>) {
-    const current = await get<Machine>(apiPath('machines', metadata.name));
+    const current = await get<Machine>(apiPath('machines', idOf(metadata)));
     const draft = { ...toDraft(current), spec: { ...current.spec, ...change } };
     navigate(resultPath('machines', await putResource('machines', draft, current, false)));
   }
 
   async function takeSnapshot() {
-    const name = `${environmentOf(metadata.name)}-${snapshot}`;
-    navigate(resultPath('snapshots', await createResource('snapshots', name, { machine: metadata.name })));
+    navigate(resultPath('snapshots', await createResource('snapshots', scope, snapshot, { machine: metadata.name })));
   }
 </script>
 
@@ -69,12 +69,12 @@
   {/snippet}
 </ActionButton>
 <ActionButton label={t().cloud.exec} permission="machines.exec" blocked={status.state !== 'running' && t().cloud.notRunning}>
-  {#snippet dialog(onclose)}<CommandDialog name={metadata.name} {onclose} />{/snippet}
+  {#snippet dialog(onclose)}<CommandDialog name={idOf(metadata)} {onclose} />{/snippet}
 </ActionButton>
 <ActionButton label={t().cloud.snapshot} permission={discovery.can('resources.write', 'snapshots')}>
   {#snippet dialog(onclose)}
     <FormDialog title={t().cloud.snapshot} effects={[t().cloud.effects.snapshot]} onsubmit={takeSnapshot} {onclose}>
-      <NameInput parent={environmentOf(metadata.name)} bind:value={snapshot} />
+      <NameInput parent={scope} bind:value={snapshot} />
     </FormDialog>
   {/snippet}
 </ActionButton>

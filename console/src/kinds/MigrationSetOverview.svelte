@@ -10,13 +10,14 @@
   import Loading from '../components/ui/Loading.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
+  import { idOf, withNames } from '../model/scope';
 
   let { resource }: { resource: Resource } = $props();
 
   // Each request reads the catalogs of every primary.
   const POLL_MS = 60_000;
   const drift = new Query<Record<string, SchemaDrift>>();
-  const name = $derived(resource.metadata.name);
+  const name = $derived(idOf(resource.metadata));
   $effect(() => drift.poll(POLL_MS, () => get(`/v1/applications/${name}/schema`)));
 
   const text = $derived(t().maintenance);
@@ -26,7 +27,7 @@
 {#if drift.value}
   <Table label={text.drift} columns={[t().fields.unit, { numeric: text.migration }, text.pending, text.edited, text.objects]} items={Object.entries(drift.value)}>
     {#snippet row([unit, it])}
-      <td><a href={pathTo('units', unit)}>{unit}</a></td>
+      <td><a href={pathTo('units', unit)}>{withNames(unit)}</a></td>
       <td class="number">{it.version ?? '–'}</td>
       <td>{it.pending.join(', ') || '–'}</td>
       <td>{it.edited.join(', ') || '–'}</td>

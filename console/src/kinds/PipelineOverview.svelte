@@ -15,15 +15,16 @@
   import { displayState, stateTone } from '../model/operation';
   import type { Resource } from '../model/resource';
   import { pathTo } from '../model/routes';
+  import { idOf, withNames } from '../model/scope';
 
-  type Release = { metadata: { name: string }; spec: ReleaseSpec; status: ReleaseStatus };
+  type Release = { metadata: Resource['metadata']; spec: ReleaseSpec; status: ReleaseStatus };
 
   let { resource }: { resource: Resource } = $props();
 
   const POLL_MS = 3_000;
   const TONES = { verified: 'ok', failed: 'critical', superseded: 'warning', 'rolled-back': 'critical' } as const;
 
-  const name = $derived(resource.metadata.name);
+  const name = $derived(idOf(resource.metadata));
   const { stages, source } = $derived(resource.spec as PipelineSpec);
   const status = $derived(resource.status as PipelineStatus);
   const metrics = new Query<DeliveryMetrics>();
@@ -60,13 +61,13 @@
       {@const rollout = lastRollout(stage.name)}
       {@const state = status.stages?.[stage.name]}
       <td>{stage.name}</td>
-      <td><a href={pathTo('applications', stage.application)}>{stage.application}</a></td>
-      <td>{live.applications[stage.application]?.spec.release?.name ?? '–'}</td>
-      <td>{state?.previous ?? '–'}</td>
+      <td><a href={pathTo('applications', stage.application)}>{withNames(stage.application)}</a></td>
+      <td>{withNames(live.applications[stage.application]?.spec.release?.name ?? '–')}</td>
+      <td>{withNames(state?.previous ?? '–')}</td>
       <td>
         {#if rollout}
           {@const shown = displayState(rollout)}
-          <a href={pathTo('operations', rollout.metadata.name)}>{rollout.spec.params['release']}</a>
+          <a href={pathTo('operations', rollout.metadata.name)}>{withNames(String(rollout.spec.params['release']))}</a>
           <StatusLabel tone={stateTone(shown)}>{t().states[shown]}</StatusLabel>
         {:else}–{/if}
       </td>
@@ -79,8 +80,9 @@
     {#if source}<WorkflowButton type="pipeline-run" params={{ pipeline: name }} subject={name} permission="releases.create" />{/if}
   {/snippet}
   <Table label={text.releases} columns={[text.release, text.commit, { numeric: text.tests }, ...stages.map((it) => it.name)]} items={releases}>
-    {#snippet row({ metadata: { name: release }, spec, status: { stages: records } })}
-      <td><a href={pathTo('releases', release)}>{release}</a></td>
+    {#snippet row({ metadata, spec, status: { stages: records } })}
+      {@const release = idOf(metadata)}
+      <td><a href={pathTo('releases', release)}>{metadata.name}</a></td>
       <td>
         <code>{spec.provenance.commit.slice(0, 12)}</code>
         {#if spec.origin !== 'built'}<StatusLabel tone="warning">{text.unverified}</StatusLabel>{/if}

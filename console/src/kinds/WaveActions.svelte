@@ -3,12 +3,14 @@
   import type { WaveStatus } from '../api/generated';
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
   import type { Resource } from '../model/resource';
+  import { idOf } from '../model/scope';
 
   let { resource }: { resource: Resource } = $props();
 
   const WORKFLOWS: Partial<Record<WaveStatus['phase'], string>> = { planned: 'migrate-wave', returned: 'migrate-wave', migrated: 'fall-back' };
 
-  const { name: wave, uid, generation } = $derived(resource.metadata);
+  const wave = $derived(idOf(resource.metadata));
+  const { uid, generation } = $derived(resource.metadata);
   const type = $derived(WORKFLOWS[(resource.status as WaveStatus).phase]);
 </script>
 

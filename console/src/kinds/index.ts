@@ -1,14 +1,14 @@
 /** Optional extensions of the generic resource pages, by plural. They add observed state that resource documents lack. */
 import type { Component } from 'svelte';
-import type { Condition, KindInfo, Status } from '../api/generated';
+import type { KindInfo, Status } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { formatRate, t, translate } from '../i18n/index.svelte';
-import { INSTANCE_TONES, applicationNames, rolloutOf } from '../model/application';
-import { PROVISION_TONES } from '../model/cloud';
+import { applicationNames } from '../model/application';
 import { DATA_CENTER_TONES, dataCenterState } from '../model/datacenter';
 import { formatBytes, formatTime } from '../model/format';
 import { type Resource, type ResourceDraft, formatValue, resolvePointer } from '../model/resource';
-import { type Tone, failoverRisk, isDegraded, observedDurability, replicationMode, standbysOf, unitState, unitTone } from '../model/unit';
+import { withNames } from '../model/scope';
+import { failoverRisk, observedDurability, replicationMode, standbysOf } from '../model/unit';
 import { freeSlots, nextUnitName } from '../model/unit-defaults';
 import ApiActions from './ApiActions.svelte';
 import ApiOverview from './ApiOverview.svelte';
@@ -16,6 +16,7 @@ import ApplicationActions from './ApplicationActions.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
 import DataCenterOverview from './DataCenterOverview.svelte';
+import EnvironmentOverview from './EnvironmentOverview.svelte';
 import HostActions from './HostActions.svelte';
 import HostOverview from './HostOverview.svelte';
 import InvoiceOverview from './InvoiceOverview.svelte';
@@ -23,16 +24,18 @@ import MachineActions from './MachineActions.svelte';
 import MigrationSetOverview from './MigrationSetOverview.svelte';
 import PipelineOverview from './PipelineOverview.svelte';
 import SnapshotActions from './SnapshotActions.svelte';
+import TenantOverview from './TenantOverview.svelte';
 import UnitActions from './UnitActions.svelte';
 import UnitOverview from './UnitOverview.svelte';
 import WaveActions from './WaveActions.svelte';
 import WaveOverview from './WaveOverview.svelte';
+import { type Health, applicationHealth, unitHealth } from './health';
 
 /** A resource with its observed state. */
 export interface ResourceRow {
   /** Absent if the user can read the platform status but not resources. */
   resource: Resource | undefined;
-  health?: { tone: Tone; text: string };
+  health?: Health;
   /** Cells by field name. They take precedence over the discovered columns. */
   cells?: () => Record<string, string | number>;
 }
@@ -51,7 +54,6 @@ const units: KindExtension = {
   names: (status) => Object.keys(status.units),
   row(status, name) {
     const view = status.units[name]!;
-    const state = unitState(view);
     const cells = () => {
       const standbys = standbysOf(view);
       return {
@@ -61,17 +63,17 @@ const units: KindExtension = {
         rpo: t().rpo(failoverRisk(view)),
       };
     };
-    const degraded = state.name === 'serving' && isDegraded(view);
-    return { resource: view.unit, health: { tone: degraded ? 'warning' : unitTone(state), text: t().values[state.name] }, cells };
+    return { resource: view.unit, health: unitHealth(view), cells };
   },
   columns: ['application', 'home', 'epoch', 'rate', 'standbys', 'durability', 'rpo'],
   template() {
     const [application = ''] = Object.keys(live.applications);
+    const scope = live.applications[application]?.metadata.scope ?? '';
     const replicas = live.applications[application]?.spec.data_centers ?? [];
     const { failover, buffers_mb } = live.units[0]?.spec ?? {};
     const slots = freeSlots(live.units, application);
     const spec = { application, home: replicas[0], replicas, slots, durability: 'synchronous', failover, buffers_mb };
-    return { metadata: { name: nextUnitName(live.units) }, spec };
+    return { metadata: { name: nextUnitName(live.units), scope }, spec };
   },
   Overview: UnitOverview,
   Actions: UnitActions,
@@ -80,16 +82,9 @@ const units: KindExtension = {
 const applications: KindExtension = {
   names: (status) => applicationNames(status, live.applications),
   row(_, name) {
-    const instances = live.instances.filter(({ application }) => application === name);
-    const ready = instances.filter(({ state }) => state === 'ready').length;
-    const resource = live.applications[name];
-    const failed = resource && rolloutOf(resource).state === 'failed';
     return {
-      resource,
-      health: {
-        tone: ready === 0 ? 'critical' : failed || ready < instances.length ? 'warning' : 'ok',
-        text: t().instances.ready(ready, instances.length) + (failed ? ` · ${t().rollout.states.failed}` : ''),
-      },
+      resource: live.applications[name],
+      health: applicationHealth(name),
       cells: () => ({ units: live.units.filter(({ spec }) => spec.application === name).length }),
     };
   },
@@ -125,11 +120,13 @@ type DocumentComponent = Component<{ resource: Resource }>;
 /** Extensions that need only the resource's document. */
 export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; Overview?: DocumentComponent }> = {
   apis: { Actions: ApiActions, Overview: ApiOverview },
+  environments: { Overview: EnvironmentOverview },
   hosts: { Actions: HostActions, Overview: HostOverview },
   machines: { Actions: MachineActions },
   migrationsets: { Overview: MigrationSetOverview },
   pipelines: { Overview: PipelineOverview },
   snapshots: { Actions: SnapshotActions },
+  tenants: { Overview: TenantOverview },
   invoices: { Overview: InvoiceOverview },
   waves: { Actions: WaveActions, Overview: WaveOverview },
 };
@@ -148,7 +145,7 @@ export function columnsOf(kind: KindInfo): string[] {
 function formatCell(field: string, value: unknown): string {
   if (field === 'phase' && Object.hasOwn(t().waves.phases, String(value))) return translate(t().waves.phases, String(value));
   if (typeof value === 'boolean' || (['type', 'scheduling'].includes(field) && value)) return translate(t().values, String(value));
-  return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : formatValue(value);
+  return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : withNames(formatValue(value));
 }
 
 /** The heading and text of each of a row's columns. */
@@ -156,21 +153,4 @@ export function cellsOf(kind: KindInfo, { resource, cells }: ResourceRow): [stri
   const discovered = kind.columns.map(({ name, pointer }) => [fieldName(name), resolvePointer(resource, pointer)]);
   const values = { ...Object.fromEntries(discovered), ...cells?.() };
   return columnsOf(kind).map((field) => [translate(t().fields, field), formatCell(field, values[field]) || '–']);
-}
-
-/** A pending deletion, the observed health, the provisioning state, or else the `Ready` condition. */
-export function healthOf({ resource, health }: ResourceRow): ResourceRow['health'] {
-  const provision = resolvePointer(resource, '/status/state') as keyof typeof PROVISION_TONES;
-  if (resource?.metadata.deleted_at && provision !== 'deleted') return { tone: 'warning', text: t().resources.terminating };
-  if (health) return health;
-  const conditions = resolvePointer(resource, '/status/conditions') as Condition[] | undefined;
-  const ready = conditions?.find(({ type }) => type === 'Ready')?.status;
-  if (Object.hasOwn(PROVISION_TONES, provision)) {
-    // A machine can be running while a change to it is still pending or has failed.
-    const lagging = PROVISION_TONES[provision] === 'ok' && ready !== 'True';
-    const text = t().values[provision] + (lagging ? ` · ${t().instances.states.unready}` : '');
-    return { tone: lagging ? 'warning' : PROVISION_TONES[provision], text };
-  }
-  const state = ready && ({ True: 'ready', False: 'unready', Unknown: 'unknown' } as const)[ready];
-  return state && { tone: INSTANCE_TONES[state], text: t().instances.states[state] };
 }

@@ -1,7 +1,8 @@
 /** Calls between applications as the gateways count them, and the consumers of APIs. */
-import type { Subscription } from '../api/generated';
+import type { Api, Subscription } from '../api/generated';
 import { labelSelector } from './panels';
 import type { Labels, Vector } from './prometheus';
+import { idOf, pathOf, resolve } from './scope';
 
 /** The `caller` label of clients without credentials. */
 export const ANONYMOUS_CALLER = '_client';
@@ -49,11 +50,20 @@ export interface Consumer {
   subscription?: Subscription;
 }
 
+/** The subscriptions to any of `apis`. Their `spec.api` is replaced by the id, which is what metrics are labeled with. */
+export function subscriptionsTo(apis: Api[], subscriptions: Subscription[]): Subscription[] {
+  const ids = new Map(apis.map(({ metadata }) => [pathOf(metadata), idOf(metadata)]));
+  return subscriptions.flatMap((subscription) => {
+    const api = ids.get(resolve(subscription.spec.api, subscription.metadata.scope));
+    return api ? { ...subscription, spec: { ...subscription.spec, api } } : [];
+  });
+}
+
 /** The subscribers, followed by the callers that have no subscription. */
 export function listConsumers(subscriptions: Subscription[], calls: Calls[]): Consumer[] {
   const consumers: Consumer[] = subscriptions.map((subscription) => {
     const { metadata, spec } = subscription;
-    return { caller: spec.application ?? metadata.name, api: spec.api, subscription };
+    return { caller: spec.application ?? idOf(metadata), api: spec.api, subscription };
   });
   for (const { caller, api } of calls) {
     if (!consumers.some((other) => other.caller === caller && other.api === api)) consumers.push({ caller, api });

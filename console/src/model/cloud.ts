@@ -1,6 +1,6 @@
 /** The state of provisioned resources, pool capacity and the flow matrix. */
 import type { Condition, Environment, FlowRule, Pool } from '../api/generated';
-import { environmentOf } from './tenancy';
+import { environmentOf, pathOf, resolve } from './scope';
 import type { Tone } from './unit';
 
 /** The kinds whose deletion can be cancelled within their zone's retention period. */
@@ -38,22 +38,26 @@ export function capacityBySite(pools: Pool[]) {
   });
 }
 
+/** The environment at one end of a flow rule. */
+export const endOf = ({ metadata, spec }: FlowRule, end: 'from' | 'to') => environmentOf(resolve(spec[end], metadata.scope));
+
 /**
  * Omits the rules whose source or destination was deleted, or whose source was replaced by a namesake.
  * Unless `environments` is complete, a missing source may be one that the user cannot read.
  */
 export function activeRules(rules: FlowRule[], environments: Environment[], complete: boolean): FlowRule[] {
-  const byName = new Map(environments.map(({ metadata }) => [metadata.name, metadata]));
-  return rules.filter(({ spec, status }) => {
-    const [source, destination] = [spec.from, spec.to].map((name) => byName.get(environmentOf(name)));
-    return !destination?.deleted_at && (source ? !source.deleted_at && source.uid === status.from_uid : !complete);
+  const byPath = new Map(environments.map(({ metadata }) => [pathOf(metadata), metadata]));
+  return rules.filter((rule) => {
+    const source = byPath.get(endOf(rule, 'from'));
+    const destination = byPath.get(endOf(rule, 'to'));
+    return !destination?.deleted_at && (source ? !source.deleted_at && source.uid === rule.status.from_uid : !complete);
   });
 }
 
 /** The rules in one cell of a flow matrix. */
 export const rulesBetween = (rules: FlowRule[], level: 'zones' | 'environments', from: string, to: string) =>
-  rules.filter(({ spec, status }) =>
+  rules.filter((rule) =>
     level === 'zones'
-      ? status.from_zone === from && status.to_zone === to
-      : environmentOf(spec.from) === from && environmentOf(spec.to) === to,
+      ? rule.status.from_zone === from && rule.status.to_zone === to
+      : endOf(rule, 'from') === from && endOf(rule, 'to') === to,
   );

@@ -2,8 +2,13 @@
 
 export const isScoped = (grant: string) => grant.includes('@');
 
+export function splitGrant(grant: string) {
+  const [role = '', scope = ''] = grant.split('@');
+  return { role, scope };
+}
+
 export function formatGrant(roleNames: Record<string, string>, grant: string): string {
-  const [role = '', scope] = grant.split('@');
+  const { role, scope } = splitGrant(grant);
   return (roleNames[role] ?? role) + (scope ? ` (${scope})` : '');
 }
 

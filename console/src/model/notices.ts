@@ -1,5 +1,6 @@
 /** Derives warnings from the platform status. Unlike alerts, they do not depend on Prometheus. */
 import type { Operation, Status, UnitView } from '../api/generated';
+import { idOf } from './scope';
 import { type Tone, failoverRisk, isDegraded } from './unit';
 
 /** `detail` is an untranslated server message. */
@@ -28,7 +29,7 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
   const add = (tone: Notice['tone'], subject: Notice['subject'], detail = '') => notices.push({ tone, subject, detail });
   // Conditions that affect many units usually share a cause and are grouped.
   const addGrouped = (tone: Notice['tone'], name: 'degraded' | 'manual', views: UnitView[], reason: (view: UnitView) => string) => {
-    const units = views.map(({ unit }) => unit.metadata.name);
+    const units = views.map(({ unit }) => idOf(unit.metadata));
     if (units.length > 0) add(tone, { name, units }, [...new Set(views.map(reason))].join('; '));
   };
 

@@ -20,11 +20,11 @@ export interface ResourceDraft {
 export const isObject = (value: unknown): value is Record<string, unknown> => typeof value === 'object' && !!value && !Array.isArray(value);
 
 /** Omits the status and the metadata that the server sets. */
-export function toDraft({ apiVersion, kind, metadata: { name, labels, owners, finalizers }, spec }: Resource): ResourceDraft {
+export function toDraft({ apiVersion, kind, metadata: { name, scope, labels, owners, finalizers }, spec }: Resource): ResourceDraft {
   return {
     apiVersion,
     kind,
-    metadata: { name, ...(labels && { labels }), ...(owners && { owners }), ...(finalizers && { finalizers }) },
+    metadata: { name, ...(scope && { scope }), ...(labels && { labels }), ...(owners && { owners }), ...(finalizers && { finalizers }) },
     spec,
   };
 }

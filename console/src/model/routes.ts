@@ -1,4 +1,5 @@
 /** Maps URL paths to pages and back. */
+import { idOf } from './scope';
 
 /** Path patterns in order of precedence. `*` matches one segment. */
 const ROUTES = {
@@ -15,6 +16,7 @@ const ROUTES = {
   operation: '/operations/*',
   audit: '/audit',
   users: '/users',
+  members: '/members',
   portal: '/portal',
   capacity: '/capacity',
   flows: '/flows',
@@ -47,8 +49,8 @@ export function matchRoute(path: string, plurals: string[]): RouteMatch {
 export const pathTo = (...segments: string[]) => `/${segments.map(encodeURIComponent).join('/')}`;
 
 /** The page for the response to a write: the resource, or the operation that awaits approval. */
-export const resultPath = (plural: string, { kind, metadata }: { kind: string; metadata: { name: string } }) =>
-  pathTo(kind === 'Operation' ? 'operations' : plural, metadata.name);
+export const resultPath = (plural: string, { kind, metadata }: { kind: string; metadata: { name: string; id?: string } }) =>
+  pathTo(kind === 'Operation' ? 'operations' : plural, idOf(metadata));
 
 /** Encodes the non-empty parameters, with a leading `?` if there are any. */
 export function queryString(parameters: Record<string, string>): string {

@@ -16,6 +16,7 @@
   import { formatTime } from '../model/format';
   import type { Alert, Labels, Rule, Silence } from '../model/prometheus';
   import { explorePath, pathTo } from '../model/routes';
+  import { withNames } from '../model/scope';
   import { runbooks } from '../runbooks';
 
   const mutation = new Mutation();
@@ -54,7 +55,7 @@
           {#if silence}<p class="small">{describe(silence)}</p>{/if}
         </div>
         <div class="toolbar">
-          {#if live.status?.units[unit]}<a href={pathTo('units', unit)}>{unit}</a>{/if}
+          {#if live.status?.units[unit]}<a href={pathTo('units', unit)}>{withNames(unit)}</a>{/if}
           {#if live.status?.agents[target_dc]}<a href={pathTo('datacenters', target_dc)}>{target_dc}</a>{/if}
           <a href={explorePath({ metrics: rule.query })}>{t().fields.metrics}</a>
           {@render actions(rule, alert)}

@@ -20,6 +20,7 @@
   import { formatBytes } from '../model/format';
   import { panelsOf } from '../model/panels';
   import { pathTo } from '../model/routes';
+  import { withNames } from '../model/scope';
   import { replicaState } from '../model/unit';
 
   let { unit, dc }: { unit: string; dc: string } = $props();
@@ -32,7 +33,7 @@
 {#if view && replica}
   <div class="page-header">
     <div>
-      <h1>{t().resources.located(unit, dc)}</h1>
+      <h1>{t().resources.located(withNames(unit), dc)}</h1>
       <StatusLabel tone={databaseTone({ view, dc })}>{t().replicas[replicaState(replica)]}</StatusLabel>
       {#if replica.report?.error}<p lang="en"><StatusLabel tone="critical">{replica.report.error}</StatusLabel></p>{/if}
     </div>

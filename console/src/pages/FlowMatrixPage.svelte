@@ -11,9 +11,9 @@
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t } from '../i18n/index.svelte';
-  import { activeRules, rulesBetween } from '../model/cloud';
+  import { activeRules, endOf, rulesBetween } from '../model/cloud';
   import { pathTo, queryString } from '../model/routes';
-  import { environmentOf } from '../model/tenancy';
+  import { idOf, pathOf } from '../model/scope';
 
   const MAX_ENVIRONMENTS = 20;
 
@@ -25,7 +25,7 @@
 
   const { zones = [], environments = [], flowrules = [] } = $derived(query.value ?? ({} as Partial<NonNullable<typeof query.value>>));
   const rules = $derived(activeRules(flowrules, environments, !session.isTenantUser));
-  const names = $derived(environments.filter(({ metadata }) => !metadata.deleted_at).map(({ metadata }) => metadata.name));
+  const names = $derived(environments.filter(({ metadata }) => !metadata.deleted_at).map(({ metadata }) => pathOf(metadata)));
   const matching = $derived(names.filter((name) => name.includes(filter.trim())));
 
   $effect(() => query.poll(CLOUD_POLL_MS, () => listKinds('zones', 'environments', 'flowrules')));
@@ -46,9 +46,9 @@
           {@const allowing = rulesBetween(rules, level, from, to)}
           {@const internal = level === 'environments' && from === to}
           <td class="nowrap" class:allowed={internal || allowing.length > 0}>
-            {#each internal ? [] : allowing as { metadata, spec } (metadata.name)}
+            {#each internal ? [] : allowing as { metadata, spec } (idOf(metadata))}
               <p>
-                <a href={pathTo('flowrules', metadata.name)} title="{spec.from} → {spec.to}: {spec.reason}">
+                <a href={pathTo('flowrules', idOf(metadata))} title="{spec.from} → {spec.to}: {spec.reason}">
                   {spec.protocol?.toUpperCase()}
                   {spec.ports.join(', ')}
                 </a>
@@ -68,7 +68,7 @@
 <ErrorMessage problem={query.problem} />
 {#if query.value}
   {@const shown = matching.slice(0, MAX_ENVIRONMENTS)}
-  {@const sources = rules.filter(({ spec }) => shown.includes(environmentOf(spec.to))).map(({ spec }) => environmentOf(spec.from))}
+  {@const sources = rules.filter((rule) => shown.includes(endOf(rule, 'to'))).map((rule) => endOf(rule, 'from'))}
   <Section title={t().flows.checkTitle}>
     <form class="inline-form" onsubmit={check} oninput={() => verdict.reset()}>
       {#each ['from', 'to'] as const as end (end)}

@@ -8,6 +8,7 @@
   import Section from '../components/ui/Section.svelte';
   import { localize, t } from '../i18n/index.svelte';
   import type { Resource } from '../model/resource';
+  import { labelOf } from '../model/scope';
   import { route } from '../router.svelte';
 
   const POLL_MS = 30_000;
@@ -18,7 +19,7 @@
   const text = $derived(t().standards);
   const standards = $derived(
     (all.value ?? [])
-      .map(({ metadata, spec }) => ({ id: metadata.name, ...(spec as StandardSpec) }))
+      .map(({ metadata, spec }) => ({ id: labelOf(metadata), ...(spec as StandardSpec) }))
       .filter(({ id, title, rationale }) => `${id} ${localize(title)} ${localize(rationale)}`.toLowerCase().includes(search.toLowerCase())),
   );
 </script>

@@ -10,6 +10,7 @@
   import { INSTANCE_TONES, processName } from '../model/application';
   import { panelsOf } from '../model/panels';
   import { pathTo } from '../model/routes';
+  import { withNames } from '../model/scope';
 
   let { application, dc, name }: { application: string; dc: string; name: string } = $props();
 
@@ -21,7 +22,7 @@
 
 {#if instance}
   {@const { state, report } = instance}
-  <h1>{t().resources.located(name, dc)}</h1>
+  <h1>{t().resources.located(withNames(name), dc)}</h1>
   <StatusLabel tone={INSTANCE_TONES[state]}>{t().instances.states[state]}</StatusLabel>
   <Properties
     items={[

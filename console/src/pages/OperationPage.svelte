@@ -25,6 +25,7 @@
   import { formatTime } from '../model/format';
   import { concurrentOperations, displayState, elapsedMs, isFinished, startTime, stateTone } from '../model/operation';
   import { pathTo } from '../model/routes';
+  import { withNames } from '../model/scope';
 
   let { id }: { id: string } = $props();
 
@@ -53,7 +54,8 @@
   </div>
   <Properties
     items={[
-      [t().fields.object, name, discovery.can('resources.read', kind) ? pathTo(kind, name) : ''],
+      [t().fields.scope, operation.metadata.scope],
+      [t().fields.object, withNames(name), discovery.can('resources.read', kind) ? pathTo(kind, name) : ''],
       [t().fields.requested_by, spec.requested_by],
       [t().approval.approvedBy, status.approval?.by],
       [t().fields.started_at, formatTime(startTime(operation))],

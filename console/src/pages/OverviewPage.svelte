@@ -17,6 +17,7 @@
   import { alertingRules } from '../model/alert';
   import { formatClock } from '../model/format';
   import { collectNotices } from '../model/notices';
+  import { idOf } from '../model/scope';
   import { summarize } from '../model/summary';
   import { isDegraded, unitState } from '../model/unit';
 
@@ -29,7 +30,7 @@
     const views = Object.values(status?.units ?? {});
     const isHealthy = (view: UnitView) => Number(unitState(view).name === 'serving' && !isDegraded(view));
     if (views.length > MAX_LANES) views.sort((a, b) => isHealthy(a) - isHealthy(b));
-    return views.slice(0, MAX_LANES).map(({ unit }) => unit.metadata.name);
+    return views.slice(0, MAX_LANES).map(({ unit }) => idOf(unit.metadata));
   });
   const stale = $derived(live.connection === 'disconnected');
   const ready = $derived(live.instances.filter(({ state }) => state === 'ready').length);

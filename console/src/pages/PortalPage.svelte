@@ -18,13 +18,13 @@
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t } from '../i18n/index.svelte';
-  import { healthOf } from '../kinds';
+  import { healthOf } from '../kinds/health';
   import { compareAmounts, formatAmount, formatMoney } from '../model/billing';
   import { DIMENSIONS } from '../model/cloud';
   import { formatTime } from '../model/format';
   import type { Resource } from '../model/resource';
   import { pathTo, queryString } from '../model/routes';
-  import { isWithin, outermost } from '../model/tenancy';
+  import { idOf, isWithin, outermost, pathOf } from '../model/scope';
   import { navigate, route, withQuery } from '../router.svelte';
 
   const SLOW_POLL_MS = 30_000;
@@ -39,15 +39,15 @@
 
   // A user whose role is limited to a project or environment cannot read its tenant.
   const scopes = $derived(owned.value ? [...owned.value.tenants, ...owned.value.projects, ...owned.value.environments] : []);
-  const choices = $derived(outermost(scopes.map(({ metadata }) => metadata.name)));
+  const choices = $derived(outermost(scopes.map(({ metadata }) => pathOf(metadata))));
   const name = $derived(choices.find((choice) => choice === route.query.get('scope')) ?? choices[0] ?? '');
-  const scope = $derived(scopes.find(({ metadata }) => metadata.name === name));
+  const scope = $derived(scopes.find(({ metadata }) => pathOf(metadata) === name));
   const budget = $derived(scope && 'budget' in scope.spec ? scope.spec.budget : undefined);
   const readsCosts = $derived(session.can('billing.read'));
   const query = $derived(queryString({ scope: name }));
   const fields = $derived(t().fields);
 
-  const inScope = <T extends Resource>(items: T[]) => items.filter(({ metadata }) => isWithin(metadata.name, name));
+  const inScope = <T extends Resource>(items: T[]) => items.filter(({ metadata }) => isWithin(pathOf(metadata), name));
 
   $effect(() => owned.poll(CLOUD_POLL_MS, fetchOwned));
   $effect(() => catalog.poll(SLOW_POLL_MS, fetchCatalog));
@@ -143,7 +143,7 @@
       >
         {#snippet row(resource)}
           {@const health = healthOf({ resource })}
-          <th class="nowrap"><a href={pathTo('machines', resource.metadata.name)}>{resource.metadata.name}</a></th>
+          <th class="nowrap"><a href={pathTo('machines', idOf(resource.metadata))}>{pathOf(resource.metadata)}</a></th>
           <td class="nowrap"
             >{#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{/if}</td
           >
@@ -156,7 +156,7 @@
       {#snippet aside()}<a href="/environments">{t().viewAll}</a>{/snippet}
       <Table label={t().nav.environments} columns={[fields.name, fields.zone, fields.status]} items={environments.slice(0, MAX_ROWS)}>
         {#snippet row({ metadata, spec })}
-          <th class="nowrap"><a href={pathTo('environments', metadata.name)}>{metadata.name}</a></th>
+          <th class="nowrap"><a href={pathTo('environments', idOf(metadata))}>{pathOf(metadata)}</a></th>
           <td class="nowrap">{spec.zone}</td>
           <td>
             <StatusLabel tone={metadata.deleted_at || spec.expires_at ? 'warning' : 'ok'}>
@@ -179,7 +179,7 @@
         items={inScope(invoices).reverse().slice(0, MAX_ROWS)}
       >
         {#snippet row({ metadata, spec })}
-          <th><a href={pathTo('invoices', metadata.name)}>{spec.month}</a></th>
+          <th><a href={pathTo('invoices', idOf(metadata))}>{spec.month}</a></th>
           <td class="number">{formatMoney(spec.total, spec.currency)}</td>
         {/snippet}
       </Table>

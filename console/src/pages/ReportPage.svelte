@@ -12,6 +12,7 @@
   import { localize, t, translate } from '../i18n/index.svelte';
   import { formatTime } from '../model/format';
   import { pathTo, queryString } from '../model/routes';
+  import { withNames } from '../model/scope';
   import { navigate, route, withQuery } from '../router.svelte';
 
   let { application, name }: { application: string; name: string } = $props();
@@ -42,7 +43,7 @@
 <div class="page-header">
   <div>
     <h1>{localize(spec?.title ?? name)}</h1>
-    <a href={pathTo('applications', application)}>{application}</a>
+    <a href={pathTo('applications', application)}>{withNames(application)}</a>
   </div>
   {#if spec?.parameters?.length}
     <form class="inline-form" {onsubmit}>

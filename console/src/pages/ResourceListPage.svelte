@@ -12,15 +12,18 @@
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t, translate } from '../i18n/index.svelte';
-  import { KIND_EXTENSIONS, RESOURCE_POLL_MS, type ResourceRow, cellsOf, columnsOf, healthOf } from '../kinds';
+  import { KIND_EXTENSIONS, RESOURCE_POLL_MS, type ResourceRow, cellsOf, columnsOf } from '../kinds';
+  import { healthOf } from '../kinds/health';
   import { type Resource, formatValue } from '../model/resource';
   import { pathTo } from '../model/routes';
+  import { idOf, withNames } from '../model/scope';
   import { navigate } from '../router.svelte';
 
   let { kind }: { kind: KindInfo } = $props();
 
   const plural = $derived(kind.plural);
   const extension = $derived(KIND_EXTENSIONS[plural]);
+  const isScoped = $derived(kind.level !== 'platform');
   const title = $derived(translate(t().nav, plural));
   const createLabel = $derived(t().resources.create(translate(t().resources.kinds, kind.kind)));
   const query = new Query<Resource[]>();
@@ -31,11 +34,11 @@
   const rows = $derived.by(() => {
     const { status } = live;
     if (extension) return status && extension.names(status).map((name) => ({ name, ...extension.row(status, name) }));
-    return query.value?.map((resource) => ({ name: resource.metadata.name, resource }));
+    return query.value?.map((resource) => ({ name: idOf(resource.metadata), resource }));
   });
 
   function matches(row: ResourceRow & { name: string }): boolean {
-    const values = [row.name, row.resource?.metadata.labels, healthOf(row)?.text, cellsOf(kind, row).map(([, text]) => text)];
+    const values = [withNames(row.name), row.resource?.metadata.scope, row.resource?.metadata.labels, healthOf(row)?.text, cellsOf(kind, row).map(([, text]) => text)];
     return formatValue(values).toLowerCase().includes(filter.trim().toLowerCase());
   }
 </script>
@@ -58,7 +61,7 @@
             {kind}
             template={extension?.template}
             {onclose}
-            onsaved={({ metadata }) => navigate(pathTo(plural, metadata.name))}
+            onsaved={({ metadata }) => navigate(pathTo(plural, idOf(metadata)))}
           />
         {/snippet}
       </ActionButton>
@@ -67,12 +70,13 @@
 </div>
 <ErrorMessage problem={query.problem} />
 {#if rows}
-  {@const columns = ['name', 'status', ...columnsOf(kind)].map((field) => translate(t().fields, field))}
+  {@const columns = ['name', ...(isScoped ? ['scope'] : []), 'status', ...columnsOf(kind)].map((field) => translate(t().fields, field))}
   <input class="filter" type="search" aria-label={t().filter} placeholder={t().filter} bind:value={filter} />
   <Table label={title} {columns} items={filter ? rows.filter(matches) : rows} key={({ name }) => name}>
     {#snippet row(item)}
       {@const health = healthOf(item)}
-      <th class="nowrap"><a href={pathTo(plural, item.name)}>{item.name}</a></th>
+      <th class="nowrap"><a href={pathTo(plural, item.name)}>{withNames(item.name)}</a></th>
+      {#if isScoped}<td class="scope muted">{item.resource?.metadata.scope ?? '–'}</td>{/if}
       <td class="nowrap">
         {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}
       </td>
@@ -82,3 +86,10 @@
 {:else if !query.problem}
   <Loading />
 {/if}
+
+<style>
+  .scope {
+    min-width: 6em;
+    overflow-wrap: anywhere;
+  }
+</style>

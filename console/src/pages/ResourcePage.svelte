@@ -19,12 +19,15 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { t } from '../i18n/index.svelte';
-  import { DOCUMENT_EXTENSIONS, KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf, healthOf } from '../kinds';
+  import { DOCUMENT_EXTENSIONS, KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf } from '../kinds';
+  import { healthOf } from '../kinds/health';
   import { RESTORABLE } from '../model/cloud';
   import type { Resource } from '../model/resource';
   import type { JsonSchema } from '../model/schema';
+  import { withNames } from '../model/scope';
   import { route, withQuery } from '../router.svelte';
 
+  /** `name` is the id. */
   let { kind, name }: { kind: KindInfo; name: string } = $props();
 
   const plural = $derived(kind.plural);
@@ -50,7 +53,8 @@
 
 <div class="page-header">
   <div>
-    <h1>{name}</h1>
+    <h1>{withNames(name)}</h1>
+    {#if resource?.metadata.scope}<p class="muted">{resource.metadata.scope}</p>{/if}
     {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{/if}
   </div>
   <div class="toolbar">

@@ -15,6 +15,7 @@
   import FlowMatrixPage from './FlowMatrixPage.svelte';
   import HandbookPage from './HandbookPage.svelte';
   import InstancePage from './InstancePage.svelte';
+  import MembersPage from './MembersPage.svelte';
   import OperationListPage from './OperationListPage.svelte';
   import OperationPage from './OperationPage.svelte';
   import PortalPage from './PortalPage.svelte';
@@ -54,6 +55,7 @@
 {:else if page === 'runbook'}<RunbookPage name={first} />
 {:else if page === 'explore'}<ExplorePage />
 {:else if page === 'audit'}<AuditLogPage />
+{:else if page === 'members'}<MembersPage />
 {:else if page === 'users'}<UsersPage />
 {:else if discovery.resources.value}<h1>{t().notFound}</h1>
 {:else if discovery.resources.problem}<ErrorMessage problem={discovery.resources.problem} />

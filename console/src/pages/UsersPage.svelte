@@ -5,16 +5,15 @@
   import { Query } from '../api/request.svelte';
   import AccessTokens from '../components/access/AccessTokens.svelte';
   import UserDialog from '../components/access/UserDialog.svelte';
+  import UserStatus from '../components/access/UserStatus.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
   import Dialog from '../components/ui/Dialog.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
-  import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t } from '../i18n/index.svelte';
   import { formatTime } from '../model/format';
   import { formatGrant } from '../model/grant';
-  import type { Tone } from '../model/unit';
 
   const users = new Query<UserList>();
   /** The user in the dialog; `null` for a new one. */
@@ -25,13 +24,6 @@
     void users.load(() => get('/v1/users'));
   }
   reload();
-
-  function statusOf(user: User): [Tone, string] {
-    if (user.disabled) return ['critical', t().users.disabled];
-    if (user.locked_until) return ['warning', t().users.locked(formatTime(user.locked_until))];
-    if (user.must_change_password) return ['warning', t().users.mustChangePassword];
-    return ['ok', t().users[user.service ? 'service' : user.second_factor ? 'activeWithTotp' : 'active']];
-  }
 </script>
 
 <div class="page-header">
@@ -43,11 +35,10 @@
   {@const columns = [t().signIn.user, t().users.display, t().users.roles, t().fields.status, t().fields.created_at, t().fields.actions]}
   <Table label={t().nav.users} {columns} items={users.value.items}>
     {#snippet row(user)}
-      {@const [tone, status] = statusOf(user)}
       <th class="nowrap">{user.name}</th>
       <td>{user.display}</td>
       <td>{user.roles.map((grant) => formatGrant(t().roles, grant)).join(', ')}</td>
-      <td class="nowrap"><StatusLabel {tone}>{status}</StatusLabel></td>
+      <td class="nowrap"><UserStatus {user} /></td>
       <td class="nowrap">{formatTime(user.created_at)}</td>
       <td>
         <ActionButton label="{t().resources.edit}…" permission="users.write" onclick={() => (editing = user)} />

@@ -5,9 +5,9 @@
   import { Mutation } from '../../api/request.svelte';
   import { t, translate } from '../../i18n/index.svelte';
   import { isScoped, parseGrants } from '../../model/grant';
-  import { TENANT_ROLES } from '../../model/tenancy';
+  import { TENANT_ROLES } from '../../model/scope';
   import FormDialog from '../ui/FormDialog.svelte';
-  import Secret from '../ui/Secret.svelte';
+  import UserChangeResult from './UserChangeResult.svelte';
 
   let { user, onclose }: { user: User | null; onclose: () => void } = $props();
 
@@ -66,7 +66,7 @@
   {#if tenantRoles.length > 0}
     <label>
       {t().users.tenantScope}
-      <input required={tenantRoles.includes('tenant-admin')} placeholder="emei-loans" autocapitalize="none" bind:value={tenantScope} />
+      <input required={tenantRoles.includes('tenant-admin')} placeholder="emei/loans" autocapitalize="none" bind:value={tenantScope} />
     </label>
   {/if}
   <label>
@@ -83,15 +83,6 @@
     {#if user && !service}<button type="button" disabled={mutation.busy} onclick={reset}>{t().users.reset}</button>{/if}
   {/snippet}
   {#snippet result()}
-    {#if pending}
-      <p class="subtitle">{t().approval.required}</p>
-      {#if pending.password_share}<Secret
-          title={t().approval.share(1, form.name)}
-          texts={[pending.password_share]}
-          note={t().approval.shareNote}
-        />{/if}
-    {:else}
-      <Secret title={t().users.password(form.name)} texts={[password]} note={t().users.note} />
-    {/if}
+    <UserChangeResult name={form.name} {password} {pending} />
   {/snippet}
 </FormDialog>

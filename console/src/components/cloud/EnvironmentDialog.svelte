@@ -4,6 +4,7 @@
   import { live } from '../../api/live.svelte';
   import { t } from '../../i18n/index.svelte';
   import { resultPath } from '../../model/routes';
+  import { idOf, pathOf } from '../../model/scope';
   import { navigate } from '../../router.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
@@ -13,7 +14,7 @@
 
   const HOUR_MS = 3_600_000;
   // svelte-ignore state_referenced_locally
-  const form = $state({ project: projects[0]?.metadata.name ?? '', name: '', zone: zones[0]?.metadata.name ?? '', template: '', hours: 0 });
+  const form = $state({ project: pathOf(projects[0]!.metadata), name: '', zone: zones[0]?.metadata.name ?? '', template: '', hours: 0 });
   const approval = $derived(zones.find(({ metadata }) => metadata.name === form.zone)?.spec.approval);
 
   // An environment whose deletion needs approval cannot expire.
@@ -22,7 +23,7 @@
   async function onsubmit() {
     const { project, name, zone, template, hours } = form;
     const spec = { zone, template: template || undefined, expires_at: hours ? new Date(live.now + hours * HOUR_MS) : undefined };
-    navigate(resultPath('environments', await createResource('environments', `${project}-${name}`, spec)));
+    navigate(resultPath('environments', await createResource('environments', project, name, spec)));
   }
 </script>
 
@@ -30,7 +31,7 @@
   <label>
     {t().fields.project}
     <select required bind:value={form.project}>
-      {#each projects as { metadata } (metadata.name)}<option>{metadata.name}</option>{/each}
+      {#each projects as { metadata } (idOf(metadata))}<option>{pathOf(metadata)}</option>{/each}
     </select>
   </label>
   <NameInput isScope parent={form.project} bind:value={form.name} />

@@ -3,6 +3,7 @@
   import { type Lists, createResource } from '../../api/cloud';
   import { t } from '../../i18n/index.svelte';
   import { resultPath } from '../../model/routes';
+  import { idOf, pathOf } from '../../model/scope';
   import { navigate } from '../../router.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
   import FlavorSelect from './FlavorSelect.svelte';
@@ -12,8 +13,8 @@
     $props();
 
   // svelte-ignore state_referenced_locally
-  const form = $state({ environment: environments[0]?.metadata.name ?? '', name: '', flavor: '', image: '', key: '' });
-  const zoneName = $derived(environments.find(({ metadata }) => metadata.name === form.environment)?.spec.zone);
+  const form = $state({ environment: pathOf(environments[0]!.metadata), name: '', flavor: '', image: '', key: '' });
+  const zoneName = $derived(environments.find(({ metadata }) => pathOf(metadata) === form.environment)?.spec.zone);
   const zone = $derived(zones.find(({ metadata }) => metadata.name === zoneName));
 
   $effect(() => {
@@ -26,7 +27,7 @@
     const { environment, name, flavor, image, key } = form;
     const type = images.find(({ metadata }) => metadata.name === image)?.spec.type;
     const spec = { flavor, image, type, ssh_keys: key.trim() ? [key.trim()] : [] };
-    navigate(resultPath('machines', await createResource('machines', `${environment}-${name}`, spec)));
+    navigate(resultPath('machines', await createResource('machines', environment, name, spec)));
   }
 </script>
 
@@ -34,7 +35,7 @@
   <label>
     {t().fields.environment}
     <select required bind:value={form.environment}>
-      {#each environments as { metadata, spec } (metadata.name)}<option value={metadata.name}>{metadata.name} · {spec.zone}</option>{/each}
+      {#each environments as { metadata, spec } (idOf(metadata))}<option value={pathOf(metadata)}>{pathOf(metadata)} · {spec.zone}</option>{/each}
     </select>
   </label>
   <NameInput parent={form.environment} bind:value={form.name} />

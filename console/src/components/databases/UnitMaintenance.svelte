@@ -4,6 +4,7 @@
   import { OperationStarter } from '../../api/resources';
   import { t } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
+  import { idOf } from '../../model/scope';
   import { navigate } from '../../router.svelte';
   import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import ActionButton from '../ui/ActionButton.svelte';
@@ -17,7 +18,7 @@
   let version = $state('');
 
   const text = $derived(t().maintenance);
-  const name = $derived(unit.metadata.name);
+  const name = $derived(idOf(unit.metadata));
   const link = $derived(unit.status.ownership?.link);
 
   const upgrade = async () => navigate(pathTo('operations', (await starter.start('upgrade-database', { database: name, version })).metadata.name));

@@ -4,6 +4,7 @@
   import { t } from '../../i18n/index.svelte';
   import { stateTone } from '../../model/operation';
   import { pathTo } from '../../model/routes';
+  import { withNames } from '../../model/scope';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -22,7 +23,7 @@
   <Table label={t().backups.waves} columns={[t().backups.wave, t().fields.unit, t().fields.state]} items={members} key={({ unit }) => unit}>
     {#snippet row({ wave, unit, operation: child, state })}
       <td>{wave === 1 ? t().backups.canary : wave}</td>
-      <td><a href={child ? pathTo('operations', child) : pathTo('units', unit)}>{unit}</a></td>
+      <td><a href={child ? pathTo('operations', child) : pathTo('units', unit)}>{withNames(unit)}</a></td>
       <td><StatusLabel tone={stateTone(state)}>{t().states[state]}</StatusLabel></td>
     {/snippet}
   </Table>

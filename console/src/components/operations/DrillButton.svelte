@@ -4,6 +4,7 @@
   import { OperationStarter } from '../../api/resources';
   import { t } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
+  import { idOf } from '../../model/scope';
   import { navigate } from '../../router.svelte';
   import ActionButton from '../ui/ActionButton.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
@@ -22,7 +23,7 @@
 
   const faults = $derived.by(() => {
     if (kind === 'units') return moving ? [text.move(object)] : [text.killPrimary(object), text.failover([object])];
-    const units = live.units.filter(({ status }) => status.home === object).map(({ metadata }) => metadata.name);
+    const units = live.units.filter(({ status }) => status.home === object).map(({ metadata }) => idOf(metadata));
     return [text.kill(object, seconds), ...(units.length > 0 ? [text.failover(units)] : [])];
   });
 

@@ -6,13 +6,14 @@
   import { Mutation } from '../../api/request.svelte';
   import { OperationStarter } from '../../api/resources';
   import { t } from '../../i18n/index.svelte';
+  import { idOf } from '../../model/scope';
   import FormDialog from '../ui/FormDialog.svelte';
 
   let { view, preferred, onclose }: { view: UnitView; preferred: string | undefined; onclose: () => void } = $props();
 
   const starter = new OperationStarter();
   const mutation = new Mutation();
-  const unit = $derived(view.unit.metadata.name);
+  const unit = $derived(idOf(view.unit.metadata));
   let destinations = $state.raw<{ dc: string; failure: string | undefined }[]>([]);
   let to = $state('');
 

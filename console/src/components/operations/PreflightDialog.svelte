@@ -5,6 +5,7 @@
   import { Query } from '../../api/request.svelte';
   import { t } from '../../i18n/index.svelte';
   import { stateTone } from '../../model/operation';
+  import { idOf } from '../../model/scope';
   import { standbysOf } from '../../model/unit';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
@@ -21,7 +22,7 @@
   let id = $state('');
 
   async function onsubmit() {
-    ({ id } = await send<PreflightStatus>('POST', '/v1/preflight-checks', { unit: view.unit.metadata.name, dc, test_promotion: true }));
+    ({ id } = await send<PreflightStatus>('POST', '/v1/preflight-checks', { unit: idOf(view.unit.metadata), dc, test_promotion: true }));
   }
 
   const fetchCheck = async () => (check.value?.findings ? check.value : get<PreflightStatus>(apiPath('preflight-checks', id)));

@@ -4,13 +4,14 @@
   import { OperationStarter } from '../../api/resources';
   import { t } from '../../i18n/index.svelte';
   import { rebuildProgress } from '../../model/database';
+  import { idOf } from '../../model/scope';
   import FormDialog from '../ui/FormDialog.svelte';
 
   let { view, dc, onclose }: { view: UnitView; dc: string; onclose: () => void } = $props();
 
   const TYPE = 'request-rebuild';
   const starter = new OperationStarter();
-  const unit = $derived(view.unit.metadata.name);
+  const unit = $derived(idOf(view.unit.metadata));
   let request = $state.raw<RebuildRequest>();
 
   const onsubmit = async () => (request = (await starter.start(TYPE, { unit, dc })).status.result as RebuildRequest);

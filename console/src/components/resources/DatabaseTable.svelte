@@ -3,6 +3,7 @@
   import { formatMetric, t } from '../../i18n/index.svelte';
   import { type Database, databaseTone } from '../../model/database';
   import { pathTo } from '../../model/routes';
+  import { idOf, labelOf } from '../../model/scope';
   import { replicaState, replicationMode } from '../../model/unit';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -14,14 +15,14 @@
   const columns = $derived([fields.name, fields.status, fields.replication, ...lagColumns, fields.position]);
 </script>
 
-<Table label={t().nav.databases} {columns} {items} key={({ view, dc }) => `${view.unit.metadata.name}/${dc}`}>
+<Table label={t().nav.databases} {columns} {items} key={({ view, dc }) => `${idOf(view.unit.metadata)}/${dc}`}>
   {#snippet row({ view, dc })}
-    {@const unit = view.unit.metadata.name}
+    {@const unit = idOf(view.unit.metadata)}
     {@const { position, error, note } = view.replicas[dc]?.report ?? {}}
     {@const isPrimary = dc === view.unit.status.home}
     {@const lag = isPrimary ? undefined : view.rpo.lag?.[dc]}
     {@const tone = databaseTone({ view, dc })}
-    <th class="nowrap"><a href={pathTo('databases', unit, dc)}>{t().resources.located(unit, dc)}</a></th>
+    <th class="nowrap"><a href={pathTo('databases', unit, dc)}>{t().resources.located(labelOf(view.unit.metadata), dc)}</a></th>
     <td>
       <StatusLabel {tone}>{t().replicas[replicaState(view.replicas[dc])]}</StatusLabel>
       {#if error || (tone !== 'ok' && view.replicas[dc]?.reporting)}<p class="small muted" lang="en">{error ?? note}</p>{/if}

@@ -14,6 +14,7 @@
   import SchemaField from '../schema/SchemaField.svelte';
   import YamlInput from '../schema/YamlInput.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
+  import ScopeSelect from './ScopeSelect.svelte';
 
   interface Props {
     title: string;
@@ -27,6 +28,14 @@
 
   let { title, kind, resource, template, onsaved, onclose }: Props = $props();
 
+  const FLOW_ENDS = ['environments', 'machines', 'externalsystems'];
+  /** The references that a kind's schema declares as plain strings. */
+  const PICKERS: Record<string, Record<string, string[]>> = {
+    environments: { 'spec.zone': ['zones'], 'spec.template': ['templates'] },
+    flowrules: { 'spec.from': FLOW_ENDS, 'spec.to': FLOW_ENDS },
+    machines: { 'spec.flavor': ['flavors'], 'spec.image': ['images'] },
+  };
+
   // The revision at the time of opening detects concurrent changes.
   // svelte-ignore state_referenced_locally
   const original = resource;
@@ -35,6 +44,8 @@
   let draft = $state.raw<ResourceDraft>({});
   let tab = $state<'form' | 'yaml'>('form');
 
+  const scope = $derived(draft.metadata?.scope ?? '');
+  const setScope = (scope: string) => (draft = { ...draft, metadata: { ...draft.metadata, scope } });
   const specSchema = $derived(root?.properties?.['spec'] ?? {});
   const metadataSchema = original
     ? { properties: { labels: {} } }
@@ -75,17 +86,23 @@
     {#if tab === 'yaml'}
       <YamlInput attributes={{ 'aria-label': 'YAML' }} value={draft} onchange={(value) => (draft = isObject(value) ? value : {})} />
     {:else}
+      {#if !original && kind.level && kind.level !== 'platform'}
+        <ScopeSelect level={kind.level} value={scope} onchange={setScope} />
+      {/if}
       {#each [['metadata', metadataSchema], ['spec', specSchema]] as const as [path, schema] (path)}
         <SchemaField
           {schema}
           {root}
           {path}
+          {scope}
+          pickers={PICKERS[kind.plural] ?? {}}
           problem={mutation.problem}
           value={draft[path]}
           onchange={(value) => (draft = { ...draft, [path]: value })}
         />
       {/each}
     {/if}
+    {#if scope}<p class="muted">{t().cloud.fullName} <code>{scope}/{draft.metadata?.name || '…'}</code></p>{/if}
     {#if !session.isTenantUser}<p class="muted">{t().resources.manifest}</p>{/if}
   {/if}
 </FormDialog>

@@ -3,6 +3,7 @@
   import { t } from '../../i18n/index.svelte';
   import { INSTANCE_TONES, type Instance } from '../../model/application';
   import { pathTo } from '../../model/routes';
+  import { withNames } from '../../model/scope';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -17,7 +18,7 @@
 <Section title={fields.instances}>
   <Table label={fields.instances} {columns} {items} key={({ dc, name }) => `${dc}/${name}`}>
     {#snippet row({ application, dc, name, state, idle, report })}
-      <th class="nowrap"><a href={pathTo('applications', application, dc, name)}>{name}</a></th>
+      <th class="nowrap"><a href={pathTo('applications', application, dc, name)}>{withNames(name)}</a></th>
       <td class="nowrap">{dc}</td>
       <td>
         <StatusLabel tone={INSTANCE_TONES[state]}>{t().instances.states[state]}</StatusLabel>

@@ -3,6 +3,7 @@
   import { t } from '../../i18n/index.svelte';
   import type { Notice } from '../../model/notices';
   import { pathTo } from '../../model/routes';
+  import { withNames } from '../../model/scope';
   import StatusLabel from '../ui/StatusLabel.svelte';
 
   let { notices }: { notices: Notice[] } = $props();
@@ -18,9 +19,10 @@
   <ul aria-label={t().overview.warnings}>
     {#each notices as notice (JSON.stringify(notice.subject))}
       {@const to = href(notice)}
+      {@const text = withNames(t().notice(notice.subject))}
       <li>
         <StatusLabel tone={notice.tone}>
-          {#if to}<a href={to}>{t().notice(notice.subject)}</a>{:else}{t().notice(notice.subject)}{/if}
+          {#if to}<a href={to}>{text}</a>{:else}{text}{/if}
         </StatusLabel>
         {#if notice.detail}<span class="muted" lang="en">{notice.detail}</span>{/if}
       </li>

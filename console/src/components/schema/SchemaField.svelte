@@ -3,10 +3,11 @@
   import { discovery } from '../../api/discovery.svelte';
   import type { ErrorDetails } from '../../api/http';
   import { Query } from '../../api/request.svelte';
-  import { listResources } from '../../api/resources';
+  import { listPaths, listResources } from '../../api/resources';
   import { t, translate } from '../../i18n/index.svelte';
-  import { type Resource, isObject } from '../../model/resource';
+  import { isObject } from '../../model/resource';
   import { type JsonSchema, initialValue, resolveSchema, schemaFields } from '../../model/schema';
+  import { idOf, labelOf } from '../../model/scope';
   import YamlInput from './YamlInput.svelte';
   import SchemaField from './SchemaField.svelte';
 
@@ -19,13 +20,17 @@
     /** The field path, as in the server's validation errors. */
     path: string;
     required?: boolean;
+    /** The scope in which references are resolved; empty to offer those of all scopes. */
+    scope?: string;
+    /** By field path, the plurals of the kinds that a plain string refers to. */
+    pickers?: Record<string, string[]>;
     problem: ErrorDetails | null;
     value: unknown;
     /** `undefined` omits the field. */
     onchange: (value: unknown) => void;
   }
 
-  let { schema: unresolved, root, label = '', path, required = true, problem, value, onchange }: Props = $props();
+  let { schema: unresolved, root, label = '', path, required = true, scope = '', pickers = {}, problem, value, onchange }: Props = $props();
 
   const id = $props.id();
   const schema = $derived(resolveSchema(unresolved, root));
@@ -37,16 +42,24 @@
   const attributes = $derived({ id, required, 'aria-invalid': invalid, 'aria-describedby': `${id}-hint` });
 
   // A reference offers the existing resources. If they cannot be listed, it is a text field.
-  const referenced = new Query<Resource[]>();
+  const referenced = new Query<Map<string, string>>();
   const plural = $derived(discovery.kinds.find(({ kind }) => kind === element.references)?.plural);
+  const picker = $derived(pickers[path]);
+  const isReference = $derived(!!(plural ?? picker));
+
+  /** The label of each value. */
+  async function fetchChoices() {
+    if (!plural) return new Map((await listPaths(picker ?? [])).map((choice) => [choice, choice]));
+    const resources = await listResources(plural, scope);
+    return new Map(resources.map(({ metadata }) => [idOf(metadata), scope ? metadata.name : labelOf(metadata)]));
+  }
+
   $effect(() => {
-    if (plural) void referenced.load(() => listResources(plural));
+    if (isReference) void referenced.load(fetchChoices);
   });
-  const choices = $derived(
-    element.enum ?? (plural && !referenced.problem ? (referenced.value ?? []).map(({ metadata }) => metadata.name) : null),
-  );
+  const choices = $derived(element.enum ?? (isReference && !referenced.problem ? [...(referenced.value?.keys() ?? [])] : null));
   const options = $derived([...new Set([...(choices ?? []), ...[value ?? []].flat().map(String)])]);
-  const optionLabel = (option: string) => (element.enum ? translate(t().values, option) : option);
+  const optionLabel = (option: string) => (element.enum ? translate(t().values, option) : (referenced.value?.get(option) ?? option));
   const toggle = (option: string) => onchange(items.includes(option) ? items.filter((item) => item !== option) : [...items, option]);
 </script>
 
@@ -86,6 +99,8 @@
               label="{label} {index + 1}"
               path="{path}[{index}]"
               {problem}
+              {scope}
+              {pickers}
               value={item}
               onchange={replace}
             />
@@ -101,6 +116,8 @@
             {...field}
             {root}
             {problem}
+            {scope}
+            {pickers}
             label={translate(t().fields, name)}
             path="{path}.{name}"
             value={fields[name]}

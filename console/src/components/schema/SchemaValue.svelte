@@ -6,6 +6,7 @@
   import { formatValue, isObject } from '../../model/resource';
   import { pathTo } from '../../model/routes';
   import { type JsonSchema, resolveSchema, selectVariant } from '../../model/schema';
+  import { withNames } from '../../model/scope';
   import SchemaValue from './SchemaValue.svelte';
 
   let { value, schema: unresolved = {}, root }: { value: unknown; schema?: JsonSchema | undefined; root: JsonSchema } = $props();
@@ -29,7 +30,7 @@
     {/each}
   </dl>
 {:else if plural}
-  <a href={pathTo(plural, String(value))}>{value}</a>
+  <a href={pathTo(plural, String(value))}>{withNames(String(value))}</a>
 {:else if schema.format === 'date-time'}
   {formatTime(String(value))}
 {:else}

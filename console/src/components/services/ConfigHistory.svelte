@@ -10,6 +10,7 @@
   import { formatTime } from '../../model/format';
   import { changedFields, toDraft } from '../../model/resource';
   import { pathTo, resultPath } from '../../model/routes';
+  import { withNames } from '../../model/scope';
   import { navigate } from '../../router.svelte';
   import ActionButton from '../ui/ActionButton.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
@@ -72,7 +73,7 @@
         {/snippet}
       </Table>
     {:else if query.value}
-      <p class="empty">{text.none} <code>dujiang config set {name} KEY=VALUE</code></p>
+      <p class="empty">{text.none} <code>dujiang config set {withNames(name)} KEY=VALUE</code></p>
     {/if}
   </Section>
 {/if}

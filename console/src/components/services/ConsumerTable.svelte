@@ -7,8 +7,9 @@
   import { session } from '../../api/session.svelte';
   import { instantQuery } from '../../api/telemetry';
   import { formatMetric, formatRate, t } from '../../i18n/index.svelte';
-  import { type Calls, RATE_WINDOW_MS, callsQuery, errorRatio, listConsumers, requestRate, toCalls } from '../../model/calls';
+  import { type Calls, RATE_WINDOW_MS, callsQuery, errorRatio, listConsumers, requestRate, subscriptionsTo, toCalls } from '../../model/calls';
   import { pathTo } from '../../model/routes';
+  import { idOf, labelOf, withNames } from '../../model/scope';
   import TelemetryError from '../telemetry/TelemetryError.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import Loading from '../ui/Loading.svelte';
@@ -32,8 +33,8 @@
 
   async function fetchSubscriptions() {
     const { apis, subscriptions } = await listKinds('apis', 'subscriptions');
-    const names = api ? [api] : apis.filter(({ spec }) => spec.application === application).map(({ metadata }) => metadata.name);
-    return subscriptions.filter(({ spec }) => names.includes(spec.api));
+    const shown = apis.filter(({ metadata, spec }) => (api ? idOf(metadata) === api : spec.application === application));
+    return subscriptionsTo(shown, subscriptions);
   }
 
   const fetchCalls = async (windowMs: number) =>
@@ -54,10 +55,10 @@
         {#snippet row({ caller, api, subscription })}
           {@const matches = (calls: Calls) => calls.caller === caller && calls.api === api}
           {@const recent = observed?.recent.find(matches)}
-          {@const name = subscription?.metadata.name}
+          {@const metadata = subscription?.metadata}
           <th class="nowrap"><CallerLink name={caller} /></th>
-          <td class="nowrap">{#if api}<a href={pathTo('apis', api)}>{api}</a>{:else}–{/if}</td>
-          <td>{#if name}<a href={pathTo('subscriptions', name)}>{name}</a>{:else}–{/if}</td>
+          <td class="nowrap">{#if api}<a href={pathTo('apis', api)}>{withNames(api)}</a>{:else}–{/if}</td>
+          <td>{#if metadata}<a href={pathTo('subscriptions', idOf(metadata))}>{labelOf(metadata)}</a>{:else}–{/if}</td>
           <td class="number">{formatRate(subscription?.spec.requests_per_second)}</td>
           <td class="number">{observed ? formatRate(recent ? requestRate(recent) : 0) : '–'}</td>
           <td class="number">{formatMetric(recent && errorRatio(recent), 'ratio')}</td>

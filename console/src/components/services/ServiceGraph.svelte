@@ -4,6 +4,7 @@
   import { formatMetric, formatRate, t } from '../../i18n/index.svelte';
   import { ANONYMOUS_CALLER, type Calls, errorRatio, requestRate } from '../../model/calls';
   import { pathTo } from '../../model/routes';
+  import { withNames } from '../../model/scope';
   import { BOX, type Point, layoutServiceMap } from '../../model/service-map';
 
   let { calls }: { calls: Calls[] } = $props();
@@ -33,7 +34,7 @@
       </g>
     {/each}
     {#each nodes as { name, ...point } (name)}
-      {@const label = name === ANONYMOUS_CALLER ? t().services.anonymous : name}
+      {@const label = name === ANONYMOUS_CALLER ? t().services.anonymous : withNames(name)}
       <g class="node" transform={transform(point)}>
         <a href={Object.hasOwn(live.applications, name) ? pathTo('applications', name) : undefined}>
           <rect {...box} rx="4" />

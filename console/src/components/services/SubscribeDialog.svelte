@@ -6,11 +6,12 @@
   import { t } from '../../i18n/index.svelte';
   import type { Resource } from '../../model/resource';
   import { resultPath } from '../../model/routes';
+  import { idOf, labelOf, pathOf } from '../../model/scope';
   import { navigate } from '../../router.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
 
-  let { api, onclose }: { api: string; onclose: () => void } = $props();
+  let { api, onclose }: { api: Resource['metadata']; onclose: () => void } = $props();
 
   const applications = new Query<Resource[]>();
   const form = $state({ application: '', requests_per_second: 100 });
@@ -18,7 +19,10 @@
   $effect(() => void applications.load(() => listResources('applications')));
 
   async function onsubmit() {
-    navigate(resultPath('subscriptions', await createResource('subscriptions', `${form.application}-${api}`, { api, ...form })));
+    const consumer = applications.value?.find(({ metadata }) => idOf(metadata) === form.application);
+    const { name, scope = '' } = consumer?.metadata ?? {};
+    const spec = { ...form, api: scope === api.scope ? api.name : pathOf(api) };
+    navigate(resultPath('subscriptions', await createResource('subscriptions', scope, `${name}-${api.name}`, spec)));
   }
 </script>
 
@@ -27,9 +31,9 @@
   <label>
     {t().fields.application}
     <select required bind:value={form.application}>
-      {#each applications.value ?? [] as { metadata } (metadata.name)}<option>{metadata.name}</option>{/each}
+      {#each applications.value ?? [] as { metadata } (idOf(metadata))}<option value={idOf(metadata)}>{labelOf(metadata)}</option>{/each}
     </select>
   </label>
   <label>{t().apis.rateLimit} <input required type="number" min="1" max="1000000" bind:value={form.requests_per_second} /></label>
-  <p class="muted">{t().apis.external} <code>dujiang api subscribe {api} --external NAME</code></p>
+  <p class="muted">{t().apis.external} <code>dujiang api subscribe {labelOf(api)} --external NAME</code></p>
 </FormDialog>

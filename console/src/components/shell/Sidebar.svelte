@@ -6,6 +6,7 @@
   import { session } from '../../api/session.svelte';
   import { localize, t, translate } from '../../i18n/index.svelte';
   import { pathTo } from '../../model/routes';
+  import { administeredTenants, withNames } from '../../model/scope';
   import { route } from '../../router.svelte';
   import AccountDialog from '../access/AccountDialog.svelte';
   import Logo from './Logo.svelte';
@@ -45,11 +46,12 @@
       (spec.reports?.items ?? []).map(({ name, title }) => ({ href: pathTo('reports', application, name), label: localize(title) })),
     ),
   );
+  const managesMembers = $derived(administeredTenants(session.current?.roles ?? []).length > 0);
   const groups = $derived({
     '': session.isTenantUser
       ? [{ href: '/', label: t().nav.portal }, link('operations')]
       : [{ href: '/', label: t().nav.overview }, ...view('portal', 'tenants')],
-    workloads: session.isTenantUser ? [] : permitted(PAGES.workloads),
+    workloads: session.isTenantUser ? readable(['applications', 'units']) : permitted(PAGES.workloads),
     services: [...(session.isTenantUser ? [] : permitted(PAGES.services)), ...readable(SERVICE_KINDS)],
     infrastructure: session.isTenantUser ? [] : [...permitted(PAGES.infrastructure), ...view('capacity', 'pools')],
     delivery: readable(KINDS.delivery),
@@ -60,7 +62,7 @@
     other: readable(discovery.kinds.map(({ plural }) => plural).filter((plural) => !isBuiltIn(plural))),
     observability: permitted(PAGES.observability),
     reports: session.can('reports.read') ? reports : [],
-    security: [...view('flows', 'flowrules'), ...permitted(PAGES.security)],
+    security: [...view('flows', 'flowrules'), ...(managesMembers ? [link('members')] : []), ...permitted(PAGES.security)],
   });
   const active = $derived(
     Object.values(groups)
@@ -74,7 +76,7 @@
   let accountOpen = $state(false);
 
   $effect(() => {
-    document.title = [route.path.split('/').slice(2).at(-1), active?.label, 'Dujiang'].filter(Boolean).join(' · ');
+    document.title = [withNames(route.path).split('/').slice(2).at(-1), active?.label, 'Dujiang'].filter(Boolean).join(' · ');
     return () => (document.title = 'Dujiang');
   });
 </script>

@@ -7,6 +7,7 @@
   import { t } from '../../i18n/index.svelte';
   import { type LogEntry, type LogPage, MAX_LOG_LINES, mergeLogs, toLogEntries } from '../../model/log';
   import type { TimeRange } from '../../model/range';
+  import { idOf, labelOf } from '../../model/scope';
   import { buildTrace } from '../../model/trace';
   import { navigate, route, withQuery } from '../../router.svelte';
   import Loading from '../ui/Loading.svelte';
@@ -127,7 +128,7 @@
       {t().fields.unit}
       <select value={filter.unit} onchange={setFilter('unit')}>
         <option value="">{t().logs.all}</option>
-        {#each Object.keys(live.status?.units ?? {}) as unit (unit)}<option>{unit}</option>{/each}
+        {#each live.units as { metadata } (idOf(metadata))}<option value={idOf(metadata)}>{labelOf(metadata)}</option>{/each}
       </select>
     </label>
   </div>

@@ -3,6 +3,7 @@
   import { t } from '../../i18n/index.svelte';
   import { formatTimestamp } from '../../model/format';
   import { type LogEntry, logTone } from '../../model/log';
+  import { withNames } from '../../model/scope';
   import StatusLabel from '../ui/StatusLabel.svelte';
 
   interface Props {
@@ -27,7 +28,7 @@
       <details bind:open={() => open[line.key] ?? false, (isOpen) => (open[line.key] = isOpen)}>
         <summary>
           <time datetime={line.time}>{formatTimestamp(line.time)}</time>
-          <span class="process">{line.process}</span>
+          <span class="process">{withNames(line.process)}</span>
           <span class="message" lang="en">
             {#if tone}<StatusLabel {tone}><span class="sr-only">{line.level}</span></StatusLabel>{/if}{line.message}
           </span>

@@ -12,7 +12,7 @@
   import LogLines from './LogLines.svelte';
   import TelemetryError from './TelemetryError.svelte';
 
-  let { title, query = '', dc = '', unit = '' }: { title?: string; query?: string; dc?: string; unit?: string } = $props();
+  let { title, query = '', dc = '', unit = '', scope = '' }: Partial<Record<'title' | 'query' | 'dc' | 'unit' | 'scope', string>> = $props();
 
   const MAX_LINES = 10;
   const WINDOW_MS = 24 * 3_600_000;
@@ -27,7 +27,7 @@
     // Excludes trace spans, which are logged at debug level.
     const filter: LogFilter = { query, dc, unit, level: 'info' };
     return results.poll(POLL_MS, async () =>
-      toLogEntries((await searchLogs(filter, { from: live.now - WINDOW_MS, limit: MAX_LINES })).lines),
+      toLogEntries((await searchLogs(filter, { from: live.now - WINDOW_MS, limit: MAX_LINES, scope })).lines),
     );
   });
 

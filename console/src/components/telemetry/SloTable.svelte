@@ -5,6 +5,7 @@
   import { formatMetric, t } from '../../i18n/index.svelte';
   import { formatPercent } from '../../model/format';
   import { pathTo } from '../../model/routes';
+  import { withNames } from '../../model/scope';
   import { SLO_ERROR_QUERY, type SloStatus, evaluateSlos, sloTargetQuery } from '../../model/slo';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
@@ -29,7 +30,7 @@
   {:else if slos.value}
     <Table label={text.title} columns={[t().fields.unit, text.target, { numeric: text.actual }, text.budget]} items={slos.value}>
       {#snippet row({ unit, threshold, target, actual, budget })}
-        <th class="nowrap"><a href={pathTo('units', unit)}>{unit}</a></th>
+        <th class="nowrap"><a href={pathTo('units', unit)}>{withNames(unit)}</a></th>
         <td>
           {threshold === null
             ? text.availability(formatPercent(target))

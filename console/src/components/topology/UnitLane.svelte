@@ -5,6 +5,7 @@
   import { t } from '../../i18n/index.svelte';
   import { formatNumber } from '../../model/format';
   import { pathTo } from '../../model/routes';
+  import { idOf } from '../../model/scope';
   import { type Lane, PRIMARY_MARKER, type TopologyLayout, replicationPath } from '../../model/topology';
   import { failoverRisk, replicaState, replicationMode, unitState, unitTone } from '../../model/unit';
 
@@ -13,7 +14,7 @@
   /** A smaller lag is below the resolution of the agents' reports. */
   const CAUGHT_UP_MS = 1_000;
 
-  const unit = $derived(view.unit.metadata.name);
+  const unit = $derived(idOf(view.unit.metadata));
   const home = $derived(view.unit.status.home);
   const phase = $derived(unitState(view));
   const tone = $derived(unitTone(phase));
@@ -73,14 +74,14 @@
   {/each}
 
   {#if layout.wide}
-    <a href={pathTo('units', unit)}><text class="name" x="0" y={lane.middle - 3}>{unit}</text></a>
+    <a href={pathTo('units', unit)}><text class="name" x="0" y={lane.middle - 3}>{view.unit.metadata.name}</text></a>
     <text class="caption" x="0" y={lane.middle + 14}>{t().values[phase.name]}</text>
     <text class="risk {risk.name}" x={layout.width} y={lane.middle - 3} text-anchor="end">{t().rpo(risk)}</text>
     <text class="caption" x={layout.width} y={lane.middle + 14} text-anchor="end">
       {'to' in risk ? t().topology.candidate(risk.to) : ''}
     </text>
   {:else}
-    <a href={pathTo('units', unit)}><text class="name outlined" x="14" y={lane.y + 20}>{unit}</text></a>
+    <a href={pathTo('units', unit)}><text class="name outlined" x="14" y={lane.y + 20}>{view.unit.metadata.name}</text></a>
     <text class="risk outlined {risk.name}" x={layout.width - 8} y={lane.y + 20} text-anchor="end">
       {phase.name === 'serving' ? t().rpo(risk) : t().values[phase.name]}
     </text>

@@ -3,6 +3,7 @@
   import type { Snippet } from 'svelte';
   import { Mutation } from '../../api/request.svelte';
   import { t } from '../../i18n/index.svelte';
+  import { withNames } from '../../model/scope';
   import Dialog from './Dialog.svelte';
   import ErrorMessage from './ErrorMessage.svelte';
   import StatusLabel from './StatusLabel.svelte';
@@ -55,7 +56,7 @@
   }
 </script>
 
-<Dialog {title} {onclose}>
+<Dialog title={withNames(title)} {onclose}>
   {#if hasResult}
     <div role="status">{@render result?.()}</div>
     <div class="actions"><button type="button" class="primary" onclick={onclose}>{t().close}</button></div>
@@ -67,7 +68,7 @@
           <div>
             <h3>{t().operations.effects}</h3>
             <ol>
-              {#each effects as effect (effect)}<li>{effect}</li>{/each}
+              {#each effects as effect (effect)}<li>{withNames(effect)}</li>{/each}
             </ol>
           </div>
         {/if}
@@ -79,7 +80,7 @@
           {#if onvalidate}<button type="button" disabled={mutation.busy || disabled} onclick={validate}>
               {t().resources.validate}
             </button>{/if}
-          <button class="primary" disabled={mutation.busy || disabled}>{submitLabel ?? title}</button>
+          <button class="primary" disabled={mutation.busy || disabled}>{submitLabel ?? withNames(title)}</button>
         </div>
       </footer>
     </form>

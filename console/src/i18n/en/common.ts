@@ -52,6 +52,7 @@ export const messages = {
     reports: 'Reports',
     security: 'Security',
     users: 'Users',
+    members: 'Members',
     audit: 'Audit log',
     portal: 'Tenant portal',
     capacity: 'Capacity',

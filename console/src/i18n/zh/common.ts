@@ -52,6 +52,7 @@ export const messages = {
     reports: '报表',
     security: '安全',
     users: '用户',
+    members: '成员',
     audit: '审计日志',
     portal: '租户门户',
     capacity: '容量',

@@ -1,0 +1,14 @@
+<!-- Overview tab of a tenant: its members, and a link to its portal. -->
+<script lang="ts">
+  import { session } from '../api/session.svelte';
+  import MemberTable from '../components/access/MemberTable.svelte';
+  import { t } from '../i18n/index.svelte';
+  import type { Resource } from '../model/resource';
+
+  let { resource }: { resource: Resource } = $props();
+
+  const tenant = $derived(resource.metadata.name);
+</script>
+
+<p class="more"><a href="/portal?scope={tenant}">{t().nav.portal}</a></p>
+{#if session.can('members.read')}<MemberTable {tenant} />{/if}

@@ -1,0 +1,51 @@
+/** The health of a resource, in one label. */
+import type { Condition, UnitView } from '../api/generated';
+import { live } from '../api/live.svelte';
+import { t } from '../i18n/index.svelte';
+import { INSTANCE_TONES, ROLLOUT_TONES, rolloutOf } from '../model/application';
+import { PROVISION_TONES } from '../model/cloud';
+import { type Resource, resolvePointer } from '../model/resource';
+import { type Tone, isDegraded, unitState, unitTone } from '../model/unit';
+
+export interface Health {
+  tone: Tone;
+  text: string;
+}
+
+export function unitHealth(view: UnitView): Health {
+  const state = unitState(view);
+  const degraded = state.name === 'serving' && isDegraded(view);
+  return { tone: degraded ? 'warning' : unitTone(state), text: t().values[state.name] };
+}
+
+export function applicationHealth(id: string): Health {
+  const resource = live.applications[id];
+  const rollout = resource && rolloutOf(resource).state;
+  const instances = live.instances.filter(({ application }) => application === id);
+  // Without the reports of agents, the number of ready instances is unknown rather than zero.
+  if (rollout && instances.length === 0) return { tone: ROLLOUT_TONES[rollout], text: t().rollout.states[rollout] };
+
+  const ready = instances.filter(({ state }) => state === 'ready').length;
+  const failed = rollout === 'failed';
+  return {
+    tone: ready === 0 ? 'critical' : failed || ready < instances.length ? 'warning' : 'ok',
+    text: t().instances.ready(ready, instances.length) + (failed ? ` · ${t().rollout.states.failed}` : ''),
+  };
+}
+
+/** A pending deletion, the observed health, the provisioning state, or else the `Ready` condition. */
+export function healthOf({ resource, health }: { resource: Resource | undefined; health?: Health | undefined }): Health | undefined {
+  const provision = resolvePointer(resource, '/status/state') as keyof typeof PROVISION_TONES;
+  if (resource?.metadata.deleted_at && provision !== 'deleted') return { tone: 'warning', text: t().resources.terminating };
+  if (health) return health;
+  const conditions = resolvePointer(resource, '/status/conditions') as Condition[] | undefined;
+  const ready = conditions?.find(({ type }) => type === 'Ready')?.status;
+  if (Object.hasOwn(PROVISION_TONES, provision)) {
+    // A machine can be running while a change to it is still pending or has failed.
+    const lagging = PROVISION_TONES[provision] === 'ok' && ready !== 'True';
+    const text = t().values[provision] + (lagging ? ` · ${t().instances.states.unready}` : '');
+    return { tone: lagging ? 'warning' : PROVISION_TONES[provision], text };
+  }
+  const state = ready && ({ True: 'ready', False: 'unready', Unknown: 'unknown' } as const)[ready];
+  return state && { tone: INSTANCE_TONES[state], text: t().instances.states[state] };
+}

@@ -1,0 +1,63 @@
+/** Scopes (`TENANT/PROJECT/ENVIRONMENT`), and the ids of the resources in them. Links and lookups use ids; users read names. */
+
+/** The roles that a tenant grants to its members. */
+export const TENANT_ROLES = ['member', 'tenant-admin'];
+
+/** The environment of resources that are created without a scope. */
+export const BUILT_IN = 'union/core/production';
+
+/** The kinds whose resources define the scopes of each level. */
+export const SCOPE_KINDS = {
+  platform: [],
+  tenant: ['tenants'],
+  project: ['projects'],
+  environment: ['environments'],
+  any: ['tenants', 'projects', 'environments'],
+} satisfies Record<string, string[]>;
+
+const ENVIRONMENT_DEPTH = 3;
+/** What an id adds to a name. */
+const SCOPE_TAG = /--[a-z2-7]{12}\b/g;
+
+interface Named {
+  name: string;
+  scope?: string;
+  id?: string;
+}
+
+/** Identifies a resource among all of its kind. */
+export const idOf = ({ id, name }: Named) => id || name;
+
+/** `SCOPE/NAME`. For a tenant, project or environment, this is the scope that it defines. */
+export const pathOf = ({ scope, name }: Named) => (scope ? `${scope}/${name}` : name);
+
+/** The name, with its scope unless that is built in. */
+export const labelOf = (metadata: Named) => (isWithin(BUILT_IN, metadata.scope ?? '') ? metadata.name : pathOf(metadata));
+
+/** Replaces each id in a text by its name. */
+export const withNames = (text: string) => text.replaceAll(SCOPE_TAG, '');
+
+/** The empty scope is the platform, which contains everything. */
+export const isWithin = (path: string, scope: string) => !scope || path === scope || path.startsWith(`${scope}/`);
+
+/** The path of the resource that `NAME` or `SCOPE/NAME` means within `scope`. */
+export const resolve = (reference: string, scope = '') => (reference.includes('/') ? reference : pathOf({ scope, name: reference }));
+
+export const environmentOf = (path: string) => path.split('/').slice(0, ENVIRONMENT_DEPTH).join('/');
+
+/** Whether no grant reaches the platform's resources. Tenant roles never do, even without a scope. */
+export function isTenantUser(grants: string[]): boolean {
+  const isConfined = (grant: string) => TENANT_ROLES.includes(grant) || (grant.includes('@') && !grant.includes('@dc:'));
+  return grants.length > 0 && grants.every(isConfined);
+}
+
+/** The tenants whose members the user manages through a role in the whole tenant. */
+export const administeredTenants = (grants: string[]) => [
+  ...new Set(grants.flatMap((grant) => /^(?:tenant-admin|administrator)@([^/:]+)$/.exec(grant)?.[1] ?? [])),
+];
+
+/** The scopes that lie within no other. */
+export function outermost(scopes: string[]): string[] {
+  const all = new Set(scopes);
+  return scopes.filter((path) => !path.split('/').some((_, depth, parts) => all.has(parts.slice(0, depth).join('/'))));
+}
