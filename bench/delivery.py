@@ -20,6 +20,7 @@ from ledger.bank import Bank
 IDENTICAL_ROLLOUTS, ADMISSIONS = 20, 1000
 FIXTURE = ROOT / "tests/e2e/runtime/programs/release_fixture.py"
 BUILD = "python3 -m py_compile app.py"
+SHOP_SCOPE = "emei/loans/dev"
 SHOP = {
     "name": "shop", "owner": "bench", "command": ["/usr/bin/python3", "app.py"], "files": ["app.py", "version"], "probe": "/health",
     "cpu_millis": 100, "memory_mib": 128, "hostnames": ["shop.localhost"], "routes": [{"prefix": "/"}],
@@ -33,15 +34,15 @@ def commit(directory, version):
         subprocess.run(["git", "-c", "user.name=bench", "-c", "user.email=bench@example.org", *args], cwd=directory, check=True)
 
 
-def apply(bank, name, **spec):
+def apply(bank, name, scope="", **spec):
     path = bank.data.with_name("pipeline.json")
     path.write_text(json.dumps({"kind": "Pipeline", "metadata": {"name": name}, "spec": {"allow_uploads": True, **spec}}))
-    bank.run("apply", "-f", str(path))
+    bank.run("apply", "-f", str(path), "--scope", scope)
 
 
-def release(bank, directory, version):
+def release(bank, directory, version, scope=""):
     commit(directory, version)
-    return json.loads(bank.run("release", "create", str(directory), "-o", "json"))["metadata"]["name"]
+    return json.loads(bank.run("release", "create", str(directory), "--scope", scope, "-o", "json"))["metadata"]["name"]
 
 
 @contextlib.contextmanager
@@ -96,11 +97,11 @@ def push_to_serving(bank, directory, version):
 
 def faulty_rollout(bank, directory):
     """The release fails a fifth of its requests. Returns the seconds for which it served, and its responses outside the cohort."""
-    stage = {"name": "dev", "application": "shop", "environment": "emei-loans-dev", "steps": [{"cohorts": ["staff"], "duration_s": 60}]}
-    apply(bank, "shop", stages=[{**stage, "hostnames": SHOP["hostnames"]}], allow_unisolated=True, cohorts={"staff": {"header": "x-channel", "values": ["staff"]}})
+    stage = {"name": "dev", "application": "shop", "environment": "dev", "steps": [{"cohorts": ["staff"], "duration_s": 60}]}
+    apply(bank, "shop", SHOP_SCOPE, stages=[{**stage, "hostnames": SHOP["hostnames"]}], allow_unisolated=True, cohorts={"staff": {"header": "x-channel", "values": ["staff"]}})
     served, outside, number = [], 0, 0
     with ThreadPoolExecutor(1) as pool:
-        rollout = pool.submit(bank.run, "release", "promote", release(bank, directory, "bad"), "--to", "dev", check=False)
+        rollout = pool.submit(bank.run, "release", "promote", release(bank, directory, "bad", SHOP_SCOPE), "--to", "dev", "--scope", SHOP_SCOPE, check=False)
         while not rollout.done() or (served and time.monotonic() < served[-1] + 1):
             number += 1
             headers = {"X-Customer-Id": str(number), "X-Break": "bad" * (number % 5 == 0)}
@@ -114,10 +115,10 @@ def admission_p99_ms(bank):
     context = ssl.create_default_context(cafile=bank.data / "ca.pem")
     context.load_cert_chain(bank.data / "operator.pem")
     connection, samples = http.client.HTTPSConnection(f"{NET}.1.1", 7000, context=context), []
-    spec = json.loads(bank.run("get", "application", "shop", "-o", "json"))["spec"]
+    spec = json.loads(bank.run("get", "application", f"{SHOP_SCOPE}/shop", "-o", "json"))["spec"]
     for number in range(ADMISSIONS):
         body, started = json.dumps({"spec": {**spec, "slo": {"threshold_ms": 250 if number % 2 else 100}}}), time.perf_counter()
-        connection.request("PUT", "/v1/applications/shop?dry_run=true", body.encode(), {"Content-Type": "application/json"})
+        connection.request("PUT", "/v1/applications/shop?dry_run=true&scope=" + SHOP_SCOPE, body.encode(), {"Content-Type": "application/json"})
         response = connection.getresponse()
         text = response.read()
         assert response.status == 200, text
@@ -144,13 +145,13 @@ def measure(runs):
         shutil.copy(FIXTURE, directory / "app.py")
         (directory / "dujiang.yaml").write_text(json.dumps(SHOP))
         commit(directory, "start")
-        stage = {"name": "dev", "application": "shop", "environment": "emei-loans-dev", "automatic": True}
-        apply(bank, "shop", source={"url": f"git://{NET}.1.1/shop", "poll_s": 1}, stages=[{**stage, "hostnames": SHOP["hostnames"]}], allow_unisolated=True)
+        stage = {"name": "dev", "application": "shop", "environment": "dev", "automatic": True}
+        apply(bank, "shop", SHOP_SCOPE, source={"url": f"git://{NET}.1.1/shop", "poll_s": 1}, stages=[{**stage, "hostnames": SHOP["hostnames"]}], allow_unisolated=True)
         with payments(bank, []):
             stats["push_s"] = []
             for number in range(runs + 1):
                 stats["push_s"] += [push_to_serving(bank, directory, f"v{number}")][:number]  # The first creates the application.
-                bank.run("rollout", "status", "shop", "--watch")
+                bank.run("rollout", "status", "shop", "--watch", "--scope", SHOP_SCOPE)
             stats["faulty_s"], stats["outside_cohort"] = faulty_rollout(bank, directory)
         stats["false_rollbacks"], stats["failed"] = bank_rollouts(bank)
         stats["admission_ms"] = admission_p99_ms(bank)

@@ -138,7 +138,7 @@ class Dujiang:
     @functools.cached_property
     def _authorization(self):
         command = [self.program, "app-token", "bank", "--data", self.data, "--subject", "probe", "--ttl", "24h",
-                   "--claim", "principal_type=channel", "--claim", "member=0000", "--scope", "customers:write,accounts:open,cash:write"]
+                   "--claim", "principal_type=channel", "--claim", "member=0000", "--oauth-scope", "customers:write,accounts:open,cash:write"]
         return {"Authorization": f"Bearer {subprocess.check_output(command, text=True).strip()}"}
 
     def _write(self, method, path, body):

@@ -31,11 +31,12 @@ def on_private_host(runs):
         subprocess.run([ROOT / "scripts/cloud", "connect", ROOT / "examples/cloud.yaml"], check=True, env=environment, stdout=sys.stderr)
 
         def create(name):
-            ours.run("machine", "create", f"emei-loans-dev-{name}", "--flavor", "small", "--image", "busybox")
+            ours.run("machine", "create", f"emei/loans/dev/{name}", "--flavor", "small", "--image", "busybox")
 
         # The first machine creates the network and unpacks the image.
         create("first")
-        first = json.loads(incus("query", "/1.0/instances/emei-loans-dev-first"))
+        machine = json.loads(ours.run("get", "machine", "emei/loans/dev/first", "-o", "json"))
+        first = json.loads(incus("query", f"/1.0/instances/{machine['metadata']['id']}"))
         config = {key: value for key, value in first["config"].items() if key.startswith(("limits.", "security."))}
         subnet = first["devices"]["eth0"]["ipv4.address"].rsplit(".", 1)[0]
 
@@ -50,8 +51,8 @@ def on_private_host(runs):
                 start(f"m{number}")
                 seconds[side].append(time.monotonic() - started_at)
             # Frees the pool's capacity for the next round.
-            ours.run("delete", "machine", f"emei-loans-dev-m{number}", "--yes")
-            ours.run("wait", "machine", f"emei-loans-dev-m{number}", "--for", "status.state=deleted")
+            ours.run("delete", "machine", f"emei/loans/dev/m{number}", "--yes")
+            ours.run("wait", "machine", f"emei/loans/dev/m{number}", "--for", "status.state=deleted")
             incus("delete", "--force", f"m{number}")
     return seconds
 

@@ -74,16 +74,16 @@ def wave(customers):
     with Dujiang() as platform:
         start(platform)
         token, system, legacy = platform.data.with_name("token"), platform.data.with_name("system.json"), f"{NET}.41.1"
-        token.write_text(platform.run("app-token", "bank", "--subject", "bench", "--claim", "principal_type=channel", "--claim", "member=0000", "--scope", SCOPES))
+        token.write_text(platform.run("app-token", "bank", "--subject", "bench", "--claim", "principal_type=channel", "--claim", "member=0000", "--oauth-scope", SCOPES))
         client = ["--gateways", ",".join(f"{host}:{port}" for host, port in platform.gateways()), "--ca", platform.data / "ca.pem", "--token-file", token]
         script = lambda name, *args: [sys.executable, "-B", EXAMPLE / name, *args, *client]
         subprocess.run(script("bank.py", "products"), check=True, stdout=subprocess.DEVNULL)
         with subprocess.Popen(script("adapter.py", "--listen", f"{legacy}:8470", "--customers", str(customers))) as adapter:
             try:
                 spec = {"address": legacy, "health_port": 8470, "backend": {"port": 8470, "legacy_of": "bank"}}
-                system.write_text(json.dumps({"kind": "ExternalSystem", "metadata": {"name": "emei-loans-prod-core"}, "spec": spec}))
+                system.write_text(json.dumps({"kind": "ExternalSystem", "metadata": {"name": "legacy-core"}, "spec": spec}))
                 platform.run("apply", "-f", str(system))
-                platform.run("mainframe", "wave", "plan", "bench", "--application", "bank", "--source", "emei-loans-prod-core", "--selector", "0002",
+                platform.run("mainframe", "wave", "plan", "bench", "--application", "bank", "--source", "legacy-core", "--selector", "0002",
                              "--mapping", str(EXAMPLE / "mapping.yaml"))
                 while subprocess.run(["curl", "-s", "-o", "/dev/null", f"{legacy}:8470"], check=False).returncode:
                     time.sleep(0.2)

@@ -116,7 +116,7 @@ def deploy_responder(platform, name, dc, services):
     action = "http-request return status 200 content-type text/plain string ok"
     (project / "haproxy.cfg").write_text(HAPROXY.format(bind='"${HOST}:${PORT}"', action=action))
     (project / "dujiang.yaml").write_text(json.dumps({
-        "name": name, "environment": "emei-loans-dev", "command": ["/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg"],
+        "name": name, "command": ["/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg"],
         "files": ["haproxy.cfg"], "cpu_millis": 1000, "memory_mib": 256, "data_centers": [dc], "routes": [{"prefix": "/"}],
         "services": services}))
     platform.run("app", "deploy", name)

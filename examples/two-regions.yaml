@@ -26,6 +26,7 @@ regions:
         network: 127.0.21.0/24
         gateway: { port: 8080, threads: 1 }
 
+# Without a `scope`, applications and units belong to the built-in environment, union/core/production.
 applications:
   - name: bank
     owner: core-banking
@@ -157,12 +158,12 @@ resources:
     quota: { cpu: 4, memory_mib: 4096, storage_gib: 20, machines: 4 }
     budget: "3000.00"
     shares: { bank: 40 }
-  - { kind: Project, name: emei-loans, display: Loan origination }
-  - { kind: Project, name: qingshen-mobile, display: Mobile banking }
-  - { kind: Environment, name: emei-loans-dev, zone: dev-test }
-  - { kind: Environment, name: emei-loans-prod, zone: internal }
-  - { kind: Environment, name: qingshen-mobile-dev, zone: dev-test }
-  - { kind: Environment, name: qingshen-mobile-edge, zone: dmz }
+  - { kind: Project, scope: emei, name: loans, display: Loan origination }
+  - { kind: Project, scope: qingshen, name: mobile, display: Mobile banking }
+  - { kind: Environment, scope: emei/loans, name: dev, zone: dev-test }
+  - { kind: Environment, scope: emei/loans, name: prod, zone: internal }
+  - { kind: Environment, scope: qingshen/mobile, name: dev, zone: dev-test }
+  - { kind: Environment, scope: qingshen/mobile, name: edge, zone: dmz }
 
 # All data centers share this machine with your other work, so a primary keeps its lease through a stall of 8 s, and a
 # failover takes about 12 s. The default profile, `fast`, fails over in under 5 s. See docs/reference/timing.md.

@@ -1,6 +1,6 @@
 # Publishes the bank's account API to the internal zone, and subscribes the mobile application to it.
 kind: Api
-metadata: { name: bank-accounts-v1 }
+metadata: { scope: union/core/production, name: bank-accounts-v1 }
 spec:
   application: bank
   version: v1
@@ -91,5 +91,5 @@ spec:
             state: { type: string, enum: [completed, in_transit, reversed] }
 ---
 kind: Subscription
-metadata: { name: mobile-bank-accounts-v1 }
-spec: { api: bank-accounts-v1, application: mobile, requests_per_second: 100 }
+metadata: { scope: qingshen/mobile/edge, name: mobile-bank-accounts-v1 }
+spec: { api: union/core/production/bank-accounts-v1, application: mobile, requests_per_second: 100 }

@@ -1,7 +1,7 @@
 # Mobile banking in the DMZ. It calls the bank through the API and the subscription in api.yaml.
 name: mobile
 owner: mobile-banking
-environment: qingshen-mobile-edge
+environment: qingshen/mobile/edge
 command: [/usr/bin/python3, -u, app.py]  # needs python3-psycopg and python3-redis on the hosts
 files: [app.py, index.html]
 probe: /health

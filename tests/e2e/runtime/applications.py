@@ -7,11 +7,10 @@ from pathlib import Path
 
 import cluster
 from clients import Client
-from cluster import DATA_CENTERS, HOME, IMAGE, NEAR, TIMEOUT, dujiang, wait_for
+from cluster import DATA_CENTERS, DEV, DMZ, HOME, IMAGE, NEAR, TIMEOUT, dujiang, wait_for
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 WORKSPACE = tempfile.TemporaryDirectory(prefix="dujiang-runtime-")
-DEV, DMZ = "suite-runtime-dev", "suite-runtime-edge"
 MEMORY_MIB = 256
 DMZ_INSTANCES_MAX = 2
 LIMITED_BODY_BYTES = 1024
@@ -24,9 +23,9 @@ def create_environments():
     cluster.apply("Zone", "dev-test", approval=False)
     cluster.apply("Zone", "dmz", approval=True)
     cluster.apply("Tenant", "suite")
-    cluster.apply("Project", "suite-runtime")
-    cluster.apply("Environment", DEV, zone="dev-test", quota={"cpu": 4, "memory_mib": 16 * MEMORY_MIB})
-    cluster.apply("Environment", DMZ, zone="dmz", quota={"memory_mib": DMZ_INSTANCES_MAX * MEMORY_MIB})
+    cluster.apply("Project", "runtime")
+    cluster.apply("Environment", "dev", zone="dev-test", quota={"cpu": 4, "memory_mib": 16 * MEMORY_MIB})
+    cluster.apply("Environment", "edge", zone="dmz", quota={"memory_mib": DMZ_INSTANCES_MAX * MEMORY_MIB})
 
 
 class Application(Client):
@@ -58,7 +57,7 @@ class Application(Client):
         create_environments()
         project = {name: value for name, value in {**self.project, **changes}.items() if value is not None}
         (self.directory / "dujiang.yaml").write_text(json.dumps(project))
-        return dujiang("app", "deploy", self.directory, "--timeout", f"{2 * TIMEOUT}s", status=status)
+        return dujiang("app", "deploy", self.directory, "--scope", project["environment"], "--timeout", f"{2 * TIMEOUT}s", status=status)
 
     def start(self, check=lambda client: client.request("/").status == 200):
         self.deploy()

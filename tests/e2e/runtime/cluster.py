@@ -8,6 +8,7 @@ import subprocess
 import time
 import uuid
 from pathlib import Path
+from unittest import mock
 
 DUJIANG = os.path.abspath(os.environ["DUJIANG"])
 DATA = Path(os.environ["DUJIANG_DATA"]).resolve()
@@ -18,6 +19,14 @@ DATA_CENTERS = HOME, NEAR, FAR = "chengdu-1", "chengdu-2", "guiyang-1"
 EXIT_FAILED, EXIT_INVALID, EXIT_REJECTED = 1, 2, 3
 TIMEOUT = 120
 POLL_INTERVAL = 0.2
+
+PLATFORM, DEV, DMZ = "", "suite/runtime/dev", "suite/runtime/edge"
+os.environ["DUJIANG_SCOPE"] = DEV
+
+
+def in_scope(scope):
+    """Selects another scope than `DEV`, as a context manager or a decorator. In `PLATFORM`, names refer to the bank's environment."""
+    return mock.patch.dict(os.environ, DUJIANG_SCOPE=scope)
 
 
 def host_address(dc):
@@ -59,6 +68,10 @@ def get(kind, name):
     return json.loads(dujiang("get", kind, name, "-o", "json"))
 
 
+def id_of(kind, name):
+    return get(kind, name)["metadata"]["id"]
+
+
 def apply(kind, name, **spec):
     dujiang("apply", "-f", "-", stdin=json.dumps({"apiVersion": "dujiang/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}))
 
@@ -68,11 +81,12 @@ def psql(unit, query):
 
 
 def homes():
-    return {name: view["unit"]["status"]["home"] for name, view in json.loads(dujiang("status", "-o", "json"))["units"].items()}
+    """The home of every unit, by id."""
+    return {name: view["unit"]["status"]["home"] for name, view in json.loads(dujiang("status", "-A", "-o", "json"))["units"].items()}
 
 
 def wait_replicated():
-    dujiang("wait", "units", "--for", "condition=FullyReplicated", "--timeout", f"{TIMEOUT}s")
+    dujiang("wait", "units", "-A", "--for", "condition=FullyReplicated", "--timeout", f"{TIMEOUT}s")
 
 
 def move(unit, dc):
@@ -108,7 +122,7 @@ def wait_control():
     def is_complete(status):
         return all(status[kind].get(dc, {}).get("reporting") for kind in ["agents", "gateways"] for dc in DATA_CENTERS)
 
-    wait_for("all data centers to report", lambda: json.loads(dujiang("status", "-o", "json")), is_complete)
+    wait_for("all data centers to report", lambda: json.loads(dujiang("status", "-A", "-o", "json")), is_complete)
 
 
 @contextlib.contextmanager

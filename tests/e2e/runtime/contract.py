@@ -249,6 +249,7 @@ class Contract(RuntimeTestCase):
 
     def test_api_lifecycle(self):
         api, client, _ = "rates-v1", Client("api.rates.localhost"), rates()
+        self.enterContext(cluster.in_scope(cluster.DMZ))
         dujiang("api", "create", api, "--application", "rates", "--version", "v1", "--owner", "treasury", "--prefix", "/v1/rates")
         self.addCleanup(dujiang, "delete", "api", api, "--yes")
         dujiang("api", "publish", api, "--zone", "dmz", "--hostname", client.hostname)
@@ -369,7 +370,7 @@ class Contract(RuntimeTestCase):
         cluster.move("shop", NEAR)
         away = application.describe()
         self.assertNotEqual(away["instance"], home["instance"])
-        self.assertEqual(away["headers"]["dujiang-unit"], "shop")
+        self.assertEqual(away["headers"]["dujiang-unit"], cluster.id_of("unit", "shop"))
         self.assertGreater(int(away["headers"]["dujiang-epoch"]), int(home["headers"]["dujiang-epoch"]))
         self.assertIsNone(cached())
         with self.subTest("the job follows the home"):

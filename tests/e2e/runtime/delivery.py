@@ -44,12 +44,13 @@ class Pipelines(unittest.TestCase):
     def test_tenant_rule_cannot_exhaust_the_control_server(self):
         Project("tenant")
         standard = {**cluster.get("standard", "app-owner")["spec"], "enforcement": "audit"}
-        cluster.apply("TenantStandard", "suite-owner", **standard)
+        cluster.apply("TenantStandard", "owner", **standard)
         nested = 'f(x) := concat("", [x, x, x, x, x, x, x, x])\nviolations contains {"message": ' + 12 * "f(" + '"a"' + 12 * ")" + "}"
         with self.assertRaisesRegex(AssertionError, "exceeds its limit|time limit"):
-            cluster.apply("TenantStandard", "suite-large", **{**standard, "rule": f"package standard\n{nested}"})
+            cluster.apply("TenantStandard", "large", **{**standard, "rule": f"package standard\n{nested}"})
 
     def test_team_cannot_delete_a_production_pipeline(self):
+        self.enterContext(cluster.in_scope(cluster.PLATFORM))
         cluster.apply("Pipeline", "core", stages=[{"name": "production", "application": "bank"}])
         dujiang("user", "create", "team", "--service", "--role", "application-team")
         token = json.loads(dujiang("user", "token", "create", "team", "-o", "json"))["secret"]
@@ -81,7 +82,7 @@ class Pipelines(unittest.TestCase):
         project.fields.update(database=True, data_centers=[HOME, NEAR])
         self.assertIn("verification failed", project.promote(project.release("v2"), status=EXIT_FAILED))
         self.assertTrue(cluster.get("application", "unverified")["spec"]["suspended"], "its database is kept")
-        self.assertNotIn("unverified-0", json.loads(dujiang("status", "-o", "json"))["agents"][HOME]["instances"])
+        self.assertNotIn(cluster.id_of("application", "unverified") + "-0", json.loads(dujiang("status", "-A", "-o", "json"))["agents"][HOME]["instances"])
 
         project.configure()
         project.start("v3")
@@ -182,7 +183,7 @@ class Rollouts(unittest.TestCase):
             project.promote(project.release("v2"))
             self.assertEqual(columns(), ["new", "old"])
             with cluster.powered_off(NEAR):
-                wait_for("the failover", lambda: cluster.homes()["orders"] != NEAR)
+                wait_for("the failover", lambda: cluster.homes()[cluster.id_of("unit", "orders")] != NEAR)
                 wait_for("the step to pass again", lambda: project.rollout()["result"]["steps"][-1]["is_passed"])
                 dujiang("rollout", "promote", "orders")
                 self.assertEqual((columns(), project.request("/").body), (["new"], "v2"))
@@ -196,7 +197,7 @@ class Standards(unittest.TestCase):
     def test_enforcement_waiver_and_repair(self):
         old, new = Application("unowned"), Application("waived")
         old.deploy()
-        dujiang("standards", "set", "app-owner", "enforce")
+        dujiang("standards", "set", "app-owner", "enforce", "--scope", cluster.PLATFORM)
         self.assertIn("app-owner", new.deploy(status=EXIT_REJECTED))
         # A resource that predates the rule is reported, and can be scaled and deleted.
         self.assertIn("unowned", dujiang("standards", "scorecard"))
@@ -221,5 +222,5 @@ class Standards(unittest.TestCase):
         for enforcement in "audit", "warn", "enforce":
             cluster.apply("Standard", "fragile", **{**standard, "enforcement": enforcement})
         self.assertIn("cannot be evaluated", new.deploy(status=EXIT_REJECTED, owner="suite", env={"A": "b"}))
-        dujiang("standards", "set", "fragile", "audit")
+        dujiang("standards", "set", "fragile", "audit", "--scope", cluster.PLATFORM)
         new.deploy(owner="suite", env={"A": "b"})

@@ -55,7 +55,7 @@ class Failures(RuntimeTestCase):
     def test_data_center_loss_loses_no_acknowledged_commit(self):
         application, greeting = shop(), unique("greeting")
         for unit, dc in cluster.homes().items():
-            self.addCleanup(cluster.move, unit, dc)
+            self.addCleanup(cluster.in_scope(cluster.PLATFORM)(cluster.move), unit, dc)
         writers = self.start_writers(NEAR)
         cluster.move("shop", HOME)
         cluster.wait_replicated()
@@ -149,7 +149,7 @@ class Failures(RuntimeTestCase):
             return sum(log.read_text().count("the quota does not allow more instances") for log in DATA.glob("log/control*.log"))
 
         def instances():
-            return cluster.get("application", "rates")["spec"]["instances"]
+            return cluster.get("application", f"{cluster.DMZ}/rates")["spec"]["instances"]
 
         self.addCleanup(application.deploy)
         before = refusals()
@@ -178,6 +178,7 @@ class Failures(RuntimeTestCase):
     @unittest.skipIf(IMAGE, "the template names no image, so it runs on the process runtime only")
     def test_java_template_deploys_and_responds(self):
         name, directory = "visits", self.enterContext(tempfile.TemporaryDirectory())
+        self.enterContext(cluster.in_scope(cluster.PLATFORM))
         dujiang("app", "new", name, "--template", "java", cwd=directory)
         dujiang("app", "deploy", name, "--timeout", f"{2 * TIMEOUT}s", cwd=directory)
         client = Client(f"{name}.localhost")

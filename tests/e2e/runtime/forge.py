@@ -56,7 +56,7 @@ class Forge(unittest.TestCase):
         gitea("/user/repos", {"name": "pushed", "private": True})
         token = gitea("/users/li/tokens", {"name": "dujiang", "scopes": ["write:repository"]})["sha1"]
         source = {"url": f"http://{GITEA}/li/pushed.git", "status_url": f"http://{GITEA}/api/v1/repos/li/pushed/statuses/"}
-        project, webhook = Project("pushed", source=source, automatic=True), f"{CONSOLE}/v1/pipelines/pushed/webhook"
+        project, webhook = Project("pushed", source=source, automatic=True), f"{CONSOLE}/v1/pipelines/pushed/webhook?scope={cluster.DEV}"
         for key, value in ("GIT_TOKEN", token), ("WEBHOOK_SECRET", "shared"):
             dujiang("pipeline", "secret", "pushed", key, stdin=value)
         hook = {"url": webhook, "content_type": "json", "secret": "shared"}

@@ -32,8 +32,9 @@ MASTER_BYTES = 84
 
 class MigrationCase(unittest.TestCase):
     def setUp(self):
+        self.enterContext(cluster.in_scope(cluster.PLATFORM))
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        self.options = self.client_options("token", "--claim", "principal_type=channel", "--claim", "member=0000", "--scope", SCOPES)
+        self.options = self.client_options("token", "--claim", "principal_type=channel", "--claim", "member=0000", "--oauth-scope", SCOPES)
         self.bank, self.name = Gateways(self.options), unique("import")
 
     def client_options(self, name, *claims):
@@ -191,7 +192,7 @@ class Waves(MigrationCase):
     def plan(self, wave, member, change=("", "")):
         shutil.copytree(EXAMPLE / "copybooks", self.directory / "copybooks", dirs_exist_ok=True)
         (mapping := self.directory / "mapping.yaml").write_text(MAPPING.read_text().replace(*change))
-        dujiang("mainframe", "wave", "plan", wave, "--application", "bank", "--source", "union-core-prod-zos", "--selector", member, "--mapping", mapping)
+        dujiang("mainframe", "wave", "plan", wave, "--application", "bank", "--source", "zos", "--selector", member, "--mapping", mapping)
 
     def request(self, verb, wave):
         operation = json.loads(dujiang("mainframe", "wave", verb, wave, "-o", "json"))["metadata"]["name"]
@@ -231,12 +232,8 @@ class Waves(MigrationCase):
         self.cut_off()
         self.start_legacy(300)
         dujiang("operator", "create", unique("checker"), "--out", self.directory / "checker.pem")
-        cluster.apply("Zone", "dev-test", approval=False)
-        cluster.apply("Tenant", "union")
-        cluster.apply("Project", "union-core")
-        cluster.apply("Environment", "union-core-prod", zone="dev-test")
-        cluster.apply("ExternalSystem", "union-core-prod-zos", address=self.legacy.split(":")[0], health_port=8470, backend={"port": 8470, "legacy_of": "bank"})
-        self.addCleanup(cluster.apply, "ExternalSystem", "union-core-prod-zos", address=self.legacy.split(":")[0], health_port=8470)
+        cluster.apply("ExternalSystem", "zos", address=self.legacy.split(":")[0], health_port=8470, backend={"port": 8470, "legacy_of": "bank"})
+        self.addCleanup(cluster.apply, "ExternalSystem", "zos", address=self.legacy.split(":")[0], health_port=8470)
 
         # An approval covers only the wave that was requested, and a mapping must cover every record type.
         self.plan("first", "0002")

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import applications
 import cluster
-from applications import DEV, PROGRAMS, WORKSPACE
+from applications import PROGRAMS, WORKSPACE
 from clients import Client
 from cluster import HOME, PREFIX, dujiang, run, wait_for
 
@@ -59,7 +59,7 @@ class Project(Client):
         self.configure(**stage)
 
     def configure(self, **stage):
-        stage = {"name": "dev", "application": self.name, "environment": DEV, "verify": ["/"], "analysis": ANALYSIS, **stage}
+        stage = {"name": "dev", "application": self.name, "environment": "dev", "verify": ["/"], "analysis": ANALYSIS, **stage}
         stage.setdefault("hostnames", [self.hostname])
         cohorts = {"staff": {"header": "x-channel", "values": ["staff"]}}
         cluster.apply("Pipeline", self.name, source=self.source, stages=[stage], cohorts=cohorts, allow_uploads=True, allow_unisolated=os.geteuid() != 0)

@@ -314,7 +314,7 @@ async fn hosts_join_drain_fail_and_are_replaced() {
                     "bank",
                     "--subject",
                     "branch",
-                    "--scope",
+                    "--oauth-scope",
                     scopes,
                 ],
                 &claims[..],
