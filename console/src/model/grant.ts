@@ -1,4 +1,4 @@
-/** Parses and formats grants: a role, optionally scoped to a data center (`operator@chengdu-1`) or tenant (`member@emei`). */
+/** Parses and formats grants: a role, optionally scoped to a data center (`operator@dc:chengdu-1`) or tenant (`member@emei`). */
 
 export const isScoped = (grant: string) => grant.includes('@');
 
@@ -9,7 +9,7 @@ export function splitGrant(grant: string) {
 
 export function formatGrant(roleNames: Record<string, string>, grant: string): string {
   const { role, scope } = splitGrant(grant);
-  return (roleNames[role] ?? role) + (scope ? ` (${scope})` : '');
+  return (roleNames[role] ?? role) + (scope ? ` (${scope.replace('dc:', '')})` : '');
 }
 
 export const parseGrants = (text: string) => text.split(/[\s,，、]+/).filter(Boolean);

@@ -52,6 +52,11 @@ class Application(Client):
         self.directory.mkdir(exist_ok=True)
         (self.directory / program).write_text((PROGRAMS / program).read_text())
 
+    @functools.cached_property
+    def id(self):
+        """The name under which hosts, databases and other programs know the deployed application."""
+        return cluster.id_of("application", f"{self.project['environment']}/{self.name}")
+
     def deploy(self, status=0, **changes):
         """Deploys the project with `changes`, which the next deployment reverts. Returns the output."""
         create_environments()

@@ -77,8 +77,8 @@ class Contract(RuntimeTestCase):
         self.assert_unprivileged(description["uid"])
         self.assertEqual([name for name in env if name.startswith("DUJIANG_")], [])
         self.assertEqual([name for name in env if name.startswith("SERVICE_")], ["SERVICE_STOCK_URL"])
-        self.assertEqual(env["OTEL_SERVICE_NAME"], "shop")
-        self.assertEqual(shop().sql("SELECT rolname, rolsuper FROM pg_roles WHERE rolname = current_user"), [["shop", False]])
+        self.assertEqual(env["OTEL_SERVICE_NAME"], shop().id)
+        self.assertEqual(shop().sql("SELECT rolname, rolsuper FROM pg_roles WHERE rolname = current_user"), [[shop().id, False]])
 
     def test_standard_output_is_logged(self):
         line = unique("line")
@@ -124,7 +124,7 @@ class Contract(RuntimeTestCase):
         self.assertIn("is reserved", attacker.deploy(EXIT_INVALID, name="guard-unit", hostnames=[]), "guard-unit-1 is a process")
         self.assertIn("belongs to shop", attacker.deploy(EXIT_INVALID, hostnames=[attacker.hostname, victim.hostname]))
         for application in [victim, attacker]:
-            self.assertEqual(application.describe()["env"]["OTEL_SERVICE_NAME"], application.name)
+            self.assertEqual(application.describe()["env"]["OTEL_SERVICE_NAME"], application.id)
         for host in ["unowned.localhost", host_address(HOME)]:
             self.assertNotIn("OTEL_SERVICE_NAME", attacker.request("/", headers={"Host": host}).body, host)
 
@@ -156,7 +156,7 @@ class Contract(RuntimeTestCase):
         for target, message in [
             (url.replace(token_of(shop()), "guess"), "password authentication failed"),
             (url.replace(token_of(shop()), token_of(attacker)), "does not exist" if IMAGE else "password authentication failed"),
-            (own_url.removesuffix("intruder") + "shop", "does not exist"),
+            (own_url.removesuffix(attacker.id) + shop().id, "does not exist"),
         ]:
             with self.subTest(target):
                 self.assertIn(message, attacker.invoke("sql", statements=["SELECT 1"], url=target).get("error", ""))
@@ -175,9 +175,11 @@ class Contract(RuntimeTestCase):
         victim, attacker, _, _ = shop(), intruder(), stock(), rates()
         declared = attacker.describe()["env"]["SERVICE_STOCK_URL"]
         wait_for("the declared service", lambda: attacker.call(url=declared, path="/").json())
-        for callee in ["shop", "rates", "bank"]:
+        # A service of another environment is not even resolved without a subscription.
+        for callee in ["shop", "rates", rates().id, "bank"]:
             with self.subTest(callee):
-                self.assertEqual(attacker.call(url=declared.removesuffix("stock") + callee, path="/").problem(), FORBIDDEN)
+                expected = FORBIDDEN if callee == "shop" else (404, "route.unknown")
+                self.assertEqual(attacker.call(url=declared.removesuffix("stock") + callee, path="/").problem(), expected)
         borrowed = victim.describe()["env"]["SERVICE_STOCK_URL"].replace(token_of(victim), "guess")
         self.assertIn(attacker.call(url=borrowed, path="/").status, [401, 403])
 
@@ -187,11 +189,11 @@ class Contract(RuntimeTestCase):
         caller, callee, trace = shop(), stock(), os.urandom(16).hex()
         headers = {"traceparent": f"00-{trace}-{os.urandom(8).hex()}-01"}
         seen = caller.call(service="stock", path="/items/7?fields=a%2Fb", headers=headers).json()
-        self.assertEqual((seen["env"]["OTEL_SERVICE_NAME"], seen["path"]), ("stock", "/items/7?fields=a%2Fb"))
-        self.assertEqual(seen["headers"]["dujiang-caller"], "shop")
+        self.assertEqual((seen["env"]["OTEL_SERVICE_NAME"], seen["path"]), (callee.id, "/items/7?fields=a%2Fb"))
+        self.assertEqual(seen["headers"]["dujiang-caller"], caller.id)
         self.assertEqual(seen["headers"]["traceparent"].split("-")[1], trace)
-        forged = callee.request("/", headers={"dujiang-caller": "shop"}).json()
-        self.assertNotEqual(forged["headers"].get("dujiang-caller"), "shop")
+        forged = callee.request("/", headers={"dujiang-caller": caller.id}).json()
+        self.assertNotEqual(forged["headers"].get("dujiang-caller"), caller.id)
 
     def test_service_call_with_ambiguous_path_is_rejected(self):
         caller, _ = shop(), stock()

@@ -172,7 +172,7 @@ class Failures(RuntimeTestCase):
         self.assertEqual(deployed.sql(["SELECT number FROM commits WHERE client = %s", value]), [[1]])
         local.cache(f"SET {value} shared")
         self.assertEqual(deployed.cache(f"GET {value}"), "shared")
-        self.assertEqual(local.call(service="stock", path="/").json()["headers"]["dujiang-caller"], "shop")
+        self.assertEqual(local.call(service="stock", path="/").json()["headers"]["dujiang-caller"], shop().id)
         self.assertEqual(local.invoke("settings")["config"]["greeting"], value)
 
     @unittest.skipIf(IMAGE, "the template names no image, so it runs on the process runtime only")

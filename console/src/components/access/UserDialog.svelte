@@ -71,7 +71,7 @@
   {/if}
   <label>
     {t().users.scopedRoles}
-    <input placeholder="operator@chengdu-1" autocapitalize="none" spellcheck="false" bind:value={scopedRoles} />
+    <input placeholder="operator@dc:chengdu-1" autocapitalize="none" spellcheck="false" bind:value={scopedRoles} />
     <span class="small muted">{t().users.scopeHelp}</span>
   </label>
   {#if user}

@@ -193,7 +193,7 @@ pub(super) fn show_changes(operation: &mut Operation, changes: Diff) -> ApiResul
     };
     approval.changes = changes;
 
-    if resources::encode(&*operation)?.len() > REQUEST_BYTES_MAX {
+    if dujiang_store::resources::encode(&*operation)?.len() > REQUEST_BYTES_MAX {
         let detail = "the change is too large to show to an approver; request it in several parts";
         return Err(ApiError::new(Code::RequestTooLarge, detail));
     }

@@ -15,6 +15,7 @@ use dujiang_standards::{
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::app::project;
 use crate::context::Context;
 use crate::edit::{self, edit, existing};
 use crate::output::{self, Format, Paint};
@@ -169,7 +170,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         } => context.block_on(async {
             let client = context.client()?;
             let enforcement = serde_json::from_value(json!(enforcement)).unwrap_or_default();
-            if !client.scope().is_platform() {
+            if standard.contains('/') || !client.scope().is_platform() {
                 let change = |old| {
                     Ok(TenantStandardSpec(StandardSpec {
                         enforcement,
@@ -209,7 +210,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
             let name = format!(
                 "{:.63}",
-                format!("{standard}-{}", subjects[0].replace('/', "-"))
+                format!("{standard}-{}", subjects[0]).replace('/', "-")
             );
             edit::print::<WaiverSpec>(
                 context.block_on(edit(&context.client()?, name.trim_end_matches('-'), |_| {
@@ -241,11 +242,11 @@ async fn published(client: &Client) -> Result<Rulebook, Failure> {
             .list(None)
             .await?
             .into_iter()
-            .map(|standard| (standard.metadata.name, standard.spec.0))
+            .map(|standard| (standard.scope().path_of(standard.name()), standard.spec.0))
             .collect(),
         waivers: waivers
             .into_iter()
-            .map(|waiver| (waiver.metadata.name, waiver.spec))
+            .map(|waiver| (waiver.path(), waiver.spec))
             .collect(),
         is_partial: false,
     })
@@ -269,9 +270,14 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
         .as_ref()
         .map(|path| std::fs::read_to_string(path).map_err(Failure::file("read", path)))
         .transpose()?;
+    let declared = project::read(&args.dir)
+        .ok()
+        .and_then(|project| project.environment);
+    let environment = Some(declared.unwrap_or(context.selected()?.scope));
     let options = SourceOptions {
         zone: Some(args.zone.clone()),
         previous_openapi,
+        environment,
         ..SourceOptions::default()
     };
 

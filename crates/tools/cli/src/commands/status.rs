@@ -6,6 +6,7 @@ use std::time::Duration;
 use dujiang_api::health::ReplayMode;
 use dujiang_api::host::HostPhase;
 use dujiang_api::report::ReplicaState;
+use dujiang_api::scope::without_tags;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::PLACED;
 use dujiang_api::unit::{Durability, Phase};
@@ -59,7 +60,15 @@ enum StatusFormat {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = args.list_scope.client(context)?;
     let paint = Paint::stdout();
-    let print = |status: Status| {
+    let print = |mut status: Status| {
+        let scope = client.scope();
+        status
+            .units
+            .retain(|_, view| scope.contains(view.unit.scope()));
+        status
+            .operations
+            .retain(|operation| scope.contains(operation.scope()));
+
         if args.output == StatusFormat::Json {
             return output::json(&status);
         }
@@ -288,7 +297,7 @@ fn data_centers(status: &Status) -> Table {
             dc.as_str().into(),
             health,
             gateway(status, dc),
-            format::join(instances).into(),
+            without_tags(&format::join(instances)).into(),
         ]);
     }
 
@@ -307,6 +316,8 @@ fn gateway(status: &Status, dc: &DcId) -> Cell {
             report.held.values().sum::<u64>(),
         )
     }) {
+        // A tenant's status includes neither hosts nor gateways.
+        None if status.hosts.is_empty() => "-".into(),
         None => Cell::new("unknown", Tone::Bad),
         Some((true, _)) => Cell::new("routes outdated", Tone::Warning),
         Some((_, 0)) => Cell::new("healthy", Tone::Good),

@@ -16,12 +16,13 @@ use crate::output::Format;
 /// A change that conflicts with a concurrent one is rejected.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Roles: administrator, operator, approver, application-team, member, auditor. Roles are additive.
-The operator and approver roles can be scoped to a data center: operator@chengdu-1.
+Roles: administrator, operator, approver, application-team, member, tenant-admin, auditor.
+Roles are additive. Each can be limited to a tenant, project or environment: auditor@emei/loans.
+Operator and approver can also be limited to a data center: operator@dc:chengdu-1.
 
 Examples:
   dujiang user create li --display Li --role operator --role approver
-  dujiang user create wang --role operator@chengdu-1 --role operator@chengdu-2
+  dujiang user create wang --role operator@dc:chengdu-1 --role operator@dc:chengdu-2
   dujiang user list
   dujiang user reset li")]
 pub struct Args {
@@ -36,7 +37,7 @@ enum Command {
     List(Output),
     /// Create a user and print their one-time password
     #[command(
-        after_help = "Example:\n  dujiang user create li --display Li --role operator\n  dujiang user create wang --role operator@chengdu-1\n  dujiang user create deploy --service --role application-team"
+        after_help = "Example:\n  dujiang user create li --display Li --role operator\n  dujiang user create wang --role operator@dc:chengdu-1\n  dujiang user create deploy --service --role application-team"
     )]
     Create(Create),
     /// Replace a user's roles
@@ -76,7 +77,7 @@ struct UserArgs {
 struct Roles {
     #[command(flatten)]
     target: UserArgs,
-    /// A role, such as `operator` or `operator@chengdu-1`; can be repeated
+    /// A role, such as `operator` or `operator@dc:chengdu-1`; can be repeated
     #[arg(long = "role", value_name = "ROLE", required = true)]
     roles: Vec<Grant>,
 }

@@ -36,6 +36,13 @@ impl Selection {
         let spec = if let Some(unit) = &self.unit {
             job.for_unit(unit)
         } else {
+            if !context.selected()?.scope.is_platform() {
+                return Err(
+                    Failure::usage("--all and --selector cover the units of every scope")
+                        .hint("name one unit, or pass --scope ''"),
+                );
+            }
+
             let selector = self.selector.clone().unwrap_or_default();
             OperationSpec::new(&FleetOperation {
                 selector,
