@@ -275,6 +275,12 @@ const steps = {
     for (const other of others) await other.close();
   },
 
+  async 'shows the results of the controllers'() {
+    await page.getByRole('navigation').getByRole('link', { name: 'Controllers' }).click();
+    await page.getByRole('row', { name: /^units/ }).getByText('OK').waitFor();
+    await checkPage('controllers');
+  },
+
   async 'silences an alert and opens a runbook'() {
     // The link's name includes the alert count.
     await page

@@ -21,6 +21,7 @@ const ROUTES = {
   capacity: '/capacity',
   flows: '/flows',
   handbook: '/handbook',
+  controllers: '/controllers',
   scorecards: '/scorecards',
   resources: '/*',
   resource: '/*/*',

@@ -9,6 +9,7 @@
   import AlertsPage from './AlertsPage.svelte';
   import AuditLogPage from './AuditLogPage.svelte';
   import CapacityPage from './CapacityPage.svelte';
+  import ControllersPage from './ControllersPage.svelte';
   import DatabaseListPage from './DatabaseListPage.svelte';
   import DatabasePage from './DatabasePage.svelte';
   import ExplorePage from './ExplorePage.svelte';
@@ -43,6 +44,7 @@
 {:else if page === 'capacity'}<CapacityPage />
 {:else if page === 'flows'}<FlowMatrixPage />
 {:else if page === 'handbook'}<HandbookPage />
+{:else if page === 'controllers'}<ControllersPage />
 {:else if page === 'scorecards'}<ScorecardPage />
 {:else if page === 'servicemap'}<ServiceMapPage />
 {:else if page === 'databases'}<DatabaseListPage />

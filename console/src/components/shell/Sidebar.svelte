@@ -17,7 +17,7 @@
     workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read', migrationsets: 'resources.read', waves: 'resources.read' },
     services: { servicemap: 'metrics.read' },
     infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', operations: 'resources.read' },
-    observability: { alerts: 'metrics.read', explore: 'metrics.read' },
+    observability: { alerts: 'metrics.read', explore: 'metrics.read', controllers: 'controllers.read' },
     security: { users: 'users.read', audit: 'audit.read' },
   };
 

@@ -86,6 +86,7 @@ export const messages = {
     registries: 'Registries',
     architecture: 'Architecture',
     handbook: 'Handbook',
+    controllers: 'Controllers',
     scorecards: 'Scorecards',
     standards: 'Standards',
     tenantstandards: 'Tenant standards',

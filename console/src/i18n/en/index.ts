@@ -3,6 +3,7 @@ import * as access from './access';
 import * as backups from './backups';
 import * as cloud from './cloud';
 import * as common from './common';
+import * as controllers from './controllers';
 import * as delivery from './delivery';
 import * as operations from './operations';
 import * as resources from './resources';
@@ -15,6 +16,7 @@ export const en = {
   ...access.messages,
   ...backups.messages,
   ...cloud.messages,
+  ...controllers.messages,
   ...delivery.messages,
   ...operations.messages,
   ...resources.messages,

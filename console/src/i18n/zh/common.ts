@@ -86,6 +86,7 @@ export const messages = {
     registries: '制品仓库',
     architecture: '架构治理',
     handbook: '规范手册',
+    controllers: '控制器',
     scorecards: '团队记分卡',
     standards: '集团规范',
     tenantstandards: '租户规范',

@@ -4,6 +4,7 @@ import * as access from './access';
 import * as backups from './backups';
 import * as cloud from './cloud';
 import * as common from './common';
+import * as controllers from './controllers';
 import * as delivery from './delivery';
 import * as operations from './operations';
 import * as resources from './resources';
@@ -16,6 +17,7 @@ export const zh: Messages = {
   ...access.messages,
   ...backups.messages,
   ...cloud.messages,
+  ...controllers.messages,
   ...delivery.messages,
   ...operations.messages,
   ...resources.messages,

@@ -122,7 +122,7 @@ pub(crate) async fn filter(
 
     parts.extensions.insert(caller.clone());
     let mut request = Request::from_parts(parts, body);
-    if !request.method().is_safe()
+    if (!request.method().is_safe() || action == Action::ControllersRead)
         && !FOLLOWER_ACTIONS.contains(&action)
         && app.leader.term().is_none()
     {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use axum::Json;
 use axum::extract::{Extension, State};
-use dujiang_access::Action;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_apiserver::Cluster;
 use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
@@ -32,7 +31,10 @@ const TREND_DAYS: usize = 90;
 static SCANS: Semaphore = Semaphore::const_new(1);
 
 pub(crate) fn routes(all: &mut Routes) {
-    all.add_filtered(Action::ResourcesRead, routes!(get_scorecards));
+    all.add_filtered(
+        dujiang_access::Action::ResourcesRead,
+        routes!(get_scorecards),
+    );
 }
 
 async fn scan(app: &App, visibility: &Visibility) -> ApiResult<BTreeMap<String, Scorecard>> {

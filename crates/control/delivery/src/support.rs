@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dujiang_api::Code;
 use dujiang_api::Scope;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_apiserver::error::{ApiError, ApiResult};

@@ -109,6 +109,8 @@ actions! {
     EvidenceCreate = "evidence.create", Change;
     /// Download a backup of the control store.
     StoreBackup = "store.backup", Start;
+    /// Read the last results of the controllers, which name resources of all tenants.
+    ControllersRead = "controllers.read", Denied;
     /// Compact the control store.
     StoreCompact = "store.compact", Start;
     /// List join tokens.

@@ -271,6 +271,15 @@ permit (
     resource
 );
 
+// The results of controllers name resources of all tenants.
+@id("controllers")
+permit (
+    principal,
+    action == Action::"controllers.read",
+    resource
+)
+when { principal in [Staff::"administrator", Staff::"operator", Staff::"auditor"] };
+
 // Four-eyes approval. The API server separately rejects self-approval.
 @id("approval")
 permit (

@@ -323,6 +323,20 @@ tests:
               summary: "gateway in a (127.0.11.1:7201) cannot be scraped"
               runbook_url: docs/runbooks/TargetDown.md
 
+  - name: a lasting and a passing reconciliation failure
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_reconcile_failing{controller="cloud"}', values: "2x20" }
+      - { series: 'dujiang_control_reconcile_failing{controller="rollouts"}', values: "0x10 1x10" }
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: ReconciliationFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, controller: cloud }
+            exp_annotations:
+              summary: "The cloud controller fails for 2 of its objects"
+              runbook_url: docs/runbooks/ReconciliationFailing.md
+
   - name: store at 90% of its quota
     interval: 1m
     input_series:

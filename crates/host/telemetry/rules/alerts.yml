@@ -190,6 +190,13 @@ groups:
         annotations:
           summary: "The control store in {{ $labels.dc }} has used {{ $value | humanizePercentage }} of its quota"
           runbook_url: docs/runbooks/StoreAlmostFull.md
+      - alert: ReconciliationFailing
+        expr: max by (controller) (dujiang_control_reconcile_failing) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.controller }} controller fails for {{ $value }} of its objects"
+          runbook_url: docs/runbooks/ReconciliationFailing.md
       - alert: TargetDown
         expr: up{job!~"datacenters|etcd"} == 0
         for: 1m

@@ -126,6 +126,7 @@ register! {
         Trace => trace,
         Query => query,
         Alerts => alerts,
+        Controllers => controllers,
         Slo => slo,
         Report => report,
     }

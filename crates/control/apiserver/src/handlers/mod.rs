@@ -5,6 +5,7 @@ mod app_reports;
 mod app_tokens;
 mod audit;
 mod certificates;
+mod controllers;
 mod databases;
 mod join;
 mod members;
@@ -58,6 +59,10 @@ pub(crate) fn routes() -> Routes {
     all.add_deferred(Action::TokensWrite, routes!(join::create));
     all.add(Action::TokensWrite, routes!(join::delete));
     all.add(Action::HostsJoin, routes!(join::join));
+    all.add(
+        Action::ControllersRead,
+        routes!(controllers::list_controllers),
+    );
     all.add(Action::StoreBackup, routes!(store::backup));
     all.add(Action::StoreCompact, routes!(store::compact));
     all.add(Action::SessionsCreate, routes!(sessions::login));

@@ -44,7 +44,7 @@ async fn with_gateways() -> (TestServer, Vec<TcpListener>) {
     shop["spec"]["reports"] = json!({"token": {"scopes": ["sales:read"]},
         "items": [{"name": "sales", "title": "Sales", "path": "/v1/sales", "parameters": ["day"]}]});
     server.put("/v1/applications/shop", &shop).await;
-    server.wait_for_application().await;
+    server.settle().await;
     (server, listeners)
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dujiang_api::operation::{Failover, Operation, OperationState};
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::protocol::AgentReply;
 use dujiang_api::status::Status;
 use dujiang_api::unit::Phase;
@@ -13,7 +14,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use crate::fleet::{Fleet, UNIT, dc, operation, operations, request_move, serving};
-use crate::server::{DEADLINE, TestServer, client_as, problem};
+use crate::server::{DEADLINE, TIME_STEP, TestServer, client_as, problem};
 
 fn names(operation: &Operation) -> Vec<&str> {
     operation
@@ -26,7 +27,7 @@ fn names(operation: &Operation) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unit_initializes_serves_and_moves() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
     assert_eq!(
         fleet.leases.get(&dc("a")),
@@ -76,7 +77,7 @@ async fn unit_initializes_serves_and_moves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn move_aborts_if_requests_do_not_drain() {
-    let server = TestServer::with_fast_platform().await;
+    let server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
     fleet.in_flight = 3;
     let name = request_move(&server, "c").await;
@@ -111,7 +112,7 @@ async fn move_aborts_if_requests_do_not_drain() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failover_waits_for_lease_expiry() {
-    let server = TestServer::with_fast_platform().await;
+    let server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
     fleet.alive.remove(&dc("a"));
 
@@ -122,9 +123,9 @@ async fn failover_waits_for_lease_expiry() {
 
     // This lower bound is a safety property: no promotion happens during the lease.
     assert!(
-        leased_at.elapsed() > Duration::from_millis(Timing::FAST.lease_ms),
+        server.clock.since(leased_at) > Duration::from_millis(Timing::FAST.lease_ms),
         "{:?}",
-        leased_at.elapsed()
+        server.clock.since(leased_at)
     );
     assert_eq!(unit.status.epoch, Epoch(2));
 
@@ -139,8 +140,34 @@ async fn failover_waits_for_lease_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn election_starts_within_100_ms_of_lease_expiry_without_an_event() {
+    const STEP: Duration = Duration::from_millis(10);
+
+    let server = TestServer::paused_with(TimingProfile::Fast).await;
+    let mut fleet = serving(&server).await;
+    fleet.alive.remove(&dc("a"));
+
+    for elapsed_ms in (10..=Timing::FAST.lease_ms).step_by(10) {
+        server.advance(STEP).await;
+        // The standbys' last report is still fresh when the lease expires.
+        if elapsed_ms == 1_470 {
+            fleet.tick(&server).await;
+        }
+    }
+
+    let epoch = || {
+        server.app().cache().units[&UnitId::new(UNIT).unwrap()]
+            .status
+            .epoch
+    };
+    assert_eq!(epoch(), Epoch(1));
+    server.advance(10 * STEP).await;
+    assert_eq!(epoch(), Epoch(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stopped_primary_fails_over_immediately() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
 
     // The agent reports a stopped primary and then disappears.
@@ -173,7 +200,7 @@ async fn stopped_primary_fails_over_immediately() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forced_promotion_needs_approval() {
-    let server = TestServer::with_fast_platform().await;
+    let server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
     // The requester comes from the certificate, not from the body.
     let send = async |to: &str, by: &str| {
@@ -201,6 +228,7 @@ async fn forced_promotion_needs_approval() {
     fleet.alive = [dc("b")].into();
     let started = Instant::now();
     let status: Status = loop {
+        server.advance(TIME_STEP).await;
         fleet.tick(&server).await;
         let status: Status = serde_json::from_value(server.get("/v1/status").await).unwrap();
         if status.units[&UnitId::new(UNIT).unwrap()]
@@ -306,7 +334,7 @@ async fn forced_promotion_needs_approval() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_move_names_the_rule() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
     let send = async |unit: &str, to: &str| {
         let body = json!({"type": "move", "params": {"unit": unit, "to": to}});
@@ -347,7 +375,7 @@ async fn rejected_move_names_the_rule() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idempotency_key_replays_operation() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
     let send = async |key: &str, to: &str| {
         let body = json!({"type": "move", "params": {"unit": UNIT, "to": to}});
@@ -411,12 +439,13 @@ async fn assert_consistent(server: &TestServer, fleet: &mut Fleet, name: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn move_resumes_after_crash_at_each_step() {
-    let mut server = TestServer::with_platform().await;
+    let mut server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
     let name = request_move(&server, "b").await;
     let started = Instant::now();
     let mut steps = 0;
     loop {
+        server.advance(TIME_STEP).await;
         fleet.tick(&server).await;
         let now = operation(&server, &name).await;
         if now.status.events.len() > steps {
@@ -443,12 +472,13 @@ async fn move_resumes_after_crash_at_each_step() {
 async fn move_survives_periodic_crashes() {
     // Different crash periods hit different points of the move.
     for after in [1, 2, 3, 5, 8] {
-        let mut server = TestServer::with_platform().await;
+        let mut server = TestServer::paused().await;
         let mut fleet = serving(&server).await;
         let name = request_move(&server, "b").await;
         let started = Instant::now();
         let mut ticks = 0;
         loop {
+            server.advance(TIME_STEP).await;
             fleet.tick(&server).await;
             ticks += 1;
             if ticks % after == 0 && ticks < 12 * after {
@@ -476,7 +506,7 @@ async fn move_survives_periodic_crashes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failover_resumes_after_crash() {
-    let mut server = TestServer::with_fast_platform().await;
+    let mut server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
     fleet.alive.remove(&dc("a"));
     for phase in ["electing", "promoting"] {
@@ -507,28 +537,28 @@ async fn failover_resumes_after_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_waits_one_lease_before_electing() {
-    let mut server = TestServer::with_fast_platform().await;
+    let mut server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
     server.kill();
 
     // The home fails during the outage, possibly just after a lease was granted.
     fleet.alive.remove(&dc("a"));
 
-    let started = Instant::now();
+    let started = server.clock.instant();
     server.restart().await;
     fleet
         .until(&server, "electing", |unit| unit.status.epoch > Epoch(1))
         .await;
     assert!(
-        started.elapsed() > Duration::from_millis(Timing::FAST.lease_ms),
+        server.clock.since(started) > Duration::from_millis(Timing::FAST.lease_ms),
         "{:?}",
-        started.elapsed()
+        server.clock.since(started)
     );
 }
 
 #[tokio::test]
 async fn grants_lease_while_all_other_work_is_blocked() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::paused().await;
     let report = serving(&server).await.report_of(&dc("a"));
     let request = client_as(&server.ca, "dc/a/agent")
         .post(server.url("/v1/agents/a/report"))

@@ -1,16 +1,17 @@
 //! Evidence: every finished operation gets an immutable signed report in a hash chain.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dujiang_api::operation::Operation;
+use dujiang_api::platform::TimingProfile;
 use dujiang_evidence::EvidenceList;
 use dujiang_evidence::{Envelope, Kind, Layer, Outcome, PublicKey, Report, chain};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::fleet::{Fleet, UNIT, dc, request_move, serving};
-use crate::server::{DEADLINE, TestServer};
+use crate::server::{DEADLINE, TIME_STEP, TestServer};
 
 async fn list_reports(server: &TestServer) -> EvidenceList {
     serde_json::from_value(server.get("/v1/evidence").await).unwrap()
@@ -34,7 +35,7 @@ async fn until_listed(
             return list;
         }
         assert!(started.elapsed() < DEADLINE, "no evidence: {list:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        server.advance(TIME_STEP).await;
     }
 }
 
@@ -78,7 +79,7 @@ async fn submit_ok(server: &TestServer, body: &Value) -> Report {
 
 #[tokio::test]
 async fn move_and_failover_are_chained() {
-    let server = TestServer::with_fast_platform().await;
+    let server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
     request_move(&server, "b").await;
     fleet
@@ -151,7 +152,7 @@ async fn move_and_failover_are_chained() {
 
 #[tokio::test]
 async fn accepts_only_new_drill_reports() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::paused().await;
     let report = submit_ok(&server, &drill("drill-1", "drill")).await;
     // The server overwrites the fields that it is the source of.
     assert_eq!((report.platform.as_str(), report.previous), ("test", None));
@@ -196,7 +197,7 @@ async fn accepts_only_new_drill_reports() {
 
 #[tokio::test]
 async fn failed_drill_sets_metric() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::paused().await;
     let failed_at = async || {
         let text = server
             .request(Method::GET, "/metrics")
@@ -226,7 +227,7 @@ async fn failed_drill_sets_metric() {
 
 #[tokio::test]
 async fn drill_inherits_rules_and_approvals() {
-    let server = TestServer::with_fast_platform().await;
+    let server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;
     // With two data centers lost, b needs a forced promotion.
     fleet.alive = [dc("b")].into();
@@ -248,7 +249,7 @@ async fn drill_inherits_rules_and_approvals() {
             response.text().await.unwrap()
         );
 
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        server.advance(TIME_STEP).await;
     };
     fleet.tick(&server).await;
     let path = format!("/v1/operations/{}/approve", promotion.metadata.name);
@@ -296,7 +297,7 @@ async fn drill_inherits_rules_and_approvals() {
 
 #[tokio::test]
 async fn writes_missing_report_after_crash() {
-    let mut server = TestServer::with_platform().await;
+    let mut server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
     let name = request_move(&server, "c").await;
     fleet

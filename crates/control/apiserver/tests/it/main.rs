@@ -12,6 +12,7 @@ mod browser;
 mod console;
 mod console_tls;
 mod controller;
+mod controller_runtime;
 mod custom_kind;
 mod drills;
 mod etcd;

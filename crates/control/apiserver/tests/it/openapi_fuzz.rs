@@ -76,7 +76,7 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
         json!({"token": {}, "items": [{"name": "sales", "title": "Sales", "path": "/sales"}]});
     server.put("/v1/applications/shop", &shop).await;
     server.put("/v1/applications/spare", &spare).await;
-    server.wait_for_application().await;
+    server.settle().await;
     server
         .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
         .await;

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Problem;
-use dujiang_api::platform::{Application, TimingProfile};
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::protocol::Secret;
 use dujiang_apiserver::clock::Clock;
 use dujiang_apiserver::controller;
@@ -129,13 +129,6 @@ impl TestServer {
         server
     }
 
-    /// Like [`Self::with_platform`], for a test that waits for a lease or another timeout to expire.
-    pub(crate) async fn with_fast_platform() -> Self {
-        let server = Self::start().await;
-        server.make_platform_with(TimingProfile::Fast).await;
-        server
-    }
-
     /// Like [`Self::with_platform`], on a clock that only [`Self::advance`] moves.
     pub(crate) async fn paused() -> Self {
         Self::paused_with(TimingProfile::Patient).await
@@ -187,23 +180,7 @@ impl TestServer {
         }
 
         self.put("/v1/applications/shop", &application()).await;
-        self.wait_for_application().await;
-    }
-
-    /// Waits until the rollout controller has written the application's status and the cache contains that
-    /// write, which would otherwise race with a test's own requests.
-    pub(crate) async fn wait_for_application(&self) {
-        self.wait_for("/v1/applications/shop", |stored| {
-            let is_observed = |cached: &Application| {
-                stored["metadata"]["generation"] == cached.status.observed_generation
-            };
-            self.app()
-                .cache()
-                .applications
-                .values()
-                .any(|cached| cached.name() == "shop" && is_observed(cached))
-        })
-        .await;
+        self.settle().await;
     }
 
     /// Simulates a crash.
@@ -326,20 +303,13 @@ impl TestServer {
 
     pub(crate) async fn wait_for_leadership(&self) {
         let started = Instant::now();
-        // A first leader also stores the built-in standards, which would otherwise race with a test's own writes.
-        while !self.is_leader().await
-            || self
-                .app()
-                .store()
-                .list("standards/")
-                .await
-                .unwrap()
-                .entries
-                .is_empty()
-        {
+        while self.app().leader.term().is_none() {
             assert!(started.elapsed() < DEADLINE, "the server was not elected");
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+
+        // A first leader stores the built-in standards, which would otherwise race with a test's own writes.
+        self.settle().await;
     }
 
     pub(crate) async fn shutdown(mut self) {

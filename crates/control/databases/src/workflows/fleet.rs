@@ -3,6 +3,7 @@
 //! Pausing or cancelling it starts no further wave; the children that are running continue.
 
 use dujiang_access::Action;
+use dujiang_api::Kind as _;
 use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::selector::Selector;

@@ -94,6 +94,9 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::EvidenceCreate
         | Action::ReleasesEmergency
         | Action::StoreCompact => role == Role::Operator,
+        Action::ControllersRead => {
+            matches!(role, Role::Administrator | Role::Operator | Role::Auditor)
+        }
         Action::OperationsApprove | Action::OperationsReject => role == Role::Approver,
         Action::WebhooksReceive
         | Action::HostsJoin

@@ -14,6 +14,7 @@ pub mod billing;
 pub mod config;
 pub mod context;
 pub mod control;
+pub mod controllers;
 pub mod datacenter;
 pub mod db;
 pub mod delete;

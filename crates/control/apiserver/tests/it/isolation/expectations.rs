@@ -168,6 +168,7 @@ pub(super) const DENIED: &[&str] = &[
     "POST /v1/pipelines/{name}/webhook",
     "POST /v1/preflight-checks",
     "GET /v1/preflight-checks/{id}",
+    "GET /v1/controllers",
     "GET /v1/readiness",
     "GET /v1/releases/{name}/content",
     "GET /v1/routing",
