@@ -1,5 +1,6 @@
 //! Contains the panics and the recursion of third-party parsers that read untrusted input.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
 pub(crate) const THREAD_NAME: &str = "isolated";
@@ -8,8 +9,19 @@ const STACK_BYTES: usize = 1 << 30;
 
 /// Runs `work` on a thread with a large stack, and waits for it. Returns `None` if it panics or cannot start.
 pub fn isolated<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
+    if thread::current().name() == Some(THREAD_NAME) {
+        return catch_unwind(AssertUnwindSafe(work)).ok();
+    }
+    isolated_with_stack(STACK_BYTES, work)
+}
+
+/// Like [`isolated`], for a process whose memory limit also counts unused stack. Nested calls share the thread.
+pub fn isolated_with_stack<T: Send>(
+    stack_bytes: usize,
+    work: impl FnOnce() -> T + Send,
+) -> Option<T> {
     let builder = thread::Builder::new()
         .name(THREAD_NAME.to_owned())
-        .stack_size(STACK_BYTES);
+        .stack_size(stack_bytes);
     thread::scope(|scope| builder.spawn_scoped(scope, work).ok()?.join().ok())
 }

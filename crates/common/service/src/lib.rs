@@ -13,5 +13,5 @@ pub mod proc;
 pub mod process;
 mod sync;
 
-pub use isolation::isolated;
+pub use isolation::{isolated, isolated_with_stack};
 pub use sync::{lock, shutdown_signal};

@@ -10,6 +10,7 @@ use dujiang_api::{Kind as _, Registry, Scope};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
 use dujiang_yaml::stringify_numbers;
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::input_error::InputError;
@@ -24,7 +25,7 @@ const MANIFEST_LISTS: [(&str, Option<&str>); 3] = [
 ];
 
 /// What the files themselves do not say.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SourceOptions {
     /// The name, or the id of the pipeline, to which waivers refer. By default, that of the project.
     pub name: Option<String>,

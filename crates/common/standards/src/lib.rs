@@ -8,6 +8,7 @@ mod directory;
 mod examples;
 mod files;
 mod input_error;
+mod job;
 mod kinds;
 mod openapi;
 mod references;
@@ -22,11 +23,12 @@ mod subject;
 pub use directory::{Files, built_in, read_project, read_standards};
 pub use examples::test_examples;
 pub use files::{SourceOptions, subjects_of_files};
+pub use job::{Content, Input, Job};
 pub use kinds::{
     Category, Enforcement, Level, LocalizedText, StandardSpec, TenantStandardSpec, WaiverSpec,
     WaiverStatus, register,
 };
 pub use rulebook::{Finding, Report, Rulebook};
-pub use sandbox::serve_sandbox;
+pub use sandbox::{Budget, SandboxError, serve_sandbox};
 pub use sarif::sarif;
 pub use subject::{RESOURCE_KINDS, Subject};

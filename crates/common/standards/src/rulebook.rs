@@ -13,11 +13,12 @@ use utoipa::ToSchema;
 
 use crate::kinds::{Category, Enforcement, Level, LocalizedText, StandardSpec, WaiverSpec};
 use crate::rule::{Rule, Violation};
-use crate::sandbox;
 use crate::subject::Subject;
 
 /// The `standard` of a finding about the input itself.
 const INPUT: &str = "input";
+/// The `kind` of a finding about the check as a whole.
+const RULEBOOK: &str = "Rulebook";
 /// Time for one rule and one subject.
 const GROUP_TIME_MAX: Duration = Duration::from_secs(5);
 const TENANT_TIME_MAX: Duration = Duration::from_millis(200);
@@ -34,7 +35,7 @@ pub struct Rulebook {
     /// Waivers by `SCOPE/NAME`, or by name in the built-in project, including expired ones.
     pub waivers: BTreeMap<String, WaiverSpec>,
     /// Set for a trial of a tenant's standards, which needs none of the group's.
-    #[serde(skip)]
+    #[serde(default)]
     pub is_partial: bool,
 }
 
@@ -71,6 +72,25 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// The error of a check that could not run at all.
+    pub fn unchecked(cause: &str) -> Self {
+        input_error(
+            &Subject::new(RULEBOOK, "standards", Ok(json!({}))),
+            None,
+            cause,
+        )
+    }
+
+    /// Whether it comes from [`Self::unchecked`].
+    pub fn is_unchecked(&self) -> bool {
+        self.kind == RULEBOOK
+    }
+
+    /// Whether it concerns no particular standard, such as a file that cannot be parsed.
+    pub fn is_about_input(&self) -> bool {
+        self.standard == INPUT
+    }
+
     /// Whether it fails a check on a developer's machine: it is neither waived nor mere advice.
     pub fn is_violation(&self) -> bool {
         self.waiver.is_none() && (self.is_error || self.level != Level::May)
@@ -109,15 +129,26 @@ impl fmt::Display for Finding {
 }
 
 /// The result of a check.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Report {
     /// The pairs of a standard and a subject that were evaluated.
     pub checks: usize,
     /// The findings, by subject.
     pub findings: Vec<Finding>,
-    /// The team and category of each check beyond `audit`, and whether it passed or is waived.
     #[serde(skip)]
-    pub(crate) marks: Vec<(String, Category, bool)>,
+    pub(crate) marks: Marks,
+}
+
+/// The team and category of each check beyond `audit`, and whether it passed or is waived.
+pub(crate) type Marks = Vec<(String, Category, bool)>;
+
+impl Report {
+    /// Adds the result of another check.
+    pub fn append(&mut self, other: Self) {
+        self.checks += other.checks;
+        self.findings.extend(other.findings);
+        self.marks.extend(other.marks);
+    }
 }
 
 impl Rulebook {
@@ -133,11 +164,7 @@ impl Rulebook {
     /// Checks subjects. It blocks, and never panics. Without any of the group's standards, the result is an error.
     pub fn check(&self, subjects: &[Subject], now: Timestamp) -> Report {
         let failed = |cause: &str| Report {
-            findings: vec![input_error(
-                &Subject::new("Rulebook", "standards", Ok(json!({}))),
-                None,
-                cause,
-            )],
+            findings: vec![Finding::unchecked(cause)],
             ..Report::default()
         };
 
@@ -203,12 +230,13 @@ impl Rulebook {
         for ((id, spec), is_tenants) in all.filter(|((_, it), _)| {
             it.scope == subject.kind && (it.zones.is_empty() || it.zones.contains(&subject.zone))
         }) {
-            let result = if is_tenants {
-                sandbox::evaluate(&spec.rule, &input, TENANT_TIME_MAX)
+            let limit = if is_tenants {
+                TENANT_TIME_MAX
             } else {
-                Rule::compile(&spec.rule)
-                    .and_then(|rule| rule.evaluate(&input, &converted, GROUP_TIME_MAX))
+                GROUP_TIME_MAX
             };
+            let result =
+                Rule::compile(&spec.rule).and_then(|rule| rule.evaluate(&input, &converted, limit));
             let covers = |path: &str, spec: &WaiverSpec| {
                 spec.standard == *id && now < spec.expires_at && exempts(path, spec, subject)
             };

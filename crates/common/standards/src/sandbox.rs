@@ -1,76 +1,179 @@
-//! Evaluates tenants' rules in a subprocess with resource limits.
+//! Runs a [`Job`] in a subprocess, within a budget of CPU time, memory and bytes.
 //!
-//! regorus checks its time limit only between expressions, and one built-in function can allocate gigabytes.
+//! No limit inside the server would hold: parsers expand references and backtrack, regorus checks its time limit only
+//! between expressions, and one built-in function can allocate gigabytes.
 
 use std::ffi::OsString;
-use std::io::{self, Read as _};
-use std::process::{Command, ExitCode, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, Stdio};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use serde_json::Value;
+use dujiang_service::{isolated_with_stack, lock};
+use nix::time::ClockId;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
+use tokio::task::spawn_blocking;
 
-use crate::rule::{Rule, Violation};
+use crate::job::Job;
+use crate::rulebook::{Marks, Report};
 
-const SUBCOMMAND: &str = "evaluate-rule";
-const LIMITS: [&str; 3] = ["--data=268435456", "--cpu=2", "--core=0"];
-const OUTPUT_BYTES_MAX: u64 = 4 << 20;
+const SUBCOMMAND: &str = "evaluate-standards";
+/// CPU time of one request. Unlike elapsed time, it does not depend on the load of the host.
+const REQUEST_CPU_MAX: Duration = Duration::from_secs(5);
+/// Bytes that one request sends to and receives from its subprocesses: the largest release's metadata for the group's
+/// and for the tenant's rules, with room for JSON escapes.
+const REQUEST_BYTES_MAX: usize = 96 << 20;
+const REPORT_BYTES_MAX: u64 = 16 << 20;
+/// Memory of a subprocess, including its stack.
+const MEMORY_MIB: usize = 512;
+const STACK_BYTES: usize = 128 << 20;
 
-/// Whether this program handles the subcommand. Test binaries do not, and evaluate all rules themselves.
-static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
+/// This program, if it handles the subcommand. Test binaries do not, and run all jobs themselves.
+static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+
+/// Why a job has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum SandboxError {
+    /// The job needs more than its budget, or crashes a parser.
+    #[error(
+        "the check exceeds its limit of CPU time, of size, or of {MEMORY_MIB} MiB of memory; simplify the rules or the documents"
+    )]
+    BudgetExceeded,
+    /// The fault is the server's.
+    #[error("cannot run the evaluator with /usr/bin/prlimit")]
+    Process(#[from] io::Error),
+}
+
+/// What the jobs of one request may still use. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Budget(Arc<Mutex<Remaining>>);
+
+#[derive(Debug)]
+struct Remaining {
+    cpu: Duration,
+    bytes: usize,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(REQUEST_CPU_MAX)
+    }
+}
+
+impl Budget {
+    /// A budget with this much CPU time. The kernel enforces it in whole seconds, rounded up.
+    pub fn new(cpu: Duration) -> Self {
+        Self(Arc::new(Mutex::new(Remaining {
+            cpu,
+            bytes: REQUEST_BYTES_MAX,
+        })))
+    }
+
+    /// Whether a further job in a subprocess would fail at once.
+    pub fn is_exhausted(&self) -> bool {
+        self.charge(Duration::ZERO, 0).is_none()
+    }
+
+    /// Deducts a usage, and returns the remaining CPU time unless the budget is exhausted.
+    fn charge(&self, cpu: Duration, bytes: usize) -> Option<Duration> {
+        let mut remaining = lock(&self.0);
+        remaining.cpu = remaining.cpu.saturating_sub(cpu);
+        remaining.bytes = remaining.bytes.saturating_sub(bytes);
+
+        (!remaining.cpu.is_zero() && remaining.bytes > 0).then_some(remaining.cpu)
+    }
+
+    /// Runs a job, in a subprocess unless its rules are trusted and its input is small and already parsed.
+    pub async fn run(&self, job: Job) -> Result<Report, SandboxError> {
+        match PROGRAM.get().filter(|_| job.needs_sandbox()) {
+            Some(program) => self.run_in(program, job).await,
+            None => Ok(spawn_blocking(move || job.run())
+                .await
+                .map_err(io::Error::other)?),
+        }
+    }
+
+    /// Runs a job in `program`, which calls [`serve_sandbox`]. Dropping the future kills the subprocess.
+    pub async fn run_in(&self, program: &Path, job: Job) -> Result<Report, SandboxError> {
+        let encode = spawn_blocking(move || serde_json::to_vec(&job));
+        let input = encode
+            .await
+            .map_err(io::Error::other)?
+            .map_err(io::Error::other)?;
+        let cpu = self
+            .charge(Duration::ZERO, input.len())
+            .ok_or(SandboxError::BudgetExceeded)?;
+
+        let output = exchange(program, cpu, &input).await?;
+        let bytes = output.len();
+        let decode =
+            spawn_blocking(move || serde_json::from_slice::<(Report, Marks, Duration)>(&output));
+
+        // A subprocess that was killed at a limit leaves no complete answer.
+        let Ok((report, marks, used)) = decode.await.map_err(io::Error::other)? else {
+            self.charge(cpu, bytes);
+            return Err(SandboxError::BudgetExceeded);
+        };
+
+        self.charge(used, bytes);
+        Ok(Report { marks, ..report })
+    }
+}
+
+/// Sends `input` to a new subprocess, and returns what it has written.
+async fn exchange(program: &Path, cpu: Duration, input: &[u8]) -> io::Result<Vec<u8>> {
+    let mut child = Command::new("/usr/bin/prlimit")
+        .arg(format!("--data={}", MEMORY_MIB << 20))
+        .arg(format!("--cpu={}", cpu.as_secs_f64().ceil()))
+        .arg("--core=0")
+        .arg(program)
+        .arg(SUBCOMMAND)
+        .env_clear()
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+
+    if let Some(mut stdin) = child.stdin.take() {
+        // The pipe breaks if the subprocess reaches a limit while it reads.
+        let _ = stdin.write_all(input).await;
+    }
+
+    let mut output = Vec::new();
+    if let Some(stdout) = child.stdout.take() {
+        stdout
+            .take(REPORT_BYTES_MAX)
+            .read_to_end(&mut output)
+            .await?;
+    }
+
+    child.kill().await?;
+    Ok(output)
+}
 
 /// To be called first in `main`. Returns the exit code if this process is such a subprocess.
 pub fn serve_sandbox(args: &[OsString]) -> Option<ExitCode> {
     if args.get(1).is_none_or(|argument| argument != SUBCOMMAND) {
-        IS_AVAILABLE.store(true, Ordering::Relaxed);
+        // This path remains valid when an upgrade replaces the program.
+        PROGRAM.get_or_init(|| format!("/proc/{}/exe", std::process::id()).into());
         return None;
     }
 
-    let respond = |(rule, input, limit): (String, Value, Duration)| {
-        serde_json::to_writer(io::stdout().lock(), &evaluate_here(&rule, &input, limit))
-    };
-    Some(ExitCode::from(u8::from(
-        serde_json::from_reader(io::stdin().lock())
-            .and_then(respond)
-            .is_err(),
-    )))
+    Some(match isolated_with_stack(STACK_BYTES, respond) {
+        Some(Ok(())) => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
+    })
 }
 
-fn evaluate_here(rule: &str, input: &Value, limit: Duration) -> Result<Vec<Violation>, String> {
-    let converted = serde_json::from_value(input.clone()).map_err(|error| error.to_string())?;
-    Rule::compile(rule)?.evaluate(input, &converted, limit)
-}
+fn respond() -> io::Result<()> {
+    let job: Job = serde_json::from_slice(io::read_to_string(io::stdin())?.as_bytes())?;
+    let report = job.run();
+    let used = Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now()?);
 
-pub(crate) fn evaluate(
-    rule: &str,
-    input: &Value,
-    limit: Duration,
-) -> Result<Vec<Violation>, String> {
-    if !IS_AVAILABLE.load(Ordering::Relaxed) {
-        return evaluate_here(rule, input, limit);
-    }
-
-    let mut command = Command::new("/usr/bin/prlimit");
-    // This path remains valid when an upgrade replaces the program.
-    command
-        .args(LIMITS)
-        .arg(format!("/proc/{}/exe", std::process::id()))
-        .arg(SUBCOMMAND)
-        .env_clear();
-
-    let child = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn();
-    let mut child = child.map_err(|error| format!("cannot run prlimit: {error}"))?;
-    let sent = child.stdin.take().and_then(|stdin| {
-        serde_json::to_writer(io::BufWriter::new(stdin), &(rule, input, limit)).ok()
-    });
-    let result = sent.and(child.stdout.take()).and_then(|stdout| {
-        serde_json::from_reader(io::BufReader::new(stdout.take(OUTPUT_BYTES_MAX))).ok()
-    });
-    let _ = child.wait();
-
-    result.unwrap_or_else(|| Err("it exceeds its limit of 256 MiB or 2 s of CPU time".to_owned()))
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(&serde_json::to_vec(&(&report, &report.marks, used))?)?;
+    stdout.flush()
 }

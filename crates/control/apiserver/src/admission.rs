@@ -376,8 +376,7 @@ impl AdmissionStep for Validation {
                 scopes::check_creation(app, new).await?;
             }
 
-            let mut others = app.resource_set(kind.related).await?;
-            others.remove(&kind.info.kind, name);
+            let others = app.cache.others(kind.key(name)).await?;
             app.kinds.validate(kind, new, old.as_ref(), &others)?;
         }
 

@@ -20,7 +20,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 use tokio::sync::Mutex;
 
-use crate::codec::{self};
+use crate::codec::{self, Stored};
 use crate::error::{ApiError, ApiResult};
 
 /// Key prefix of the entries.
@@ -48,8 +48,9 @@ tokio::task_local! {
 pub(crate) struct AuditLog {
     /// The store without the leader fence.
     store: Arc<dyn Store>,
-    /// Serializes this server's appends to avoid conflicts.
-    append_lock: Mutex<()>,
+    /// Serializes this server's appends to avoid conflicts. It holds the head of the last one, so that an append takes
+    /// one round trip.
+    append_lock: Mutex<Option<Stored<Head>>>,
     /// Audit quota by user.
     quotas: std::sync::Mutex<BTreeMap<String, AuditQuota>>,
 }
@@ -137,11 +138,14 @@ impl AuditLog {
     }
 
     async fn write_to(&self, store: &dyn Store, txn: Txn, event: AuditEvent) -> Result<TxnOutcome> {
-        let _lock = self.append_lock.lock().await;
+        let mut last = self.append_lock.lock().await;
         for _ in 0..ATTEMPTS {
-            let head = codec::read::<Head>(&*self.store, HEAD_KEY)
-                .await?
-                .unwrap_or_default();
+            let head = match last.take() {
+                Some(head) => head,
+                None => codec::read::<Head>(&*self.store, HEAD_KEY)
+                    .await?
+                    .unwrap_or_default(),
+            };
             let entry = head.value.next(event.clone());
             let mut txn = txn
                 .clone()
@@ -154,7 +158,13 @@ impl AuditLog {
 
             match store.transact(txn).await? {
                 TxnOutcome::Conflict { key, .. } if key == HEAD_KEY => {}
-                outcome => return Ok(outcome),
+                outcome => {
+                    *last = outcome.committed().map(|revision| Stored {
+                        value: entry.head(),
+                        revision,
+                    });
+                    return Ok(outcome);
+                }
             }
         }
 

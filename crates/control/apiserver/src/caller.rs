@@ -191,6 +191,11 @@ impl Caller {
             .any(|grant| grant.covers(&Scope::PLATFORM))
     }
 
+    /// The tenant whose share of the server the caller uses: that of the first grant, unless one is the platform's.
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        self.grants.iter().map(|grant| grant.scope.tenant()).min()?
+    }
+
     /// Whether the caller is a service account.
     pub fn is_service_account(&self) -> bool {
         self.session

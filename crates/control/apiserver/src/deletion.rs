@@ -9,13 +9,11 @@ use crate::state::App;
 
 /// Fails with 409 if the kind forbids the deletion or another resource depends on this one.
 pub(crate) async fn validate(app: &App, kind: &DynKind, document: &Document) -> ApiResult<()> {
-    let plurals: Vec<&str> = app
-        .kinds
-        .dependent_kinds(kind)
-        .iter()
-        .map(|kind| kind.info.plural.as_str())
+    let reader = app.cache.read().await?;
+    let others = reader
+        .dependents(&kind.key(document.id()))
+        .cloned()
         .collect();
-    let others = app.resource_set(&plurals).await?;
 
     app.kinds
         .validate_deletion(kind, document, &others)

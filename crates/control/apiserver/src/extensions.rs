@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use crate::admission::AdmissionStep;
 use crate::controller::{Controller, Settings};
+use crate::flow_control::FlowControl;
 use crate::operations::{self, Workflows};
 use crate::revocation::HostRevocation;
 use crate::router::Routes;
@@ -43,6 +44,8 @@ impl Default for Extensions {
             state: axum::http::Extensions::new(),
         };
         operations::routes(&mut extensions.routes);
+        extensions.state(FlowControl::default());
+        extensions.state(handlers::DiscoveryCache::default());
         extensions.state(handlers::ReportCache::default());
         extensions.state(handlers::RoutingEvents::default());
         extensions.state(agent_feed::AgentFeed::default());

@@ -1,4 +1,4 @@
-//! The steps before every handler: authenticate, authorize, route writes to the leader, and audit.
+//! The steps before every handler: authenticate, limit the tenant, authorize, route writes to the leader, and audit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use crate::authz::{AuthzRequest, scope_of_target};
 use crate::body::{self, AuthorizationPending};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, ProblemCode, chain};
+use crate::flow_control::FlowControl;
 use crate::router::{Endpoint, Endpoints, Mode, UPLOAD_SUFFIX};
 use crate::scopes::{self, RequestScope};
 use crate::state::App;
@@ -54,23 +55,67 @@ pub(crate) async fn filter(
         return Ok(next.run(request).await);
     };
 
-    let (mut parts, mut body) = request.into_parts();
+    let (parts, body) = request.into_parts();
     let endpoint = app
         .extension::<Endpoints>()
         .get(&(parts.method.clone(), route.as_str().to_owned()));
-    let Some(&Endpoint { mut action, mode }) = endpoint else {
+    let Some(&endpoint) = endpoint else {
         return Err(ApiError::new(
             Code::MethodNotAllowed,
             format!("{} {}", parts.method, parts.uri.path()),
         ));
     };
 
+    let Some(caller) = Caller::authenticate(&app, &parts, endpoint.action).await? else {
+        return Ok(next.run(Request::from_parts(parts, body)).await);
+    };
+
+    let flows = app.extension::<FlowControl>();
+    let flow = caller
+        .tenant()
+        .zip(caller.session.as_ref())
+        .map(|(tenant, session)| flows.flow(tenant, &session.token));
+    let request = Request::from_parts(parts, body);
+    let handler = Box::pin(handle(app, caller, route, endpoint, request, next));
+    let Some(flow) = flow else {
+        return handler.await;
+    };
+
+    let response = flow.run(handler).await?;
+    if !is_stream(&response) {
+        return Ok(response);
+    }
+
+    let Some(permit) = flow.open_stream() else {
+        drop(response);
+        return Err(flow.refuse_stream().await);
+    };
+    Ok(response.map(|body| {
+        Body::from_stream(body.into_data_stream().map(move |chunk| {
+            let _held = &permit;
+            chunk
+        }))
+    }))
+}
+
+fn is_stream(response: &Response) -> bool {
+    let media_type = response.headers().get(header::CONTENT_TYPE);
+    media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"))
+}
+
+/// Serves an authenticated request.
+async fn handle(
+    app: App,
+    caller: Caller,
+    route: MatchedPath,
+    Endpoint { mut action, mode }: Endpoint,
+    request: Request,
+    next: Next,
+) -> ApiResult<Response> {
+    let (mut parts, mut body) = request.into_parts();
     let deferred = mode == Mode::Deferred;
     let mut object = parts.uri.path().trim_start_matches("/v1/").to_owned();
     let (mut kind, mut name) = path_target(&mut parts, route.as_str()).await?;
-    let Some(caller) = Caller::authenticate(&app, &parts, action).await? else {
-        return Ok(next.run(Request::from_parts(parts, body)).await);
-    };
 
     let requested: RequestScope = parts.extensions.get().cloned().unwrap_or_default();
     let mut target_scope = None;
@@ -136,10 +181,7 @@ pub(crate) async fn filter(
 
     scopes::remove_parameter(request.uri_mut())?;
     let response = run_audited(&app, action, event, request, next).await?;
-    let media_type = response.headers().get(header::CONTENT_TYPE);
-    let is_stream =
-        media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
-    Ok(match caller.session.filter(|_| is_stream) {
+    Ok(match caller.session.filter(|_| is_stream(&response)) {
         Some(session) => response.map(|body| {
             Body::from_stream(
                 body.into_data_stream()

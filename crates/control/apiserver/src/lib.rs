@@ -24,6 +24,7 @@ mod extensions;
 mod filters;
 #[cfg(test)]
 mod fixture;
+mod flow_control;
 mod handlers;
 mod join_tokens;
 pub mod leader;
@@ -36,6 +37,7 @@ pub mod policies;
 pub mod precondition;
 pub mod preflight;
 pub mod proxy;
+pub mod request;
 mod revocation;
 pub mod router;
 mod routing;

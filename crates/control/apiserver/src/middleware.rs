@@ -9,7 +9,9 @@ use axum::response::{IntoResponse, Response};
 use dujiang_api::Code;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 
+use crate::authn::sessions;
 use crate::error::ApiError;
+use crate::flow_control::FlowControl;
 use crate::metrics::RequestLabels;
 use crate::router::UPLOAD_SUFFIX;
 use crate::state::App;
@@ -82,12 +84,19 @@ pub(crate) async fn run_to_completion(
     request: Request,
     next: Next,
 ) -> Response {
+    let token = sessions::token_of(request.headers()).map(str::to_owned);
+    if let Some(token) = token
+        && let Err(refusal) = app.extension::<FlowControl>().shed(&token).await
+    {
+        return refusal.into_response();
+    }
+
     let time_max = time_max(&request);
     let renews_leases = request
         .extensions()
         .get::<MatchedPath>()
         .is_some_and(|route| route.as_str() == AGENT_REPORT_ROUTE);
-    let handler = next.run(request);
+    let (_waiter, handler) = crate::request::scope(next.run(request));
     let handler = if renews_leases {
         tokio::spawn(handler)
     } else {

@@ -12,7 +12,7 @@ use dujiang_routing::{Mode, RoutingTable, UnitRoute};
 
 use crate::cache::ResourceCache;
 
-/// Builds the table, with the cache's revision as its version.
+/// Builds the table, with the cache's revision as its version. It reads only what `has_same_routes` compares.
 pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
     let units = cache
         .units

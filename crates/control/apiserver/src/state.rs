@@ -11,9 +11,7 @@ use dujiang_api::host::Host;
 use dujiang_api::ids::check_name;
 use dujiang_api::protocol::Secret;
 use dujiang_api::status::StoreView;
-use dujiang_api::{
-    Code, Document, DynKind, HostId, Kind, Object, Registry, ResourceSet, Revision, UnitId,
-};
+use dujiang_api::{Code, Document, DynKind, HostId, Kind, Object, Registry, Revision, UnitId};
 use dujiang_cache::{Cache, TransactionalStore};
 use dujiang_pki::{AllowedPeers, CertificateAuthority, Identity, Role, TokenIssuer, http_client};
 use dujiang_routing::RoutingTable;
@@ -250,31 +248,18 @@ impl ServerState {
         plurals: &[&str],
         tenant: Option<&str>,
     ) -> ApiResult<Vec<Document>> {
-        let mut documents = Vec::new();
-        for plural in plurals {
-            let listing = self.store().list(&format!("{plural}/")).await?;
-            let is_selected = |item: &Document| {
-                tenant.is_none_or(|tenant| {
-                    item.inner_scope()
-                        .tenant()
-                        .is_none_or(|owner| owner == tenant)
-                })
-            };
-            documents.extend(
-                listing
-                    .entries
-                    .iter()
-                    .flat_map(codec::document)
-                    .filter(is_selected),
-            );
-        }
+        let reader = self.cache.read().await?;
+        let is_selected = |document: &&Document| {
+            tenant.is_none_or(|tenant| {
+                document
+                    .inner_scope()
+                    .tenant()
+                    .is_none_or(|owner| owner == tenant)
+            })
+        };
 
-        Ok(documents)
-    }
-
-    /// The resources against which a write is validated.
-    pub(crate) async fn resource_set(&self, plurals: &[&str]) -> ApiResult<ResourceSet> {
-        Ok(self.documents(plurals, None).await?.into_iter().collect())
+        let documents = plurals.iter().flat_map(|plural| reader.documents(plural));
+        Ok(documents.filter(is_selected).cloned().collect())
     }
 
     /// Reads a resource, or fails with 404.

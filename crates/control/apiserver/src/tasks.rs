@@ -18,7 +18,11 @@ const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the cache and the routing table current. Returns only after a lasting store failure.
 pub(crate) async fn sync_cache(app: App) -> dujiang_store::Error {
-    let update_routes = |_: &ResourceCache, new: &ResourceCache| app.update_routes(new);
+    let update_routes = |old: &ResourceCache, new: &ResourceCache| {
+        if !new.has_same_routes(old) {
+            app.update_routes(new);
+        }
+    };
     app.cache.follow(&update_routes).await
 }
 

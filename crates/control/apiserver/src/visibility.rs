@@ -32,6 +32,14 @@ impl Visibility {
         *self == Self::All || self.includes(&resource.inner_scope())
     }
 
+    /// The scopes whose subtrees are visible. They may overlap.
+    pub fn subtrees(&self) -> Vec<Scope> {
+        match self {
+            Self::All => vec![Scope::PLATFORM],
+            Self::Scopes(scopes) => scopes.clone(),
+        }
+    }
+
     /// The part that lies within `subtree`.
     ///
     /// # Errors

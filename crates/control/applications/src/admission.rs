@@ -59,18 +59,20 @@ impl AdmissionStep for ApplicationAdmission {
 
                 // Subscribers keep their access when the zone is removed, so that needs approval too.
                 let was_published = old.as_ref().is_some_and(|old| old.zone.is_some());
-                (admit_api_use(&zones(app).await?, &api, None).map_err(ApiError)? || was_published)
+                let zones = zones(app, &[api.application.as_str()]).await?;
+                (admit_api_use(&zones, &api, None).map_err(ApiError)? || was_published)
                     && old.is_none_or(|old| exposure(&old) != exposure(&api))
             }
             SubscriptionSpec::KIND if old.is_none_or(|old| old.spec != new.spec) => {
                 let subscription = typed::<SubscriptionSpec>(new)?;
                 let api = app.require::<ApiSpec>(&subscription.api_id()).await?.spec;
-                admit_api_use(
-                    &zones(app).await?,
-                    &api,
-                    subscription.spec.application.as_ref().map(AppId::as_str),
+                let consumer = subscription.spec.application.as_ref().map(AppId::as_str);
+                let zones = zones(
+                    app,
+                    &[api.application.as_str(), consumer.unwrap_or_default()],
                 )
-                .map_err(ApiError)?
+                .await?;
+                admit_api_use(&zones, &api, consumer).map_err(ApiError)?
             }
             _ => return Ok(()),
         };
@@ -87,12 +89,24 @@ fn typed<K: Kind>(document: &Document) -> ApiResult<Object<K>> {
     document.typed().map_err(ApiError::internal)
 }
 
-/// The part of the inventory that determines each application's zone.
-pub async fn zones(app: &App) -> ApiResult<Inventory> {
-    Ok(Inventory::of(
-        &app.documents(&[ApplicationSpec::PLURAL, EnvironmentSpec::PLURAL], None)
-            .await?,
-    ))
+/// The part of the inventory that determines the zones of the applications with these ids.
+pub async fn zones(app: &App, applications: &[&str]) -> ApiResult<Inventory> {
+    let reader = app.cache.read().await?;
+    let mut inventory = Inventory::default();
+    for id in applications {
+        let Some(application) = reader.document(ApplicationSpec::PLURAL, id) else {
+            continue;
+        };
+
+        inventory.insert(application);
+        if let Some(environment) =
+            reader.document(EnvironmentSpec::PLURAL, &application.scope().id())
+        {
+            inventory.insert(environment);
+        }
+    }
+
+    Ok(inventory)
 }
 
 /// The key of the application with this name.

@@ -38,7 +38,7 @@ async fn bind(
     let stored = app.require::<ApplicationSpec>(&name).await?;
     let spec = &stored.spec;
     let cache = app.cache();
-    if spec.sdk || zones(&app).await?.zone_name(stored.scope()) != DEV_TEST {
+    if spec.sdk || zones(&app, &[stored.id()]).await?.zone_name(stored.scope()) != DEV_TEST {
         return Err(ApiError::new(
             Code::Forbidden,
             format!("{name} is not an application with a sidecar in the dev/test zone"),

@@ -17,6 +17,7 @@ use crate::conflicts::CommitLog;
 use crate::reader::Reader;
 use crate::snapshot::{BARRIER_KEY, ResourceCache};
 use crate::subscription::Subscription;
+use crate::transaction::Transaction;
 
 const RELIST_DELAY: Duration = Duration::from_millis(200);
 /// The process exits after a store outage this long, because redb must be reopened after a failed write. It exceeds an etcd election.
@@ -115,8 +116,11 @@ impl Cache {
         self.subscribe().rewound()
     }
 
-    /// Recorded queries of [`Self::current`].
+    /// Recorded queries of [`Self::current`]. Outside a transaction, as on a follower, they are [`Self::linearizable`].
     pub async fn read(&self) -> Result<Reader> {
+        if Transaction::current().is_none() {
+            return self.linearizable().await.map(Reader::new);
+        }
         self.current().await.map(Reader::new)
     }
 

@@ -29,6 +29,11 @@ fn subtree(scope: &Scope) -> String {
     format!("\0scope\0{}\0", scope.as_str())
 }
 
+/// The term of the resources that have `key` among their `Kind::lookup_keys`.
+pub(crate) fn lookup(key: &str) -> String {
+    format!("\0lookup\0{key}\0")
+}
+
 /// The term of the operation that a user requested with an idempotency key.
 pub(crate) fn idempotency(requester: &str, key: &str) -> String {
     format!("\0idempotency\0{requester}\0{key}\0")
@@ -38,6 +43,7 @@ pub(crate) fn idempotency(requester: &str, key: &str) -> String {
 pub(crate) fn terms(kinds: &Registry, kind: &DynKind, document: &Document) -> Vec<String> {
     let targets = kinds.dependencies(kind, document);
     let mut terms: Vec<String> = targets.iter().map(|target| dependents(target)).collect();
+    terms.extend((kind.lookup_keys)(document).iter().map(|key| lookup(key)));
 
     let innermost = document.inner_scope();
     let scopes = innermost.lineage().filter(|scope| !scope.is_platform());

@@ -13,15 +13,18 @@ mod shared_map;
 mod snapshot;
 mod store;
 mod subscription;
+#[cfg(test)]
+mod tests;
 mod transaction;
+mod view;
 
 pub use cache::Cache;
 pub use reader::Reader;
 pub use record::{Change, Record};
 pub use shared_map::SharedMap;
 pub use snapshot::{
-    Documents, Objects, RESTORE_KEY, REVOKED_HOSTS, ResourceCache, SEEDED_STANDARDS_KEY,
-    USERS_PREFIX,
+    APPLIED_MIGRATIONS_PREFIX, Documents, Objects, RESTORE_KEY, REVOKED_HOSTS, ResourceCache,
+    SEEDED_STANDARDS_KEY, USERS_PREFIX,
 };
 pub use store::TransactionalStore;
 pub use subscription::Subscription;

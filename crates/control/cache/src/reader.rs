@@ -63,6 +63,15 @@ impl Reader {
         self.track_prefix(prefix.to_owned()).records(prefix)
     }
 
+    /// A kind's records in the subtree of `scope`.
+    pub fn records_in<'a>(
+        &'a self,
+        plural: &str,
+        scope: &Scope,
+    ) -> impl Iterator<Item = &'a Record> + use<'a> {
+        self.records(&index::within(scope, plural))
+    }
+
     /// See [`ResourceCache::get`].
     pub fn get<K: Kind>(&self, id: &str) -> Option<&Object<K>> {
         self.track_key(K::key(id)).get(id)

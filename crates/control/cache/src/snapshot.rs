@@ -33,10 +33,13 @@ pub const REVOKED_HOSTS: &str = "revoked-hosts";
 pub const USERS_PREFIX: &str = "users/";
 /// Key of the list of built-in standards that have been stored.
 pub const SEEDED_STANDARDS_KEY: &str = "standards-seeded";
+/// Key prefix of the migrations that each unit has applied.
+pub const APPLIED_MIGRATIONS_PREFIX: &str = "applied-migrations/";
 /// Key of the record whose revision every transaction checks.
 pub(crate) const BARRIER_KEY: &str = "control/barrier";
 /// Key prefixes of the cached records that are not resources.
 const RECORD_PREFIXES: &[&str] = &[
+    APPLIED_MIGRATIONS_PREFIX,
     RESTORE_KEY,
     REVOKED_HOSTS,
     SEEDED_STANDARDS_KEY,
@@ -210,6 +213,18 @@ impl ResourceCache {
             .into_iter()
             .map(change)
             .collect()
+    }
+
+    /// Whether the views from which the routing table is derived are unchanged since `older`.
+    pub fn has_same_routes(&self, older: &Self) -> bool {
+        self.datacenters.is_same(&older.datacenters)
+            && self.hosts.is_same(&older.hosts)
+            && self.applications.is_same(&older.applications)
+            && self.units.is_same(&older.units)
+            && self.apis.is_same(&older.apis)
+            && self.subscriptions.is_same(&older.subscriptions)
+            && self.backends.is_same(&older.backends)
+            && self.revoked_hosts == older.revoked_hosts
     }
 
     pub(crate) fn has_same_records(&self, other: &Self) -> bool {

@@ -4,25 +4,21 @@ use std::sync::LazyLock;
 
 use async_trait::async_trait;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::scope::SCOPE_KINDS;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _, Registry};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_iaas::admission;
 use dujiang_iaas::kinds::{ImageSpec, PoolSpec, PriceListSpec};
-use dujiang_iaas::{Inventory, admission};
 use dujiang_store::resources;
 use jiff::Timestamp;
 use uuid::Uuid;
 
-static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
+use crate::inventory::inventory_for;
 
-/// Reads the whole inventory from the store.
-pub(crate) async fn inventory(app: &App) -> ApiResult<Inventory> {
-    Ok(Inventory::of(&app.documents(Inventory::KINDS, None).await?))
-}
+static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
 
 /// Whether a resource defines one of the application's scopes. The built-in ones usually have none.
 async fn may_have_quota(app: &App, application: Option<&Document>) -> ApiResult<bool> {
@@ -49,22 +45,14 @@ pub(crate) struct CloudAdmission;
 #[async_trait]
 impl AdmissionStep for CloudAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let inventory = match request.kind.info.plural.as_str() {
-            UnitSpec::PLURAL if request.old.is_none() => {
-                let scopes = [
-                    &SCOPE_KINDS.map(|(_, plural)| plural)[..],
-                    &[ApplicationSpec::PLURAL, UnitSpec::PLURAL],
-                ]
-                .concat();
-                Inventory::of(&app.documents(&scopes, None).await?)
-            }
-            ApplicationSpec::PLURAL if may_have_quota(app, request.new.as_ref()).await? => {
-                inventory(app).await?
-            }
-            PoolSpec::PLURAL | ImageSpec::PLURAL | PriceListSpec::PLURAL => inventory(app).await?,
-            plural if request.kind.access.is_tenant_owned() && KINDS.get(plural).is_some() => {
-                inventory(app).await?
-            }
+        let is_concerned = match request.kind.info.plural.as_str() {
+            UnitSpec::PLURAL => request.old.is_none(),
+            ApplicationSpec::PLURAL => may_have_quota(app, request.new.as_ref()).await?,
+            PoolSpec::PLURAL | ImageSpec::PLURAL | PriceListSpec::PLURAL => true,
+            plural => request.kind.access.is_tenant_owned() && KINDS.get(plural).is_some(),
+        };
+        let inventory = match request.new.as_ref().or(request.old.as_ref()) {
+            Some(resource) if is_concerned => inventory_for(app, resource).await?,
             _ => return Ok(()),
         };
 

@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use crate::admission::inventory;
 use crate::incus::{self, Engines, Incus, text};
+use crate::inventory::inventory;
 
 /// How long a request waits for its command; less than the server's request timeout.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(15);

@@ -6,6 +6,7 @@ mod admission;
 mod controller;
 mod handlers;
 mod incus;
+mod inventory;
 mod reconcile;
 mod upload;
 mod workflows;

@@ -15,8 +15,8 @@ use jiff::Timestamp;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::admission::inventory;
 use crate::incus::{self, Error, Incus};
+use crate::inventory::inventory;
 use crate::reconcile::{snapshot_name, source_path};
 
 /// Copying the disks of a whole host can take hours.

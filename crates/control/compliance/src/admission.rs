@@ -9,14 +9,18 @@ use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::visibility::Visibility;
 use dujiang_standards::{
-    Enforcement, Finding, RESOURCE_KINDS, Rulebook, StandardSpec, TenantStandardSpec, WaiverSpec,
-    WaiverStatus, test_examples,
+    Enforcement, Finding, Job, RESOURCE_KINDS, Rulebook, StandardSpec, TenantStandardSpec,
+    WaiverSpec, WaiverStatus,
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use crate::evaluation::{all_subjects, evaluate, reject_blocking, rulebook, subjects_of_resource};
+use crate::evaluation::{
+    has_subjects, input_of_resource, reject_blocking, rulebook, stored_inputs,
+};
+use crate::evaluator::Evaluator;
 
 const WAIVER_DURATION_MAX: SignedDuration = SignedDuration::from_hours(366 * 24);
 
@@ -64,19 +68,32 @@ async fn admit_resource(
         .clone()
         .filter(|old| template(old) == template(&new));
 
-    let rulebook = rulebook(app).await?;
-    let subjects = subjects_of_resource(app, new, request.old.clone()).await?;
-    let findings = evaluate(rulebook.clone(), subjects).await?.findings;
+    let scope = new.inner_scope();
+    let evaluator = Evaluator::new(app, &scope);
+    let mut rulebook = rulebook(app, &scope).await?;
+    rulebook
+        .tenant_standards
+        .retain(|_, standard| has_subjects(&new.kind, &standard.scope));
+
+    let input = input_of_resource(app, new, request.old.clone()).await?;
+    let findings = evaluator
+        .check(rulebook.clone(), vec![input])
+        .await?
+        .findings;
     let mut blocking: Vec<&Finding> = findings
         .iter()
         .filter(|finding| finding.reaches(Enforcement::Enforce))
         .collect();
 
     if let Some(old) = old.filter(|_| !blocking.is_empty()) {
-        let before = evaluate(rulebook, subjects_of_resource(app, old, None).await?)
-            .await?
-            .findings;
-        blocking.retain(|finding| !before.iter().any(|other| other.is_same(finding)));
+        let input = input_of_resource(app, old, None).await?;
+        let before = evaluator.check(rulebook, vec![input]).await?.findings;
+        // An exhausted budget fails both checks alike, which says nothing about the old version.
+        let is_exhausted = evaluator.budget.is_exhausted();
+        blocking.retain(|finding| {
+            (is_exhausted && finding.is_unchecked())
+                || !before.iter().any(|other| other.is_same(finding))
+        });
     }
 
     reject_blocking(blocking)?;
@@ -115,17 +132,34 @@ async fn admit_standard(
         return Ok(());
     }
 
-    let id = name.clone();
-    let copy = spec.clone();
-    let errors = tokio::task::spawn_blocking(move || test_examples(&id, &copy, !is_group))
-        .await
-        .map_err(ApiError::internal)?;
+    let evaluator = Evaluator::new(app, new.scope());
+    let examples = Job::Examples {
+        path: name.clone(),
+        standard: Box::new(spec.clone()),
+    };
+    let errors = evaluator.run(examples).await?.findings;
     if !errors.is_empty() {
-        return Err(ApiError::invalid(errors.join("; ")));
+        let messages: Vec<String> = errors.into_iter().map(|error| error.message).collect();
+        return Err(ApiError::invalid(messages.join("; ")));
     }
 
+    if spec.scope == "Sbom" {
+        // Releases may have to be pulled from the registry, for which admission does not wait.
+        request.warnings.push(format!(
+            "the next scan checks the running releases against {name}"
+        ));
+        return Ok(());
+    }
+
+    let visibility = Visibility::All.within(new.scope())?;
+    let inputs = stored_inputs(app, &visibility, Some(&spec.scope)).await?;
     let only = [(name.clone(), spec)].into();
-    let waivers = rulebook(app).await?.waivers;
+    let waivers = app
+        .cache()
+        .list::<WaiverSpec>()
+        .filter(|waiver| waiver.spec.standard == name)
+        .map(|waiver| (waiver.path(), waiver.spec.clone()))
+        .collect();
     let rulebook = Rulebook {
         waivers,
         ..if is_group {
@@ -138,8 +172,14 @@ async fn admit_standard(
         }
     };
 
-    let subjects = all_subjects(app, &rulebook).await?;
-    let mut findings = evaluate(rulebook, subjects).await?.findings;
+    let mut findings = evaluator.check(rulebook, inputs).await?.findings;
+    if let Some(error) = findings.iter().find(|finding| finding.is_unchecked()) {
+        request.warnings.push(format!(
+            "existing violations of {name} are unknown: {}",
+            error.message
+        ));
+    }
+
     findings.retain(|finding| finding.standard == name && finding.waiver.is_none());
     request.warnings.extend(
         (!findings.is_empty())

@@ -1,19 +1,19 @@
-//! Loads the standards in force, and turns stored resources into subjects.
+//! Loads the standards in force, and turns stored resources into inputs for the evaluator.
 
 use std::collections::BTreeMap;
 
 use dujiang_api::migration::MigrationSetSpec;
-use dujiang_api::{AppId, Code, Document, Kind as _, Scope, ScopeLevel};
+use dujiang_api::{AppId, Code, Document, Kind, Object, Scope, ScopeLevel};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::visibility::Visibility;
+use dujiang_cache::{Record, Transaction};
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_standards::{
-    Finding, RESOURCE_KINDS, Report, Rulebook, StandardSpec, Subject, TenantStandardSpec,
+    Content, Finding, Input, RESOURCE_KINDS, Rulebook, StandardSpec, TenantStandardSpec,
     WaiverSpec, built_in,
 };
 use futures_util::future::BoxFuture;
-use jiff::Timestamp;
-use tokio::task::spawn_blocking;
 
 /// Lists the built-in standards that have been published once, so that a deleted one stays deleted.
 pub(crate) const SEEDED_KEY: &str = dujiang_cache::SEEDED_STANDARDS_KEY;
@@ -21,43 +21,47 @@ pub(crate) const SEEDED_KEY: &str = dujiang_cache::SEEDED_STANDARDS_KEY;
 const PLATFORM_TEAM: &str = "platform";
 const QUOTED_FINDINGS_MAX: usize = 5;
 
-/// Lists further subjects for the scan, such as the SBOMs of the releases that run.
-pub type RunningSubjects = fn(App) -> BoxFuture<'static, ApiResult<Vec<Subject>>>;
+/// Lists further inputs for the scan: the SBOMs of the visible releases that run.
+pub type RunningReleases = fn(App, Visibility) -> BoxFuture<'static, ApiResult<Vec<Input>>>;
 
-/// The standards and waivers in the store, without their examples. Until the built-in ones are stored, they apply as shipped.
-pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
-    // Read first, because the seeding may commit between the two reads.
-    let is_seeded = app.store().get(SEEDED_KEY).await?.is_some();
-    let mut standards: BTreeMap<_, _> = app
-        .resources
-        .list::<StandardSpec>()
-        .await?
-        .into_iter()
-        .map(|standard| (standard.metadata.name, standard.spec))
-        .collect();
-    if standards.is_empty() && !is_seeded {
-        standards = built_in();
+/// The standards and waivers that can apply in the tenant of `scope`, without their examples. Until the built-in
+/// standards are stored, they apply as shipped.
+pub async fn rulebook(app: &App, scope: &Scope) -> ApiResult<Rulebook> {
+    let reader = app.cache.read().await?;
+    let mut rulebook = Rulebook::default();
+    for record in reader.records(&StandardSpec::key("")) {
+        let standard = readable::<StandardSpec>(record)?;
+        rulebook
+            .standards
+            .insert(standard.name().to_owned(), standard.spec.clone());
+    }
+    if rulebook.standards.is_empty() && reader.record(SEEDED_KEY).is_none() {
+        rulebook.standards = built_in();
     }
 
-    let mut rulebook = Rulebook {
-        standards,
-        is_partial: false,
-        tenant_standards: app
-            .resources
-            .list::<TenantStandardSpec>()
-            .await?
-            .into_iter()
-            .map(|standard| (standard.scope().path_of(standard.name()), standard.spec.0))
-            .collect(),
-        waivers: app
-            .resources
-            .list::<WaiverSpec>()
-            .await?
-            .into_iter()
-            .map(|waiver| (waiver.path(), waiver.spec))
-            .collect(),
-    };
+    // The waivers of the built-in project also cover what lies in no project.
+    let mut waivers = Vec::new();
+    if scope.level() < ScopeLevel::Project {
+        waivers
+            .extend(reader.list_in::<WaiverSpec>(&Scope::built_in().truncate(ScopeLevel::Project)));
+    }
 
+    let tenant = scope.truncate(ScopeLevel::Tenant);
+    if !tenant.is_platform() {
+        waivers.extend(reader.list_in::<WaiverSpec>(&tenant));
+        for record in reader.records_in(TenantStandardSpec::PLURAL, &tenant) {
+            let standard = readable::<TenantStandardSpec>(record)?;
+            let path = standard.scope().path_of(standard.name());
+            rulebook
+                .tenant_standards
+                .insert(path, standard.spec.0.clone());
+        }
+    }
+
+    rulebook.waivers = waivers
+        .into_iter()
+        .map(|waiver| (waiver.path(), waiver.spec.clone()))
+        .collect();
     rulebook
         .standards
         .values_mut()
@@ -66,11 +70,14 @@ pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
     Ok(rulebook)
 }
 
-/// Checks subjects on a blocking thread, so that no rule delays a lease.
-pub async fn evaluate(rulebook: Rulebook, subjects: Vec<Subject>) -> ApiResult<Report> {
-    spawn_blocking(move || rulebook.check(&subjects, Timestamp::now()))
-        .await
-        .map_err(ApiError::internal)
+/// A corrupt standard must fail the check instead of being left out.
+fn readable<K: Kind>(record: &Record) -> ApiResult<&Object<K>> {
+    record.object().ok_or_else(|| {
+        ApiError::new(
+            Code::Internal,
+            format!("{} is corrupt; delete it", record.entry.key),
+        )
+    })
 }
 
 /// Fails with the remedies if there are any findings.
@@ -133,12 +140,12 @@ pub async fn team_and_zone(
     ))
 }
 
-/// The subjects of a resource, each with its zone and team. `old` is its stored version.
-pub async fn subjects_of_resource(
+/// A resource with its zone and team. `old` is its stored version.
+pub async fn input_of_resource(
     app: &App,
     document: Document,
     old: Option<Document>,
-) -> ApiResult<Vec<Subject>> {
+) -> ApiResult<Input> {
     let scope = document.inner_scope();
     let owner = declared_team(app, &document);
     let (team, zone) = team_and_zone(app, &scope, owner).await?;
@@ -146,43 +153,71 @@ pub async fn subjects_of_resource(
         .as_str()
         .filter(|_| document.kind == EnvironmentSpec::KIND)
         .map_or(zone, str::to_owned);
-    let mut subjects = spawn_blocking(move || Subject::of_resource(&document, old.as_ref()))
-        .await
-        .map_err(ApiError::internal)?;
 
-    for subject in &mut subjects {
-        subject.team = team.clone();
-        subject.zone = zone.clone();
-        subject.owner_scope = scope.clone();
-    }
-
-    Ok(subjects)
+    let content = Content::Resource {
+        document: Box::new(document),
+        old: old.map(Box::new),
+        zone,
+    };
+    Ok(Input {
+        scope,
+        team,
+        content,
+    })
 }
 
-/// The subjects of everything on the platform for which there is a standard.
-pub(crate) async fn all_subjects(app: &App, rulebook: &Rulebook) -> ApiResult<Vec<Subject>> {
-    let scopes: Vec<&str> = rulebook
-        .standards
-        .values()
-        .chain(rulebook.tenant_standards.values())
-        .map(|standard| standard.scope.as_str())
-        .collect();
-    let is_needed = |kind: &str| scopes.contains(&kind) || ["Api", "MigrationSet"].contains(&kind);
-    let plurals: Vec<&str> = RESOURCE_KINDS
-        .iter()
-        .filter(|(kind, _)| is_needed(kind))
-        .map(|(_, plural)| *plural)
-        .collect();
-
-    let mut subjects = app.extension::<RunningSubjects>()(app.clone()).await?;
-    for document in app
-        .documents(&plurals, None)
-        .await?
-        .into_iter()
-        .filter(|document| document.metadata.deleted_at.is_none())
-    {
-        subjects.extend(subjects_of_resource(app, document, None).await?);
+/// The visible resources of the kinds that standards can judge, except deleted ones.
+pub(crate) async fn stored_inputs(
+    app: &App,
+    visibility: &Visibility,
+    subject_kind: Option<&str>,
+) -> ApiResult<Vec<Input>> {
+    let cache = app.cache.current().await?;
+    let mut documents = BTreeMap::new();
+    for (kind, plural) in RESOURCE_KINDS {
+        if subject_kind.is_none_or(|wanted| has_subjects(kind, wanted)) {
+            for scope in visibility.subtrees() {
+                documents.extend(
+                    cache
+                        .documents_in(plural, &scope)
+                        .map(|document| ((kind, document.id()), document)),
+                );
+            }
+        }
     }
 
-    Ok(subjects)
+    let mut inputs = Vec::new();
+    for document in documents.into_values() {
+        if document.metadata.deleted_at.is_none() {
+            // A transaction of its own reads the cache, and keeps these reads out of the caller's.
+            inputs.push(
+                Transaction::new()
+                    .run(input_of_resource(app, document.clone(), None))
+                    .await?,
+            );
+        }
+    }
+
+    Ok(inputs)
+}
+
+/// Whether a resource of `kind` can contain subjects of `subject_kind`.
+pub(crate) fn has_subjects(kind: &str, subject_kind: &str) -> bool {
+    kind == subject_kind
+        || matches!(
+            (kind, subject_kind),
+            ("Api", "OpenApi") | ("MigrationSet", "Migration")
+        )
+}
+
+/// Groups inputs by the scope of their tenant.
+pub(crate) fn by_tenant(inputs: Vec<Input>) -> BTreeMap<Scope, Vec<Input>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for input in inputs {
+        groups
+            .entry(input.scope.truncate(ScopeLevel::Tenant))
+            .or_default()
+            .push(input);
+    }
+    groups
 }

@@ -4,21 +4,26 @@
 
 mod admission;
 mod evaluation;
+mod evaluator;
 mod scan;
+
+use std::sync::Arc;
 
 use dujiang_apiserver::Extensions;
 use dujiang_apiserver::controller::Settings;
 pub use evaluation::{
-    RunningSubjects, evaluate, reject_blocking, rulebook, subjects_of_resource, team_and_zone,
+    RunningReleases, input_of_resource, reject_blocking, rulebook, team_and_zone,
 };
+pub use evaluator::Evaluator;
 
 /// Adds the service to an API server that has the cloud's kinds. `running` supplies subjects that are not resources.
-pub fn register(extensions: &mut Extensions, running: RunningSubjects) {
+pub fn register(extensions: &mut Extensions, running: RunningReleases) {
     dujiang_standards::register(&mut extensions.kinds);
     extensions
         .admission
         .push(Box::new(admission::StandardsAdmission));
     scan::routes(&mut extensions.routes);
     extensions.state(running);
+    extensions.state(Arc::new(evaluator::Queues::default()));
     extensions.controller(Settings::new("standards"), |app| scan::Scanner(app.clone()));
 }

@@ -1,34 +1,38 @@
 //! The periodic scan of everything that runs, its daily trend, and the scorecards endpoint. It also publishes the built-in standards.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Json;
 use axum::extract::{Extension, State};
+use dujiang_api::Scope;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_apiserver::Cluster;
 use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
-use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_apiserver::{App, admission, codec};
 use dujiang_standards::scorecard::{Score, Scorecard, scorecards};
-use dujiang_standards::{Enforcement, StandardSpec, built_in};
+use dujiang_standards::{Budget, Enforcement, Input, Report, StandardSpec, built_in};
 use dujiang_store::Txn;
+use futures_util::future::try_join_all;
 use jiff::Timestamp;
-use tokio::sync::Semaphore;
 use utoipa_axum::routes;
 
-use crate::evaluation::{SEEDED_KEY, all_subjects, evaluate, rulebook};
+use crate::evaluation::{
+    RunningReleases, SEEDED_KEY, by_tenant, rulebook, stored_inputs, team_and_zone,
+};
+use crate::evaluator::{Evaluator, Queues, request_ended};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(300);
 /// One key for each day, with the score of each team.
 const TREND_PREFIX: &str = "compliance-trend/";
 const TREND_DAYS: usize = 90;
-
-/// One scan runs at a time.
-static SCANS: Semaphore = Semaphore::const_new(1);
+/// CPU time for the scan of one tenant.
+const TENANT_CPU_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) fn routes(all: &mut Routes) {
     all.add_filtered(
@@ -38,11 +42,40 @@ pub(crate) fn routes(all: &mut Routes) {
 }
 
 async fn scan(app: &App, visibility: &Visibility) -> ApiResult<BTreeMap<String, Scorecard>> {
-    let _permit = SCANS.acquire().await.map_err(ApiError::internal)?;
-    let rulebook = rulebook(app).await?;
-    let mut subjects = all_subjects(app, &rulebook).await?;
-    subjects.retain(|subject| visibility.includes(&subject.owner_scope));
-    Ok(scorecards(evaluate(rulebook, subjects).await?))
+    let mut inputs = stored_inputs(app, visibility, None).await?;
+    inputs.extend(app.extension::<RunningReleases>()(app.clone(), visibility.clone()).await?);
+
+    let scans = by_tenant(inputs)
+        .into_iter()
+        .map(|(tenant, inputs)| scan_tenant(app, tenant, inputs));
+    let mut report = Report::default();
+    for part in try_join_all(scans).await? {
+        report.append(part);
+    }
+
+    Ok(scorecards(report))
+}
+
+/// Each tenant has a budget of its own, so that its rules and documents cannot fail the scan of another.
+async fn scan_tenant(app: &App, tenant: Scope, inputs: Vec<Input>) -> ApiResult<Report> {
+    let evaluator = Evaluator {
+        app,
+        scope: &tenant,
+        budget: Budget::new(TENANT_CPU_MAX),
+    };
+    let mut report = evaluator
+        .check(rulebook(app, &tenant).await?, inputs)
+        .await?;
+
+    let (team, _) = team_and_zone(app, &tenant, None).await?;
+    for finding in report
+        .findings
+        .iter_mut()
+        .filter(|finding| finding.is_unchecked())
+    {
+        finding.team.clone_from(&team);
+    }
+    Ok(report)
 }
 
 /// Checks everything that the caller can see against the standards, and returns each team's scorecard.
@@ -51,7 +84,12 @@ async fn get_scorecards(
     State(app): State<App>,
     Extension(visibility): Extension<Visibility>,
 ) -> ApiResult<Json<BTreeMap<String, Scorecard>>> {
-    let mut teams = scan(&app, &visibility).await?;
+    let _turn = app.extension::<Arc<Queues>>().scan_turn(&visibility).await;
+    let mut teams = tokio::select! {
+        teams = scan(&app, &visibility) => teams?,
+        error = request_ended() => return Err(error),
+    };
+
     for entry in app.store().list(TREND_PREFIX).await?.entries {
         let scores: BTreeMap<String, Score> = codec::decode(&entry)?.value;
         // A team outside the caller's scopes may also own resources that the caller cannot see.

@@ -5,12 +5,14 @@
 
 mod admission;
 mod agents;
+mod applied;
 mod discard;
 mod handlers;
 mod scheduler;
 mod workflows;
 
 pub use agents::schema_states;
+pub use applied::check_migration_change;
 use dujiang_apiserver::Extensions;
 use dujiang_apiserver::controller::Settings;
 

@@ -10,14 +10,15 @@ use bytes::Bytes;
 use dujiang_api::scope::name_of;
 use dujiang_api::{Code, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::visibility::Visibility;
 use dujiang_apiserver::{App, admission};
 use dujiang_artifact::{Layout, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata, registry};
-use dujiang_compliance::{evaluate, reject_blocking, rulebook, team_and_zone};
+use dujiang_compliance::{Evaluator, reject_blocking, rulebook, team_and_zone};
 use dujiang_pki::ReleaseKey;
 use dujiang_release::pipeline::PipelineSpec;
 use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::{files, lock};
-use dujiang_standards::{Enforcement, Finding, SourceOptions, Subject, subjects_of_files};
+use dujiang_standards::{Content, Enforcement, Finding, Input, SourceOptions};
 use dujiang_store::Txn;
 use futures_util::{Stream, StreamExt as _};
 use jiff::Timestamp;
@@ -173,22 +174,30 @@ pub(crate) async fn receive<E: std::error::Error>(
         .map(|()| staging)
 }
 
-/// Checks a release's files and further subjects against the standards. Returns the findings that do not block it.
+/// Checks a release's files, and the application that results from them, against the standards.
+/// Returns the findings that do not block it.
 pub(crate) async fn check_standards(
     app: &App,
     metadata: &Metadata,
     options: SourceOptions,
-    mut subjects: Vec<Subject>,
+    application: Option<Input>,
 ) -> ApiResult<Vec<Finding>> {
-    let files = metadata.0.clone();
-    let has_application = !subjects.is_empty();
-    let own = blocking(move || Ok(subjects_of_files(&files, &options))).await?;
-    subjects.extend(
-        own.into_iter()
-            .filter(|subject| !has_application || subject.kind != "Application"),
-    );
+    let scope = options.environment.clone().unwrap_or_default();
+    let mut inputs = Vec::from_iter(application);
+    inputs.push(Input {
+        scope: scope.clone(),
+        team: String::new(),
+        content: Content::Files {
+            files: metadata.0.clone(),
+            options,
+        },
+    });
 
-    let mut findings = evaluate(rulebook(app).await?, subjects).await?.findings;
+    let rulebook = rulebook(app, &scope).await?;
+    let mut findings = Evaluator::new(app, &scope)
+        .check(rulebook, inputs)
+        .await?
+        .findings;
     reject_blocking(findings.iter().filter(|finding| finding.is_blocking()))?;
     findings.retain(|finding| finding.reaches(Enforcement::Warn));
     Ok(findings)
@@ -205,15 +214,10 @@ pub(crate) async fn create(
 ) -> ApiResult<ReleaseSpec> {
     let package = staging.path().join(PACKAGE_FILE);
     let path = package.clone();
-    let (metadata, provenance, tests, components) = blocking(move || {
+    let (metadata, provenance, tests) = blocking(move || {
         let metadata = read_metadata(&path)?;
-        metadata.project().and(metadata.migrations())?;
-        Ok((
-            metadata.clone(),
-            metadata.provenance()?,
-            metadata.tests()?,
-            metadata.components()?,
-        ))
+        metadata.migrations()?;
+        Ok((metadata.clone(), metadata.provenance()?, metadata.tests()?))
     })
     .await?;
 
@@ -236,9 +240,10 @@ pub(crate) async fn create(
         ..SourceOptions::default()
     };
 
-    let findings = check_standards(app, &metadata, options, Vec::new())
-        .await?
-        .len();
+    let findings = check_standards(app, &metadata, options, None).await?.len();
+    // The server parses YAML and SBOMs only after the sandbox has done so within its limits.
+    let components = blocking(move || metadata.project().and(metadata.components())).await?;
+
     let store = store(app);
     let remote = remote(app).await?;
     let pipeline = pipeline.to_owned();
@@ -338,12 +343,16 @@ pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
 }
 
 /// The SBOM of each application's release. One that cannot be verified becomes an input error.
-pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
-    let mut subjects = Vec::new();
+pub(crate) async fn running_releases(app: App, visibility: Visibility) -> ApiResult<Vec<Input>> {
+    let mut inputs = Vec::new();
     for application in app.cache().applications.values() {
         let (Some(release), spec) = (&application.spec.release, &application.spec) else {
             continue;
         };
+
+        if !visibility.includes(application.scope()) {
+            continue;
+        }
 
         let read = async {
             metadata(&app, &app.require::<ReleaseSpec>(&release.name).await?.spec)
@@ -360,23 +369,23 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
             environment: Some(application.scope().clone()),
             previous_openapi: None,
         };
-        let mut own = match read.await {
-            Ok((file, text)) => {
-                let files = [(format!("{}/{file}", release.name), text)]
-                    .into_iter()
-                    .collect();
-                blocking(move || Ok(subjects_of_files(&files, &options))).await?
-            }
-            Err(error) => vec![Subject::unreadable("Release", &name, error.0.detail)],
+        let content = match read.await {
+            Ok((file, text)) => Content::Files {
+                files: [(format!("{}/{file}", release.name), text)].into(),
+                options,
+            },
+            Err(error) => Content::UnreadableRelease {
+                name,
+                cause: error.0.detail,
+            },
         };
 
-        for subject in &mut own {
-            subject.team.clone_from(&team);
-            subject.owner_scope.clone_from(application.scope());
-        }
-
-        subjects.extend(own);
+        inputs.push(Input {
+            scope: application.scope().clone(),
+            team,
+            content,
+        });
     }
 
-    Ok(subjects)
+    Ok(inputs)
 }

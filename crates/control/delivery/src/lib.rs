@@ -23,7 +23,9 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     extensions
         .admission
         .push(Box::new(admission::DeliveryAdmission));
-    dujiang_compliance::register(extensions, |app| Box::pin(artifacts::running_subjects(app)));
+    dujiang_compliance::register(extensions, |app, visibility| {
+        Box::pin(artifacts::running_releases(app, visibility))
+    });
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
     extensions.state(Arc::new(store));

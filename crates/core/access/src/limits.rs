@@ -6,6 +6,8 @@ use dujiang_api::rate_limit::Rate;
 
 /// Requests per user: several console page loads at once, then 20 per second.
 pub const REQUESTS: Rate = Rate::new(200, Duration::from_millis(50));
+/// Requests of all users of one tenant together: five users' bursts, then 50 per second.
+pub const TENANT_REQUESTS: Rate = Rate::new(1_000, Duration::from_millis(20));
 /// Failed logins per client address. Recovers within seconds, because many users can share an address.
 pub const LOGIN_FAILURES: Rate = Rate::new(20, Duration::from_secs(10));
 /// Audit entries per user. At this rate, one user needs a week to fill the retained log.

@@ -1,8 +1,10 @@
 //! The [`Kind`] trait: everything that the platform needs to know about a type of resource.
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -34,7 +36,7 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     const COLUMNS: &'static [(&'static str, &'static str)];
     /// Abbreviations for the CLI.
     const SHORT_NAMES: &'static [&'static str] = &[];
-    /// Plurals of the kinds that validation reads, or that references and owners name. A write loads only these.
+    /// Plurals of the kinds that validation reads, or that references and owners name.
     const RELATED: &'static [&'static str] = &[];
     /// The level of the scopes that own its resources.
     const LEVEL: ScopeLevel = ScopeLevel::Platform;
@@ -65,7 +67,8 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
         Ok(())
     }
 
-    /// Reports every error in `new`. `others` holds the resources of the [`Self::RELATED`] kinds, except `old`.
+    /// Reports every error in `new`. `others` holds all resources except `old`; what is read from it is guarded
+    /// against concurrent writes.
     ///
     /// They include those of other tenants, so a message must name one with [`Resource::name_for`].
     fn validate(
@@ -84,6 +87,11 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     /// Fails with the reason if the resource must not be deleted.
     fn check_deletion(_resource: &Object<Self>) -> Result<(), String> {
         Ok(())
+    }
+
+    /// The values by which [`ResourceSet::find`] finds a resource without reading all of its kind.
+    fn lookup_keys(_resource: &Object<Self>) -> Vec<String> {
+        Vec::new()
     }
 
     /// The attributes for authorization, in addition to the labels.
@@ -278,43 +286,131 @@ pub fn collect_schemas<T: ToSchema>(schemas: &mut Schemas) {
     T::schemas(schemas);
 }
 
-/// The resources against which a write is validated.
-#[derive(Debug, Clone, Default)]
-pub struct ResourceSet(BTreeMap<String, BTreeMap<String, Document>>);
+/// An immutable document, with its typed form once that has been asked for.
+#[derive(Debug, Clone)]
+pub struct Decoded {
+    document: Document,
+    object: OnceLock<Option<Arc<dyn Any + Send + Sync>>>,
+}
 
-impl ResourceSet {
-    /// Adds or replaces a resource.
-    pub fn insert(&mut self, document: Document) {
-        self.0
-            .entry(document.kind.to_string())
-            .or_default()
-            .insert(document.id().to_owned(), document);
+impl Decoded {
+    /// Wraps a document without converting it.
+    pub fn new(document: Document) -> Self {
+        Self {
+            document,
+            object: OnceLock::new(),
+        }
     }
 
-    /// Removes a resource.
-    pub fn remove(&mut self, kind: &str, name: &str) -> Option<Document> {
-        self.0.get_mut(kind)?.remove(name)
+    /// The untyped form.
+    pub fn document(&self) -> &Document {
+        &self.document
+    }
+
+    /// The typed form; `None` if the document is corrupt or of another kind.
+    pub fn object<K: Kind>(&self) -> Option<&Object<K>> {
+        if self.document.kind != K::KIND {
+            return None;
+        }
+
+        let object = self
+            .object
+            .get_or_init(|| Some(Arc::new(self.document.typed::<K>().ok()?)));
+        object.as_deref()?.downcast_ref()
+    }
+
+    /// The typed form, to keep without copying it.
+    pub fn shared<K: Kind>(&self) -> Option<Arc<Object<K>>> {
+        self.object::<K>()?;
+        self.object.get()?.clone()?.downcast().ok()
+    }
+}
+
+/// The stored resources behind a [`ResourceSet`]. `kind` is a name such as `Unit`.
+pub trait ResourceSource: std::fmt::Debug + Send + Sync {
+    /// One resource, unless it is missing or corrupt.
+    fn get(&self, kind: &str, id: &str) -> Option<&Decoded>;
+
+    /// The resources of a kind, ordered by id: all, or those with one of the [`Kind::lookup_keys`].
+    fn list(&self, kind: &str, lookup_key: Option<&str>) -> Vec<&Decoded>;
+}
+
+/// The resources against which a write is validated: those inserted into it, or a view of a server's cache.
+#[derive(Debug, Clone, Default)]
+pub struct ResourceSet {
+    inserted: BTreeMap<String, BTreeMap<String, Decoded>>,
+    source: Option<Arc<dyn ResourceSource>>,
+}
+
+impl ResourceSet {
+    /// A read-only view, which reads from `source` only what is asked for.
+    pub fn view(source: Arc<dyn ResourceSource>) -> Self {
+        Self {
+            inserted: BTreeMap::new(),
+            source: Some(source),
+        }
+    }
+
+    /// Adds or replaces a resource.
+    pub fn insert(&mut self, document: Document) {
+        assert!(self.source.is_none(), "a view is read-only");
+        self.inserted
+            .entry(document.kind.to_string())
+            .or_default()
+            .insert(document.id().to_owned(), Decoded::new(document));
+    }
+
+    /// Removes an inserted resource.
+    pub fn remove(&mut self, kind: &str, id: &str) -> Option<Document> {
+        Some(self.inserted.get_mut(kind)?.remove(id)?.document)
+    }
+
+    /// Includes at least the resources that have `lookup_key`.
+    fn candidates(&self, kind: &str, lookup_key: Option<&str>) -> Vec<&Decoded> {
+        match &self.source {
+            Some(source) => source.list(kind, lookup_key),
+            None => self
+                .inserted
+                .get(kind)
+                .into_iter()
+                .flat_map(BTreeMap::values)
+                .collect(),
+        }
     }
 
     /// A resource by kind, such as `Unit`, and id.
-    pub fn document(&self, kind: &str, name: &str) -> Option<&Document> {
-        self.0.get(kind)?.get(name)
+    pub fn document(&self, kind: &str, id: &str) -> Option<&Document> {
+        let resource = match &self.source {
+            Some(source) => source.get(kind, id),
+            None => self.inserted.get(kind)?.get(id),
+        };
+        resource.map(Decoded::document)
     }
 
     /// The resources of a kind, ordered by id.
     pub fn documents<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Document> + use<'a> {
-        self.0.get(kind).into_iter().flat_map(BTreeMap::values)
+        self.candidates(kind, None)
+            .into_iter()
+            .map(Decoded::document)
     }
 
     /// A resource of kind `K`, unless it is missing or corrupt.
-    pub fn get<K: Kind>(&self, name: &str) -> Option<Object<K>> {
-        self.document(K::KIND, name)?.typed().ok()
+    pub fn get<K: Kind>(&self, id: &str) -> Option<Object<K>> {
+        self.document(K::KIND, id)?.typed().ok()
     }
 
-    /// The resources of kind `K`, except corrupt ones.
-    pub fn list<K: Kind>(&self) -> Vec<Object<K>> {
-        self.documents(K::KIND)
-            .filter_map(|document| document.typed().ok())
+    /// The resources of kind `K` in all scopes, except corrupt ones. Any concurrent write of that kind causes a retry.
+    pub fn list<K: Kind>(&self) -> Vec<&Object<K>> {
+        let candidates = self.candidates(K::KIND, None).into_iter();
+        candidates.filter_map(Decoded::object::<K>).collect()
+    }
+
+    /// The resources of kind `K` that have `key` among their [`Kind::lookup_keys`].
+    pub fn find<K: Kind>(&self, key: &str) -> Vec<&Object<K>> {
+        self.candidates(K::KIND, Some(key))
+            .into_iter()
+            .filter_map(Decoded::object::<K>)
+            .filter(|resource| K::lookup_keys(resource).iter().any(|own| own == key))
             .collect()
     }
 }

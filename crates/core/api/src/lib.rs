@@ -12,7 +12,6 @@ pub mod canary;
 pub mod config;
 pub mod controller;
 pub mod database_access;
-mod decoded;
 pub mod diff;
 pub mod discovery;
 pub mod dns;
@@ -55,13 +54,12 @@ pub mod validation;
 pub mod workload;
 
 pub use access_class::AccessClass;
-pub use decoded::Decoded;
 pub use error::{Code, ErrorCode, Problem};
 pub use ids::{
     AppId, DcId, Epoch, HostId, OperationId, PlatformId, RegionId, Revision, Slot, SlotRange,
     UnitId,
 };
-pub use kind::{AuthzAttributes, Kind, Object, Reference, ResourceSet};
+pub use kind::{AuthzAttributes, Decoded, Kind, Object, Reference, ResourceSet};
 pub use position::{Lsn, Position};
 pub use registry::{DynKind, Registry};
 pub use resource::{Condition, ConditionStatus, Document, ObjectMeta, Resource};

@@ -103,15 +103,14 @@ pub(crate) fn check_hostname(
         ));
     }
 
-    let applications = others.list::<ApplicationSpec>();
-    let has_it = |spec: &ApplicationSpec| spec.dns_names().iter().any(|name| name == hostname);
+    let applications = others.find::<ApplicationSpec>(hostname);
     let application = applications
         .iter()
-        .find(|application| application.id() != owner && has_it(&application.spec));
-    let apis = others.list::<ApiSpec>();
-    let api = apis.iter().find(|api| {
-        api.spec.application.as_str() != owner && api.spec.hostname.as_deref() == Some(hostname)
-    });
+        .find(|application| application.id() != owner);
+    let apis = others.find::<ApiSpec>(hostname);
+    let api = apis
+        .iter()
+        .find(|api| api.spec.application.as_str() != owner);
 
     match application
         .map(|application| application.name_for(scope))
@@ -203,6 +202,10 @@ impl Kind for ApiSpec {
                 "exceeds 192 KiB",
             );
         }
+    }
+
+    fn lookup_keys(api: &Object<Self>) -> Vec<String> {
+        api.spec.hostname.iter().cloned().collect()
     }
 
     fn references(api: &Object<Self>) -> Vec<Reference> {

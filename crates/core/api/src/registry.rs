@@ -56,6 +56,8 @@ pub struct DynKind {
     pub schemas: fn(&mut Schemas),
     /// See [`Kind::attributes`]. A corrupt resource is global.
     pub attributes: fn(&Document) -> AuthzAttributes,
+    /// See [`Kind::lookup_keys`]. A corrupt resource has none.
+    pub lookup_keys: fn(&Document) -> Vec<String>,
     create: fn(&Value, &Scope, Timestamp) -> Result<Document, FieldError>,
     validate:
         fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
@@ -93,6 +95,12 @@ impl DynKind {
                 document
                     .typed()
                     .map(|resource| K::attributes(&resource))
+                    .unwrap_or_default()
+            },
+            lookup_keys: |document| {
+                document
+                    .typed()
+                    .map(|resource| K::lookup_keys(&resource))
                     .unwrap_or_default()
             },
             create: |spec, scope, now| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{DcId, Document, Kind, Object, ObjectMeta, Scope, ScopeLevel};
+use dujiang_api::{DcId, Decoded, Document, Kind, Object, ObjectMeta, Scope, ScopeLevel};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
@@ -32,6 +32,13 @@ macro_rules! inventory {
             pub fn insert(&mut self, document: &Document) {
                 $(if document.kind == <$kind>::KIND && let Ok(resource) = document.typed::<$kind>() {
                     self.$field.insert(Arc::new(resource));
+                })*
+            }
+
+            /// Like [`Self::insert`], without decoding or copying the resource again.
+            pub fn share(&mut self, resource: &Decoded) {
+                $(if let Some(resource) = resource.shared::<$kind>() {
+                    self.$field.insert(resource);
                 })*
             }
 

@@ -325,7 +325,7 @@ impl Kind for PipelineSpec {
                     .any(|candidate| candidate.application == stage.application)
             });
             let owner = owner
-                .map(Pipeline::name)
+                .map(|pipeline| pipeline.name())
                 .or_else(|| (!applications.insert(&stage.application)).then(|| new.name()));
             errors.check(
                 &field("application"),

@@ -10,12 +10,14 @@ use dujiang_api::ConditionStatus;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Durability;
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 use crate::controller::Statistics;
 use crate::error::{ApiError, ApiResult};
+use crate::flow_control::FlowControl;
 use crate::state::App;
 
 type Gauges<T> = Family<Vec<(&'static str, String)>, Gauge<T, AtomicU64>>;
@@ -25,6 +27,17 @@ type Gauges<T> = Family<Vec<(&'static str, String)>, Gauge<T, AtomicU64>>;
     responses((status = 200, body = String, content_type = "application/openmetrics-text")))]
 pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> {
     let mut registry = app.metrics.clone().into_registry();
+    registry.register(
+        "shed_requests",
+        "Requests refused because their tenant exceeded its share",
+        app.extension::<FlowControl>().refusals.clone(),
+    );
+    registry.register(
+        "transaction_conflicts",
+        "Commits refused because of a concurrent write",
+        ConstCounter::new(app.cache.conflicts()),
+    );
+
     let status = crate::status::status(&app);
     let mut gauge =
         |name: &str, help: &str, value: u64| registry.register(name, help, ConstGauge::new(value));

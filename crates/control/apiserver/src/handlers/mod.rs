@@ -7,6 +7,7 @@ mod audit;
 mod certificates;
 mod controllers;
 mod databases;
+mod discovery;
 mod join;
 mod members;
 mod metrics;
@@ -24,6 +25,7 @@ mod watch;
 
 pub(crate) use app_reports::ReportCache;
 pub use app_tokens::issue as issue_application_token;
+pub(crate) use discovery::DiscoveryCache;
 use dujiang_access::Action;
 pub(crate) use routing::RoutingEvents;
 use utoipa_axum::routes;
@@ -37,7 +39,7 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::HealthRead, routes!(status::readyz));
     all.add(Action::MetricsRead, routes!(metrics::get));
     all.add(Action::DiscoveryRead, routes!(openapi::get));
-    all.add(Action::DiscoveryRead, routes!(resources::discovery));
+    all.add(Action::DiscoveryRead, routes!(discovery::discovery));
     all.add(Action::DiscoveryRead, routes!(resources::schema));
     all.add(Action::DiscoveryRead, routes!(app_tokens::jwks));
     all.add(Action::StatusRead, routes!(status::status));

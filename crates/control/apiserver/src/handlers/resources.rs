@@ -1,22 +1,22 @@
-//! The generic resource API: discovery, schemas, list, get, put and delete for every registered kind.
+//! The generic resource API: schemas, list, get, put and delete for every registered kind.
+
+use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use dujiang_access::Action;
-use dujiang_api::discovery::Discovery;
 use dujiang_api::operation::{OperationResponse, OperationSpec};
 use dujiang_api::resource::ResourceList;
 use dujiang_api::selector::Selector;
 use dujiang_api::{Code, Document, DynKind, Kind};
-use dujiang_cache::transaction;
+use dujiang_cache::{Record, transaction};
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::IntoParams;
 
 use crate::admission::{self, AdmissionRequest};
-use crate::authz::{self, UnauthorizedBody};
+use crate::authz::UnauthorizedBody;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::precondition::{Precondition, WriteQuery, resource_response};
@@ -49,35 +49,6 @@ pub(super) fn parse_selector(text: Option<&str>) -> ApiResult<Selector> {
         .map_err(|error| ApiError::invalid(format!("selector: {error}")))
 }
 
-/// Lists the resource kinds.
-#[utoipa::path(get, path = "/v1/api-resources", tag = "resources", responses((status = 200, body = Discovery)))]
-pub(super) async fn discovery(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-) -> ApiResult<Json<Discovery>> {
-    // Evaluating the policies for every kind must not block lease renewals.
-    let build = tokio::task::spawn_blocking(move || {
-        let mut discovery = app.kinds.discovery();
-        for kind in app.kinds.iter() {
-            let allowed = [
-                Action::ResourcesRead,
-                Action::ResourcesWrite,
-                Action::ResourcesDelete,
-            ]
-            .iter()
-            .filter(|action| authz::is_offered(&app, &caller, **action, kind));
-            discovery.allowed_actions.insert(
-                kind.info.plural.clone(),
-                allowed.map(Action::to_string).collect(),
-            );
-        }
-
-        discovery
-    });
-
-    build.await.map(Json).map_err(ApiError::internal)
-}
-
 /// Returns the JSON Schema of a kind.
 #[utoipa::path(get, path = "/v1/schemas/{kind}", tag = "resources", params(("kind" = String, Path)),
     responses((status = 200, body = Value)))]
@@ -106,25 +77,39 @@ pub(super) async fn list(
         )));
     }
 
-    let listing = app.store().list(&kind.key("")).await?;
-    let after = kind.key(&query.after.unwrap_or_default());
-    let documents = listing
-        .entries
-        .iter()
-        .filter(|entry| entry.key > after)
-        .map(codec::document);
-    let mut matching = documents.filter(|result| match result {
-        Ok(item) => selector.matches(&item.metadata.labels) && visibility.includes_resource(item),
-        Err(_) => visibility == Visibility::All,
-    });
+    let cache = app.cache.linearizable().await?;
+    let after = query.after.unwrap_or_default();
+    // A corrupt record fails the request instead of silently missing from it.
+    let is_selected = |record: &&Record| {
+        record
+            .document()
+            .is_none_or(|document| selector.matches(&document.metadata.labels))
+    };
 
-    let items: Vec<Document> = matching.by_ref().take(limit).collect::<Result<_, _>>()?;
-    let next = matching
-        .next()
-        .and(items.last())
+    // One more than a page from each subtree shows whether another page follows.
+    let mut records = BTreeMap::new();
+    for scope in visibility.subtrees() {
+        let selected = cache
+            .records_after(&kind.info.plural, &scope, &after)
+            .filter(is_selected);
+        records.extend(
+            selected
+                .take(limit + 1)
+                .map(|record| (&record.entry.key, record)),
+        );
+    }
+
+    let page = records
+        .values()
+        .take(limit)
+        .map(|record| codec::document(&record.entry));
+    let items: Vec<Document> = page.collect::<Result<_, _>>()?;
+    let next = items
+        .last()
+        .filter(|_| records.len() > limit)
         .map(|last| last.id().to_owned());
     Ok(Json(ResourceList {
-        revision: listing.revision,
+        revision: cache.revision,
         items,
         next,
     }))

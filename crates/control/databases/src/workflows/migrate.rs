@@ -20,6 +20,7 @@ use super::steps::{
     COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked, stored, wait,
 };
 use crate::agents::{self, Poll, rejected};
+use crate::applied::{self, Checksums};
 
 /// Requests queue behind a waiting migration, and the SDK fails them after two seconds.
 const LOCK_TIMEOUT_MS_MAX: u32 = 10_000;
@@ -67,7 +68,9 @@ impl Workflow for MigrateWorkflow {
         let unit = ctx.app.require::<UnitSpec>(database.as_str()).await?;
         if let MigrateStep::Preflight = step {
             check_exclusive(app, database, EXCLUSIVE, Some(operation))?;
-            operation.status.result = Some(json!(pending(app, &unit, plan).await?));
+            let (versions, checksums) = pending(app, &unit, plan).await?;
+            ctx.txn = applied::record(app, &unit, &checksums)?;
+            operation.status.result = Some(json!(versions));
             return Ok(Progress::Done);
         }
 
@@ -106,6 +109,10 @@ impl Workflow for MigrateWorkflow {
         };
         match agents::poll::<()>(app, &unit, &unit.status.home, &request).await? {
             Poll::Done(()) => {
+                let mut checksums = applied::read(&app.cache.reader(), &unit)?;
+                checksums.insert(version, sum.clone());
+                ctx.txn = applied::record(app, &unit, &checksums)?;
+
                 remaining.retain(|pending| *pending != version);
                 operation.status.result = Some(json!(remaining));
                 operation.status.log(
@@ -155,8 +162,12 @@ pub(super) async fn describe(app: &App, plan: &MigrationPlan) -> ApiResult<Strin
     ))
 }
 
-/// The versions that a unit has yet to apply. Fails if an applied one was edited.
-pub(super) async fn pending(app: &App, unit: &Unit, plan: &MigrationPlan) -> ApiResult<Vec<i32>> {
+/// The versions that a unit has yet to apply, and those that it has applied. Fails if one of these was edited.
+pub(super) async fn pending(
+    app: &App,
+    unit: &Unit,
+    plan: &MigrationPlan,
+) -> ApiResult<(Vec<i32>, Checksums)> {
     let name = unit.id();
     check_unlinked(unit)?;
     if unit.spec.application != plan.application {
@@ -185,6 +196,6 @@ pub(super) async fn pending(app: &App, unit: &Unit, plan: &MigrationPlan) -> Api
         (Some(first), Some(last)) if *first < last => Err(rejected(format!(
             "{name} has applied migration {last}, so {first} is out of order; renumber it"
         ))),
-        _ => Ok(pending),
+        _ => Ok((pending, state.applied)),
     }
 }

@@ -16,7 +16,7 @@ use dujiang_apiserver::approval::APPROVAL_TTL;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, admission};
 use dujiang_artifact::Metadata;
-use dujiang_compliance::{subjects_of_resource, team_and_zone};
+use dujiang_compliance::{input_of_resource, team_and_zone};
 use dujiang_release::migrations::check_compatible;
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage};
@@ -317,7 +317,7 @@ impl Plan {
             previous_openapi: running.and_then(|running| running.openapi()),
         };
 
-        let subjects = subjects_of_resource(
+        let application = input_of_resource(
             app,
             admission::new_object(name_of(name), plan.spec.clone())
                 .in_scope(&environment)
@@ -325,7 +325,8 @@ impl Plan {
             None,
         )
         .await?;
-        let findings = artifacts::check_standards(app, &plan.metadata, options, subjects).await?;
+        let findings =
+            artifacts::check_standards(app, &plan.metadata, options, Some(application)).await?;
 
         Ok((plan, findings))
     }

@@ -215,7 +215,7 @@ async fn request(app: &App, pipeline: Pipeline, commit: String) -> ApiResult<Bui
         repository,
         commit,
         secrets,
-        rulebook: json!(dujiang_compliance::rulebook(app).await?),
+        rulebook: json!(dujiang_compliance::rulebook(app, pipeline.scope()).await?),
         environment,
     })
 }

@@ -1,5 +1,7 @@
 //! Applies a release's expand or contract migrations to an application's units, with the `fleet` workflow.
 
+use std::collections::BTreeMap;
+
 use dujiang_api::Kind as _;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
@@ -80,12 +82,13 @@ pub(super) async fn migrate(
     }
 
     let mut applied = i32::MAX;
-    for state in dujiang_databases::schema_states(app, id.as_str())
-        .await
-        .into_values()
-    {
+    let mut checksums = BTreeMap::new();
+    for (unit, state) in dujiang_databases::schema_states(app, id.as_str()).await {
         match state {
-            Ok(state) => applied = applied.min(state.applied.keys().last().copied().unwrap_or(0)),
+            Ok(state) => {
+                applied = applied.min(state.applied.keys().last().copied().unwrap_or(0));
+                checksums.insert(unit.to_string(), state.applied);
+            }
             Err(cause) => return Ok(wait(operation, cause).await),
         }
     }
@@ -99,12 +102,16 @@ pub(super) async fn migrate(
         return Ok(Progress::Done);
     };
 
-    // An older release adds nothing, and admission rejects an edited or replaced migration.
+    // An older release adds nothing.
     let is_known = stored
         .as_ref()
         .is_some_and(|set| set.spec.migrations.starts_with(&migrations));
     if is_known && last <= applied {
         return Ok(Progress::Done);
+    }
+
+    if let Some(set) = &stored {
+        dujiang_databases::check_migration_change(&set.spec.migrations, &migrations, &checksums)?;
     }
 
     let Some(set) = stored.filter(|set| set.spec.migrations == migrations) else {

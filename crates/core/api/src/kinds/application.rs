@@ -172,11 +172,7 @@ impl Kind for ApplicationSpec {
         );
         validate_ports(new, others, errors);
 
-        for unit in others
-            .list::<UnitSpec>()
-            .iter()
-            .filter(|unit| unit.spec.application.as_str() == new.id())
-        {
+        for unit in others.find::<UnitSpec>(new.id()) {
             let missing = join(unit.spec.replicas.difference(&spec.data_centers));
             let message = format!(
                 "{} has replicas in {missing}, so the application must run there",
@@ -184,6 +180,10 @@ impl Kind for ApplicationSpec {
             );
             errors.require(missing.is_empty(), "spec.data_centers", message);
         }
+    }
+
+    fn lookup_keys(application: &Application) -> Vec<String> {
+        application.spec.dns_names()
     }
 
     fn references(resource: &Application) -> Vec<Reference> {
@@ -412,11 +412,7 @@ fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &
             field,
             check_hostname(hostname, application.id(), application.scope(), others),
         );
-        if let Some(api) = others
-            .list::<ApiSpec>()
-            .iter()
-            .find(|api| api.spec.hostname.as_ref() == Some(hostname))
-        {
+        if let Some(api) = others.find::<ApiSpec>(hostname).first() {
             errors.add(
                 field,
                 format!(

@@ -124,7 +124,7 @@ impl Kind for DataCenterSpec {
         users.extend(
             others
                 .list::<HostSpec>()
-                .iter()
+                .into_iter()
                 .filter(|host| is_this(&host.spec.dc))
                 .map(Host::key),
         );

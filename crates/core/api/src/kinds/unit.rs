@@ -85,13 +85,16 @@ impl Kind for UnitSpec {
 
     fn validate(new: &Unit, old: Option<&Unit>, others: &ResourceSet, errors: &mut FieldErrors) {
         let spec = &new.spec;
-        let units = others.list::<Self>();
         validate_replicas(spec, others, errors);
         if old.is_none_or(|old| old.spec.slots != spec.slots) {
-            validate_slots(spec, &units, errors);
+            validate_slots(
+                spec,
+                &others.find::<Self>(spec.application.as_str()),
+                errors,
+            );
         }
 
-        validate_port(new, &units, others, errors);
+        validate_port(new, others, errors);
         errors.range(
             "spec.buffers_mb",
             spec.buffers_mb,
@@ -105,6 +108,10 @@ impl Kind for UnitSpec {
         if let Some(old) = old {
             validate_update(old, spec, errors);
         }
+    }
+
+    fn lookup_keys(unit: &Unit) -> Vec<String> {
+        vec![unit.spec.application.as_str().to_owned()]
     }
 
     fn references(unit: &Unit) -> Vec<Reference> {
@@ -217,14 +224,11 @@ fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldEr
     }
 }
 
-fn validate_slots(spec: &UnitSpec, units: &[Unit], errors: &mut FieldErrors) {
+fn validate_slots(spec: &UnitSpec, siblings: &[&Unit], errors: &mut FieldErrors) {
     errors.length("spec.slots", spec.slots.len(), 1..=SLOT_RANGES_MAX);
-    let siblings = units
-        .iter()
-        .filter(|unit| unit.spec.application == spec.application);
     for (index, range) in spec.slots.iter().enumerate().take(SLOT_RANGES_MAX) {
         let owners = siblings
-            .clone()
+            .iter()
             .map(|unit| (unit.name(), &unit.spec.slots[..]));
         for (owner, ranges) in owners.chain([("the same unit", &spec.slots[..index])]) {
             if let Some(other) = ranges
@@ -240,7 +244,7 @@ fn validate_slots(spec: &UnitSpec, units: &[Unit], errors: &mut FieldErrors) {
     }
 }
 
-fn validate_port(new: &Unit, units: &[Unit], others: &ResourceSet, errors: &mut FieldErrors) {
+fn validate_port(new: &Unit, others: &ResourceSet, errors: &mut FieldErrors) {
     let spec = &new.spec;
     let (field, Some(port)) = ("spec.port", spec.port) else {
         return;
@@ -263,7 +267,7 @@ fn validate_port(new: &Unit, units: &[Unit], others: &ResourceSet, errors: &mut 
         format!("{port} is used by the gateway of {gateways}"),
     );
 
-    for unit in units.iter().filter(|unit| {
+    for unit in others.list::<UnitSpec>().iter().filter(|unit| {
         unit.spec.port == spec.port && !unit.spec.replicas.is_disjoint(&spec.replicas)
     }) {
         errors.add(

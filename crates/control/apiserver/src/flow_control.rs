@@ -1,0 +1,215 @@
+//! Limits each tenant's share of a server, however many users and tokens it has, so that it cannot delay the others.
+//!
+//! As in the API priority and fairness of Kubernetes, a request needs one of its flow's seats, and waits for it in a
+//! bounded queue. The platform's own users and processes belong to no flow and never wait here.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dujiang_access::limits::TENANT_REQUESTS;
+use dujiang_api::Code;
+use dujiang_api::rate_limit::RateLimiter;
+use dujiang_service::lock;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::error::{ApiError, ApiResult};
+
+/// Requests of one tenant that execute at once.
+const SEATS: usize = 2;
+/// Requests of one tenant that wait for a seat: several console page loads.
+const QUEUE_LENGTH_MAX: usize = 64;
+const QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
+/// A slower request is waiting for an upload, a host or a subprocess, and continues without its seat.
+const SEAT_TIME_MAX: Duration = Duration::from_secs(1);
+/// Event streams of one tenant: an eighth of the server's.
+const STREAMS_MAX: usize = 32;
+/// Slows down a client that ignores `Retry-After`.
+const REFUSAL_DELAY: Duration = Duration::from_millis(250);
+/// Credentials whose flow is remembered.
+const CREDENTIALS_MAX: usize = 4_096;
+
+/// Refused requests by tenant.
+pub(crate) type Refusals = Family<Vec<(&'static str, String)>, Counter>;
+
+/// The flows of all tenants that have sent a request.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct FlowControl {
+    flows: Arc<Mutex<Flows>>,
+    pub(crate) refusals: Refusals,
+}
+
+#[derive(Debug, Default)]
+struct Flows {
+    by_tenant: BTreeMap<String, Arc<Flow>>,
+    /// By the SHA-256 of a session or API token.
+    by_credential: BTreeMap<[u8; 32], Arc<Flow>>,
+}
+
+impl FlowControl {
+    /// The flow of a tenant, one of whose users has authenticated with `token`.
+    pub(crate) fn flow(&self, tenant: &str, token: &str) -> Arc<Flow> {
+        let create = || {
+            let labels = vec![("tenant", tenant.to_owned())];
+            Arc::new(Flow::new(self.refusals.get_or_create(&labels).clone()))
+        };
+        let mut flows = lock(&self.flows);
+        let flow = Arc::clone(
+            flows
+                .by_tenant
+                .entry(tenant.to_owned())
+                .or_insert_with(create),
+        );
+
+        if flows.by_credential.len() >= CREDENTIALS_MAX {
+            flows.by_credential.pop_first();
+        }
+        flows.by_credential.insert(digest(token), Arc::clone(&flow));
+
+        flow
+    }
+
+    /// Refuses a known credential of an overloaded flow before authentication, which reads the store. It charges the
+    /// flow nothing, because the credential may have been revoked.
+    pub(crate) async fn shed(&self, token: &str) -> ApiResult<()> {
+        let flow = lock(&self.flows).by_credential.get(&digest(token)).cloned();
+        match flow {
+            Some(flow) if flow.is_overloaded() => Err(flow.refuse("requests").await),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn digest(token: &str) -> [u8; 32] {
+    Sha256::digest(token).into()
+}
+
+/// The requests of one tenant.
+#[derive(Debug)]
+pub(crate) struct Flow {
+    created_at: Instant,
+    rate: Mutex<RateLimiter>,
+    queue: Semaphore,
+    seats: Semaphore,
+    streams: Arc<Semaphore>,
+    refusals: Counter,
+}
+
+impl Flow {
+    fn new(refusals: Counter) -> Self {
+        Self {
+            created_at: Instant::now(),
+            rate: Mutex::default(),
+            queue: Semaphore::new(QUEUE_LENGTH_MAX),
+            seats: Semaphore::new(SEATS),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            refusals,
+        }
+    }
+
+    fn is_overloaded(&self) -> bool {
+        let wait = lock(&self.rate).retry_after(TENANT_REQUESTS, self.created_at.elapsed());
+        wait.is_some() || self.queue.available_permits() == 0
+    }
+
+    async fn refuse(&self, what: &str) -> ApiError {
+        self.refusals.inc();
+        sleep(REFUSAL_DELAY).await;
+
+        let detail = format!("your tenant has too many {what}; retry later with fewer");
+        ApiError::retry_after(1, Code::TooManyRequests, detail)
+    }
+
+    /// Runs a request in its turn, or fails with 429 without having started it.
+    pub(crate) async fn run<T>(&self, request: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
+        let is_within_rate =
+            lock(&self.rate).try_acquire(TENANT_REQUESTS, self.created_at.elapsed());
+        if !is_within_rate {
+            return Err(self.refuse("requests").await);
+        }
+
+        let Ok(place) = self.queue.try_acquire() else {
+            return Err(self.refuse("concurrent requests").await);
+        };
+        let Ok(seat) = timeout(QUEUE_TIME_MAX, self.seats.acquire()).await else {
+            return Err(self.refuse("slow requests").await);
+        };
+        drop(place);
+
+        let mut request = pin!(request);
+        if let Ok(result) = timeout(SEAT_TIME_MAX, &mut request).await {
+            return result;
+        }
+
+        drop(seat);
+        request.await
+    }
+
+    /// Counts an event stream until the permit is dropped. `None` if the tenant has too many.
+    pub(crate) fn open_stream(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.streams).try_acquire_owned().ok()
+    }
+
+    /// The response when [`Self::open_stream`] has failed.
+    pub(crate) async fn refuse_stream(&self) -> ApiError {
+        self.refuse("open watches").await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn is_served_at_once(flow: &Flow) -> bool {
+        let request = tokio::task::unconstrained(flow.run(ready(Ok(()))));
+        matches!(request.now_or_never(), Some(Ok(())))
+    }
+
+    #[tokio::test]
+    async fn full_queue_sheds_only_its_own_tenant() {
+        let control = FlowControl::default();
+        let flooding = control.flow("emei", "first");
+        let mut requests = Vec::new();
+        for _ in 0..SEATS + QUEUE_LENGTH_MAX {
+            let mut request = Box::pin(tokio::task::unconstrained(
+                flooding.run(pending::<ApiResult<()>>()),
+            ));
+            assert!((&mut request).now_or_never().is_none());
+            requests.push(request);
+        }
+
+        let colleague = control.flow("emei", "second");
+        let refusal = colleague.run(ready(Ok(()))).await.unwrap_err().0;
+        assert_eq!((refusal.status, refusal.retry_after), (429, Some(1)));
+        assert!(control.shed("first").await.is_err());
+        assert_eq!(flooding.refusals.get(), 2);
+
+        assert!(is_served_at_once(&control.flow("qingshen", "third")));
+        assert!(control.shed("third").await.is_ok());
+
+        drop(requests);
+        assert!(is_served_at_once(&flooding));
+    }
+
+    #[tokio::test]
+    async fn limits_rate_and_streams_per_tenant() {
+        let control = FlowControl::default();
+        let flooding = control.flow("emei", "first");
+        assert!((0..100_000).any(|_| !is_served_at_once(&flooding)));
+
+        let streams: Vec<_> = std::iter::from_fn(|| flooding.open_stream()).collect();
+        assert_eq!(streams.len(), STREAMS_MAX);
+
+        let other = control.flow("qingshen", "second");
+        assert!(is_served_at_once(&other) && other.open_stream().is_some());
+    }
+}

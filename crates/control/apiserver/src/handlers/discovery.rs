@@ -1,0 +1,107 @@
+//! Discovery: the registered kinds, with the actions that the caller's roles allow on each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, Weak};
+
+use axum::Json;
+use axum::extract::{Extension, State};
+use dujiang_access::{Action, Grant, Policies};
+use dujiang_api::discovery::Discovery;
+use dujiang_service::lock;
+use tokio::sync::OnceCell;
+
+use crate::authz;
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Cached documents, of about 20 KiB each.
+const DOCUMENTS_MAX: usize = 512;
+const ACTIONS: [Action; 3] = [
+    Action::ResourcesRead,
+    Action::ResourcesWrite,
+    Action::ResourcesDelete,
+];
+
+/// A set of grants, and the user's name if there are custom policies, which can refer to it.
+type Audience = (BTreeSet<Grant>, Option<String>);
+
+/// The documents for the current policies. Building one evaluates them for every kind and action.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DiscoveryCache(Arc<Mutex<Documents>>);
+
+#[derive(Debug, Default)]
+struct Documents {
+    policies: Weak<Policies>,
+    by_audience: BTreeMap<Audience, Arc<OnceCell<Discovery>>>,
+}
+
+impl DiscoveryCache {
+    fn entry(&self, policies: &Arc<Policies>, audience: Audience) -> Arc<OnceCell<Discovery>> {
+        let policies = Arc::downgrade(policies);
+        let mut documents = lock(&self.0);
+        if !documents.policies.ptr_eq(&policies) || documents.by_audience.len() > DOCUMENTS_MAX {
+            *documents = Documents {
+                policies,
+                by_audience: BTreeMap::new(),
+            };
+        }
+
+        Arc::clone(documents.by_audience.entry(audience).or_default())
+    }
+}
+
+/// Lists the resource kinds.
+#[utoipa::path(get, path = "/v1/api-resources", tag = "resources", responses((status = 200, body = Discovery)))]
+pub(super) async fn discovery(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+) -> ApiResult<Json<Discovery>> {
+    let policies = app.policies.get();
+    let name = app.policies.spec().policies.map(|_| caller.name.clone());
+    let entry = app
+        .extension::<DiscoveryCache>()
+        .entry(&policies, (caller.grants.clone(), name));
+
+    let document =
+        entry.get_or_try_init(|| tokio::task::spawn_blocking(move || build(&app, &caller)));
+    document
+        .await
+        .cloned()
+        .map(Json)
+        .map_err(ApiError::internal)
+}
+
+fn build(app: &App, caller: &Caller) -> Discovery {
+    let mut discovery = app.kinds.discovery();
+    for kind in app.kinds.iter() {
+        let allowed = ACTIONS
+            .iter()
+            .filter(|action| authz::is_offered(app, caller, **action, kind));
+        discovery.allowed_actions.insert(
+            kind.info.plural.clone(),
+            allowed.map(Action::to_string).collect(),
+        );
+    }
+
+    discovery
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_access::Role;
+
+    use super::*;
+
+    #[test]
+    fn shares_a_document_among_equal_grants_until_the_policies_change() {
+        let cache = DiscoveryCache::default();
+        let [old, new] = [(); 2].map(|()| Arc::new(Policies::built_in()));
+        let entry = |policies, role: Role| cache.entry(policies, ([role.into()].into(), None));
+
+        let first = entry(&old, Role::Approver);
+        assert!(Arc::ptr_eq(&first, &entry(&old, Role::Approver)));
+        assert!(!Arc::ptr_eq(&first, &entry(&old, Role::Administrator)));
+        assert!(!Arc::ptr_eq(&first, &entry(&new, Role::Approver)));
+    }
+}

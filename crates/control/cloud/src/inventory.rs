@@ -1,0 +1,132 @@
+//! Reads the part of the inventory that a write depends on. Other tenants' writes then neither slow it down nor make it retry.
+
+use dujiang_api::host::HostSpec;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{Document, Kind as _, Scope, ScopeLevel};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_cache::{Reader, Record};
+use dujiang_iaas::Inventory;
+use dujiang_iaas::kinds::{EnvironmentSpec, ProjectSpec, TenantSpec, ZoneSpec};
+
+/// The kinds that take nothing from a pool, so that only their own tenant's matter.
+const HOSTED_KINDS: [&str; 2] = [ApplicationSpec::PLURAL, UnitSpec::PLURAL];
+
+struct Loader<'a> {
+    reader: &'a Reader,
+    inventory: Inventory,
+}
+
+impl Loader<'_> {
+    fn load_key(&mut self, key: &str) {
+        if let Some(resource) = self.reader.record(key).and_then(Record::decoded) {
+            self.inventory.share(resource);
+        }
+    }
+
+    fn load(&mut self, plurals: &[&str], scope: &Scope) {
+        for plural in plurals {
+            for resource in self
+                .reader
+                .records_in(plural, scope)
+                .filter_map(Record::decoded)
+            {
+                self.inventory.share(resource);
+            }
+        }
+    }
+
+    /// Loads what counts toward a tenant's quota, which includes the units of the applications that it shares.
+    fn load_tenant(&mut self, tenant: &Scope) {
+        self.load(Inventory::KINDS, tenant);
+
+        let reader = self.reader;
+        let definition = reader.get::<TenantSpec>(&tenant.id());
+        for id in definition
+            .into_iter()
+            .flat_map(|tenant| shared_ids(&tenant.spec))
+        {
+            if let Some(application) = reader.get::<ApplicationSpec>(&id) {
+                self.load(&HOSTED_KINDS, application.scope());
+            }
+        }
+    }
+
+    /// Loads the tenants whose quota of databases a new unit can exceed. Without such a quota, no unit is read.
+    fn load_for_unit(&mut self, unit: &Document) {
+        for key in unit.scope().lineage().filter_map(|scope| scope.key()) {
+            self.load_key(&key);
+        }
+        if unit
+            .scope()
+            .lineage()
+            .any(|scope| self.inventory.quota(&scope).databases.is_some())
+        {
+            self.load_tenant(&unit.scope().truncate(ScopeLevel::Tenant));
+        }
+
+        let reader = self.reader;
+        for tenant in reader.list::<TenantSpec>() {
+            if tenant.spec.quota.databases.is_some()
+                && shared_ids(&tenant.spec).any(|id| unit.spec["application"] == id)
+            {
+                self.load_tenant(&tenant.inner_scope());
+            }
+        }
+    }
+}
+
+fn shared_ids(tenant: &TenantSpec) -> impl Iterator<Item = String> {
+    tenant
+        .shares
+        .keys()
+        .filter_map(|path| Scope::PLATFORM.resolve_id(path))
+}
+
+/// The whole inventory.
+pub(crate) async fn inventory(app: &App) -> ApiResult<Inventory> {
+    let reader = &app.cache.read().await?;
+    let mut loader = Loader {
+        reader,
+        inventory: Inventory::default(),
+    };
+    loader.load(Inventory::KINDS, &Scope::PLATFORM);
+
+    Ok(loader.inventory)
+}
+
+/// The inventory against which a write or deletion of `resource` is admitted.
+pub(crate) async fn inventory_for(app: &App, resource: &Document) -> ApiResult<Inventory> {
+    let reader = &app.cache.read().await?;
+    let mut loader = Loader {
+        reader,
+        inventory: Inventory::default(),
+    };
+    let tenant = resource.inner_scope().truncate(ScopeLevel::Tenant);
+    let stays_in_tenant = match &*resource.kind {
+        ApplicationSpec::KIND | ProjectSpec::KIND => true,
+        EnvironmentSpec::KIND => resource.spec["template"].is_null(),
+        _ => false,
+    };
+
+    if resource.kind == UnitSpec::KIND {
+        loader.load_for_unit(resource);
+    } else if resource.kind == TenantSpec::KIND || tenant.is_platform() {
+        loader.load(Inventory::KINDS, &Scope::PLATFORM);
+    } else if stays_in_tenant {
+        loader.load(&[ZoneSpec::PLURAL, HostSpec::PLURAL], &Scope::PLATFORM);
+        loader.load_tenant(&tenant);
+    } else {
+        // Capacity, subnets and flows involve all tenants.
+        for plural in Inventory::KINDS
+            .iter()
+            .filter(|plural| !HOSTED_KINDS.contains(plural))
+        {
+            loader.load(&[plural], &Scope::PLATFORM);
+        }
+        loader.load_tenant(&tenant);
+    }
+
+    Ok(loader.inventory)
+}

@@ -1,0 +1,169 @@
+//! Shares the evaluator among tenants, and ends its work with the request that asked for it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use dujiang_api::error::chain;
+use dujiang_api::{Code, Scope};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::visibility::Visibility;
+use dujiang_apiserver::{App, request};
+use dujiang_service::lock;
+use dujiang_standards::{Budget, Finding, Input, Job, Report, Rulebook, SandboxError};
+use tokio::sync::{OwnedMutexGuard, Semaphore};
+
+/// Subprocesses of all tenants together, which bounds their memory at 2 GiB.
+const TENANT_PROCESSES_MAX: usize = 4;
+
+/// One lock for each tenant, and one for the platform.
+#[derive(Debug, Default)]
+struct Turns(Mutex<BTreeMap<Option<String>, Arc<tokio::sync::Mutex<()>>>>);
+
+impl Turns {
+    async fn wait(&self, tenant: Option<&str>) -> OwnedMutexGuard<()> {
+        let own = Arc::clone(lock(&self.0).entry(tenant.map(str::to_owned)).or_default());
+        own.lock_owned().await
+    }
+}
+
+/// Each tenant runs one subprocess at a time, so tenants take turns for the shared ones.
+#[derive(Debug)]
+pub(crate) struct Queues {
+    jobs: Turns,
+    scans: Turns,
+    shared: Semaphore,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self {
+            jobs: Turns::default(),
+            scans: Turns::default(),
+            shared: Semaphore::new(TENANT_PROCESSES_MAX),
+        }
+    }
+}
+
+impl Queues {
+    /// A scan holds all its inputs in memory, so each tenant gets one at a time.
+    pub(crate) async fn scan_turn(&self, visibility: &Visibility) -> OwnedMutexGuard<()> {
+        let scopes = visibility.subtrees();
+        self.scans
+            .wait(scopes.first().and_then(Scope::tenant))
+            .await
+    }
+
+    async fn run(&self, scope: &Scope, budget: &Budget, job: Job) -> Result<Report, SandboxError> {
+        if !job.needs_sandbox() {
+            return budget.run(job).await;
+        }
+
+        // The platform and the built-in scopes wait for no tenant.
+        let tenant = scope.tenant().filter(|_| !scope.is_built_in());
+        let _turn = self.jobs.wait(tenant).await;
+        let _process = match tenant {
+            Some(_) => Some(self.shared.acquire().await),
+            None => None,
+        };
+        budget.run(job).await
+    }
+}
+
+/// Resolves once nobody waits for the current request any more.
+pub(crate) async fn request_ended() -> ApiError {
+    request::ended().await;
+    ApiError::new(
+        Code::RequestIncomplete,
+        "the request ended before its check; nothing was changed",
+    )
+}
+
+/// Runs jobs on behalf of one scope, within one budget.
+pub struct Evaluator<'a> {
+    pub(crate) app: &'a App,
+    pub(crate) scope: &'a Scope,
+    pub(crate) budget: Budget,
+}
+
+impl<'a> Evaluator<'a> {
+    /// Uses the budget of the current request. A workflow step gets a new one.
+    pub fn new(app: &'a App, scope: &'a Scope) -> Self {
+        Self {
+            app,
+            scope,
+            budget: request::local(),
+        }
+    }
+
+    /// A job that exceeds the budget yields one [`Finding::unchecked`], and thus never passes.
+    pub(crate) async fn run(&self, job: Job) -> ApiResult<Report> {
+        let queues = self.app.extension::<Arc<Queues>>();
+        let result = tokio::select! {
+            result = queues.run(self.scope, &self.budget, job) => result,
+            error = request_ended() => return Err(error),
+        };
+
+        match result {
+            Ok(report) => Ok(report),
+            Err(error @ SandboxError::BudgetExceeded) => {
+                tracing::warn!(scope = %self.scope, "a check of standards exceeded its budget");
+                let mut report = Report::default();
+                report.findings.push(Finding::unchecked(&chain(&error)));
+                Ok(report)
+            }
+            Err(error) => Err(ApiError::internal(error)),
+        }
+    }
+
+    /// Checks inputs. The tenant's rules run after the group's and apart from them, so they cannot suppress a finding.
+    pub async fn check(&self, mut rulebook: Rulebook, inputs: Vec<Input>) -> ApiResult<Report> {
+        let now = self.app.now();
+        let own = Rulebook {
+            waivers: rulebook.waivers.clone(),
+            ..Rulebook::of_tenant(std::mem::take(&mut rulebook.tenant_standards))
+        };
+        let strictest = own
+            .tenant_standards
+            .values()
+            .map(|standard| standard.enforcement)
+            .max();
+        let Some(strictest) = strictest else {
+            return self
+                .run(Job::Check {
+                    rulebook,
+                    inputs,
+                    now,
+                })
+                .await;
+        };
+
+        let mut report = Report::default();
+        if !rulebook.is_partial {
+            report = self
+                .run(Job::Check {
+                    rulebook,
+                    inputs: inputs.clone(),
+                    now,
+                })
+                .await?;
+        }
+
+        let mut further = self
+            .run(Job::Check {
+                rulebook: own,
+                inputs,
+                now,
+            })
+            .await?;
+        further
+            .findings
+            .retain(|finding| finding.is_unchecked() || !finding.is_about_input());
+        for finding in &mut further.findings {
+            // A rule that is still being audited must not block writes by exhausting the budget.
+            finding.enforcement = finding.enforcement.min(strictest);
+        }
+
+        report.append(further);
+        Ok(report)
+    }
+}

@@ -1,0 +1,138 @@
+//! Records which migrations each unit has applied, so that admission can protect them without asking an agent.
+//!
+//! A record is as old as the unit's last `migrate` operation. That workflow and rollouts also check the database itself.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::migration::Migration;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::{App, codec};
+use dujiang_cache::{APPLIED_MIGRATIONS_PREFIX, Reader};
+use dujiang_database::schema::checksum;
+use dujiang_store::Txn;
+
+use crate::agents::rejected;
+
+/// Records of removed units that one write deletes.
+const PRUNED_MAX: usize = 16;
+
+/// The SHA-256 of each applied migration, by version.
+pub(crate) type Checksums = BTreeMap<i32, String>;
+
+fn key(unit: &Unit) -> String {
+    format!(
+        "{APPLIED_MIGRATIONS_PREFIX}{}/{}",
+        unit.id(),
+        unit.metadata.uid
+    )
+}
+
+/// What a unit is known to have applied.
+pub(crate) fn read(reader: &Reader, unit: &Unit) -> ApiResult<Checksums> {
+    match reader.record(&key(unit)) {
+        Some(record) => Ok(codec::decode(&record.entry)?.value),
+        None => Ok(Checksums::new()),
+    }
+}
+
+/// The transaction that records what a unit has applied.
+pub(crate) fn record(app: &App, unit: &Unit, applied: &Checksums) -> ApiResult<Txn> {
+    let cache = app.cache();
+    let own = key(unit);
+    let is_orphan = |other: &&String| {
+        let id = other.split('/').nth(1).unwrap_or_default();
+        **other != own
+            && cache
+                .get::<UnitSpec>(id)
+                .is_none_or(|unit| key(unit) != **other)
+    };
+
+    let keys = cache
+        .records(APPLIED_MIGRATIONS_PREFIX)
+        .map(|record| &record.entry.key);
+    let pruning = keys
+        .filter(is_orphan)
+        .take(PRUNED_MAX)
+        .fold(Txn::new(), Txn::delete);
+    Ok(pruning.put(own, codec::encode(applied)?))
+}
+
+/// Fails with 409 if replacing `old` by `new` edits or removes a migration that one of the named units has applied.
+/// The oldest migrations may be omitted once every unit has them.
+pub fn check_migration_change(
+    old: &[Migration],
+    new: &[Migration],
+    units: &BTreeMap<String, Checksums>,
+) -> ApiResult<()> {
+    for Migration { version, .. } in old.iter().filter(|migration| !new.contains(migration)) {
+        let is_retired = new.first().is_some_and(|first| *version < first.version)
+            && units.values().all(|applied| applied.contains_key(version));
+        if is_retired {
+            continue;
+        }
+
+        let replacement = new
+            .iter()
+            .find(|migration| migration.version == *version)
+            .map(checksum);
+        for (unit, applied) in units {
+            if applied
+                .get(version)
+                .is_some_and(|sum| Some(sum) != replacement.as_ref())
+            {
+                let verb = if replacement.is_some() {
+                    "edited"
+                } else {
+                    "removed"
+                };
+                return Err(rejected(format!(
+                    "migration {version} was {verb} after {unit} applied it; restore its text, and put the change in a new migration"
+                )));
+            }
+        }
+    }
+
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protects_applied_migrations_until_all_units_have_them() {
+        let migration = |version: i32, sql: &str| Migration {
+            version,
+            sql: sql.to_owned(),
+        };
+        let old = [migration(1, "a"), migration(2, "b"), migration(3, "c")];
+        let applied = |count: usize| -> Checksums {
+            old[..count]
+                .iter()
+                .map(|migration| (migration.version, checksum(migration)))
+                .collect()
+        };
+        let units = BTreeMap::from([
+            ("ahead".to_owned(), applied(2)),
+            ("behind".to_owned(), applied(1)),
+        ]);
+
+        for (new, is_allowed) in [
+            (
+                vec![migration(1, "a"), migration(2, "b"), migration(3, "edited")],
+                true,
+            ),
+            (vec![migration(1, "a"), migration(2, "edited")], false),
+            (old[1..].to_vec(), true),
+            (old[2..].to_vec(), false),
+            (old[..1].to_vec(), false),
+        ] {
+            assert_eq!(
+                check_migration_change(&old, &new, &units).is_ok(),
+                is_allowed,
+                "{new:?}"
+            );
+        }
+    }
+}
