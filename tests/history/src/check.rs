@@ -42,14 +42,10 @@ impl Report {
 
 /// Why a history cannot be checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum HistoryError {
     /// Elements must be unique to identify their writer.
-    AppendedTwice {
-        /// The list.
-        list: u64,
-        /// The element.
-        element: u64,
-    },
+    AppendedTwice { list: u64, element: u64 },
 }
 
 impl std::fmt::Display for HistoryError {

@@ -10,7 +10,6 @@ use crate::transaction::{Abbreviated, Outcome, Step, Transaction};
 pub(crate) struct Read {
     /// The reading transaction.
     pub(crate) reader: usize,
-    /// The list.
     pub(crate) list: u64,
     /// How many elements of the list's order it saw.
     pub(crate) len: usize,

@@ -84,7 +84,7 @@ impl Graph {
         for (index, transaction) in history
             .iter()
             .enumerate()
-            .filter(|(n, _)| observations.committed[*n])
+            .filter(|(index, _)| observations.committed[*index])
         {
             for step in &transaction.steps {
                 let Step::Append { list, element } = *step else {
@@ -172,7 +172,7 @@ impl Graph {
         for (index, transaction) in history
             .iter()
             .enumerate()
-            .filter(|(n, _)| observations.committed[*n])
+            .filter(|(index, _)| observations.committed[*index])
         {
             let before = ends.partition_point(|(ended_us, _)| *ended_us < transaction.started_us);
             if before > 0 {
@@ -189,10 +189,10 @@ pub(crate) fn describe_edge(
     dependency: Dependency,
     to: usize,
 ) -> String {
-    let a = &history[from];
-    let b = &history[to];
-    let one = &a.name;
-    let other = &b.name;
+    let earlier = &history[from];
+    let later = &history[to];
+    let one = &earlier.name;
+    let other = &later.name;
     match dependency {
         Dependency::WriteWrite { list, before, then } => {
             format!("{other} appended {then} to list {list} after {before} of {one}")
@@ -204,7 +204,7 @@ pub(crate) fn describe_edge(
             format!("{one} did not see {element} in list {list}, which {other} appended")
         }
         Dependency::Time => {
-            let apart = Seconds(b.started_us.saturating_sub(a.ended_us));
+            let apart = Seconds(later.started_us.saturating_sub(earlier.ended_us));
             format!("{one} had been acknowledged {apart} before {other} began")
         }
     }

@@ -7,14 +7,14 @@ use std::fmt;
 pub enum Step {
     /// Appended an element to a list. An element is appended to a list at most once in a history.
     Append {
-        /// The list.
+        /// The key of the list.
         list: u64,
-        /// The element.
+        /// The value that is appended.
         element: u64,
     },
     /// Read a whole list.
     Read {
-        /// The list.
+        /// The key of the list.
         list: u64,
         /// The elements read; `None` without a response.
         seen: Option<Vec<u64>>,

@@ -283,8 +283,9 @@ impl Testbed {
         tokio::time::sleep(WARM_UP).await;
 
         let mut cut_off = self.cut_off().await?;
-        if let Err(reason) = self.enter_phase(phase, &target).await? {
-            result.not_injected = Some(reason);
+        let is_missed = !self.enter_phase(phase, &target).await?;
+        if is_missed {
+            result.not_injected = Some(format!("the phase {phase} was not reached"));
             self.await_closed(&mut result, cut_off).await?;
         } else {
             let started_at = Timestamp::now();
@@ -467,15 +468,12 @@ impl Testbed {
         Ok(())
     }
 
-    /// Brings the platform into `phase`. The inner error says why it was not reached.
-    async fn enter_phase(
-        &self,
-        phase: Activity,
-        target: &Target,
-    ) -> Result<Result<(), String>, CaseError> {
+    /// Starts the activity during which the fault strikes. Returns whether the cluster was seen in it.
+    /// Starts the activity during which the fault strikes. Returns whether the cluster was seen in it.
+    async fn enter_phase(&self, phase: Activity, target: &Target) -> Result<bool, CaseError> {
         let control = self.cluster().control()?;
         let reached: Box<dyn Fn(&Status) -> bool + Send> = match phase {
-            Activity::Idle | Activity::Load => return Ok(Ok(())),
+            Activity::Idle | Activity::Load => return Ok(true),
             Activity::Move => {
                 for unit in &target.units {
                     control.request_move(unit, &other_than(&target.dc)).await?;
@@ -509,11 +507,7 @@ impl Testbed {
             }
         };
 
-        Ok(if self.reaches(reached).await {
-            Ok(())
-        } else {
-            Err(format!("the phase {phase} was not reached"))
-        })
+        Ok(self.reaches(reached).await)
     }
 
     /// Waits for a condition; false on timeout.

@@ -20,7 +20,7 @@ pub struct Cell {
     pub fault: Fault,
     /// The column.
     pub phase: Activity,
-    /// The result.
+    /// What the checks found.
     pub result: CaseResult,
 }
 

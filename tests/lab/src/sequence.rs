@@ -53,7 +53,7 @@ const CANDIDATES: [Fault; 21] = [
 /// A fault of a sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduledFault {
-    /// The fault.
+    /// What is injected.
     pub fault: Fault,
     /// Index of the target data center.
     pub dc: usize,

@@ -19,14 +19,14 @@ pub const SEQUENCES_PER_PLATFORM: u32 = 20;
 pub struct SequenceResult {
     /// End time.
     pub at: String,
-    /// The seed.
+    /// Reproduces the run.
     pub seed: u64,
     /// Faults that took effect.
     pub faults: usize,
     /// Faults scheduled; 0 if not recorded.
     #[serde(default)]
     pub planned: usize,
-    /// The result.
+    /// What the checks found.
     pub result: CaseResult,
 }
 

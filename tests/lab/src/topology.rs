@@ -35,13 +35,13 @@ const MTU: i32 = 1_500;
 
 /// The lab cannot be set up.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum LabError {
     /// A system call or command failed.
     #[error("cannot {action}")]
     System {
         /// What was attempted.
         action: String,
-        /// The cause.
         #[source]
         source: io::Error,
     },

@@ -36,16 +36,16 @@ const OVERWRITE: &str = "UPDATE lists SET elements = $3 WHERE owner = $1 AND lis
 pub(crate) enum Step {
     /// Append an element to a list.
     Append {
-        /// The list.
+        /// The key of the list.
         #[schema(minimum = 0)]
         list: i64,
-        /// The element.
+        /// The value that is appended.
         #[schema(minimum = 0)]
         element: i64,
     },
     /// Read a list.
     Read {
-        /// The list.
+        /// The key of the list.
         #[schema(minimum = 0)]
         list: i64,
     },

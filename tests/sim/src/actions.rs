@@ -429,7 +429,7 @@ impl World {
         }
 
         let replica = self.replica_mut(at);
-        if changed || replica.confirming.map(|(s, _)| s) != Some(setting) {
+        if changed || replica.confirming.map(|(pending, _)| pending) != Some(setting) {
             replica.confirmed = None;
             replica.confirming = Some((setting, None));
         }

@@ -59,7 +59,7 @@ pub enum Message {
         round: u64,
         /// The responder.
         from: Dc,
-        /// The unit.
+        /// The index of the unit.
         unit: usize,
         /// The response.
         reply: PromiseReply,
@@ -80,28 +80,28 @@ pub enum Message {
     },
     /// Client to gateway.
     Request {
-        /// The attempt.
+        /// Pairs a response with its request.
         attempt: u64,
     },
     /// Gateway to the gateway of the unit's home.
     Forward {
-        /// The attempt.
+        /// Pairs a response with its request.
         attempt: u64,
         /// The epoch it was routed under.
         epoch: Epoch,
     },
     /// Home's application to the gateway the client spoke to.
     Result {
-        /// The attempt.
+        /// Pairs a response with its request.
         attempt: u64,
-        /// Its outcome.
+        /// What the client is told.
         outcome: Outcome,
     },
     /// Gateway to client.
     Response {
-        /// The attempt.
+        /// Pairs a response with its request.
         attempt: u64,
-        /// Its outcome.
+        /// What the client is told.
         outcome: Outcome,
     },
 }
@@ -250,7 +250,7 @@ pub struct Scheduled {
     pub owner: Proc,
     /// The owner's incarnation; events of earlier ones are dropped. `None` matches any.
     pub incarnation: Option<u64>,
-    /// The event.
+    /// What happens at that time.
     pub event: Event,
 }
 

@@ -322,7 +322,7 @@ impl World {
         let guard = self.agents[at.dc].guard_mut(at.unit);
         let newer = guard
             .lease
-            .is_none_or(|(e, until)| (epoch, until_ms) >= (e, until));
+            .is_none_or(|(held_epoch, until)| (epoch, until_ms) >= (held_epoch, until));
         if newer {
             guard.lease = Some((epoch, until_ms));
         }

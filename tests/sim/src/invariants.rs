@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::report::{ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Durability, FailureDomain, Phase, UnitStatus};
-use dujiang_api::{Epoch, Lsn, Position};
+use dujiang_api::{DcId, Epoch, Lsn, Position};
 use dujiang_unit::election::{Detached, complete};
 
 use crate::actions::setting_of;
@@ -14,6 +14,19 @@ use crate::world::World;
 
 /// Acknowledgements that each unit's clients must receive after healing.
 const SERVED_MIN: u64 = 3;
+
+/// What a unit still lacks after all faults have healed.
+#[derive(Debug, thiserror::Error)]
+enum Unhealthy {
+    #[error("no client is served; {phase}: {reason}")]
+    NoClientServed { phase: Phase, reason: String },
+    #[error("it is {phase}: {reason}")]
+    NotServing { phase: Phase, reason: String },
+    #[error("the replica in {dc} does not follow")]
+    NotFollowing { dc: DcId },
+    #[error("the replica in {dc} is not in the sync set")]
+    NotInSyncSet { dc: DcId },
+}
 
 impl World {
     /// Checks the invariants that the last event can have affected.
@@ -155,8 +168,8 @@ impl World {
             let chosen = all
                 .iter()
                 .enumerate()
-                .filter(|(i, _)| subset & (1 << i) != 0)
-                .map(|(_, d)| d);
+                .filter(|(index, _)| subset & (1 << index) != 0)
+                .map(|(_, replica)| replica);
             let seen: BTreeMap<_, _> = chosen
                 .map(|(dc, detached, _)| (dc_id(*dc), *detached))
                 .collect();
@@ -170,7 +183,7 @@ impl World {
             if let Some((dc, detached, _)) = lacking {
                 let voters: Vec<String> = seen
                     .iter()
-                    .map(|(dc, d)| format!("{dc} at {}", d.position))
+                    .map(|(dc, replica)| format!("{dc} at {}", replica.position))
                     .collect();
                 let claims: Vec<String> = claims.iter().map(crate::control::show_claim).collect();
                 self.violate("what claims prove is complete", || {
@@ -210,7 +223,9 @@ impl World {
         let fence = db.fence;
         let lost = self.checker.units[at.unit]
             .frontier
-            .is_some_and(|(i, id)| db.log.get(i).is_none_or(|record| record.id != id));
+            .is_some_and(|(frontier, id)| {
+                db.log.get(frontier).is_none_or(|record| record.id != id)
+            });
 
         // A response in flight during an epoch change is harmless if the successor has the commit.
         if self.successor_holds(at.unit, fence, index, record.id) {
@@ -235,7 +250,7 @@ impl World {
         if let RecordKind::Write { key } | RecordKind::Retry { key } = record.kind {
             unit.keys.insert(key);
         }
-        if unit.frontier.is_none_or(|(i, _)| index > i) {
+        if unit.frontier.is_none_or(|(frontier, _)| index > frontier) {
             unit.frontier = Some((index, record.id));
         }
 
@@ -398,7 +413,7 @@ impl World {
     }
 
     /// Whether a unit serves with every replica following and in the sync set; if not, what is missing.
-    fn check_healthy(&self, unit: usize) -> Result<(), String> {
+    fn check_healthy(&self, unit: usize) -> Result<(), Unhealthy> {
         let record = self.control.unit(unit);
         let status = &record.status;
         if self.awaits_operator(unit) {
@@ -406,31 +421,31 @@ impl World {
         }
 
         if self.clients.served_since_heal[unit] < SERVED_MIN {
-            return Err(format!(
-                "no client is served; {}: {}",
-                status.phase, status.reason
-            ));
+            return Err(Unhealthy::NoClientServed {
+                phase: status.phase.clone(),
+                reason: status.reason.clone(),
+            });
         }
 
         if status.phase != Phase::Serving {
-            return Err(format!("it is {}: {}", status.phase, status.reason));
+            return Err(Unhealthy::NotServing {
+                phase: status.phase.clone(),
+                reason: status.reason.clone(),
+            });
         }
 
         let set = status.desired_set().map(setting_of).unwrap_or_default();
         for dc in (0..DC_COUNT).filter(|dc| dc_id(*dc) != status.home) {
             let at = ReplicaId { dc, unit };
             if self.db(at).receiver.is_none() {
-                return Err(format!("the replica in {} does not follow", dc_id(dc)));
+                return Err(Unhealthy::NotFollowing { dc: dc_id(dc) });
             }
 
             let shares_region = record.spec.failure_domain == FailureDomain::Region
                 && status.placement[&status.home].region == region_id(dc);
             if record.spec.durability == Durability::Synchronous && !shares_region && !set.names(dc)
             {
-                return Err(format!(
-                    "the replica in {} is not in the sync set",
-                    dc_id(dc)
-                ));
+                return Err(Unhealthy::NotInSyncSet { dc: dc_id(dc) });
             }
         }
 

@@ -320,7 +320,7 @@ impl Postgres {
     pub fn flushed_by(&self, setting: Setting, count: usize) -> usize {
         self.senders
             .iter()
-            .filter(|(dc, s)| setting.names(**dc) && s.flushed >= count)
+            .filter(|(dc, sender)| setting.names(**dc) && sender.flushed >= count)
             .count()
     }
 
@@ -344,7 +344,7 @@ impl Postgres {
 
         let members = self.senders.iter().filter(|(dc, _)| setting.names(**dc));
         let mut flushed: Vec<usize> = members.map(|(_, sender)| sender.flushed).collect();
-        flushed.sort_unstable_by(|a, b| b.cmp(a));
+        flushed.sort_unstable_by(|left, right| right.cmp(left));
 
         let Some(synced) = flushed.get(usize::from(setting.required_acks) - 1) else {
             return Vec::new();
@@ -402,7 +402,7 @@ impl Postgres {
     pub fn common(&self, other: &Self) -> usize {
         let ours = self.log[..self.flushed].iter();
         ours.zip(&other.log[..other.flushed])
-            .take_while(|(a, b)| a.id == b.id)
+            .take_while(|(left, right)| left.id == right.id)
             .count()
     }
 

@@ -525,7 +525,7 @@ impl World {
             .db(at)
             .senders
             .iter()
-            .map(|(dc, s)| (*dc, s.conn))
+            .map(|(dc, sender)| (*dc, sender.conn))
             .collect();
 
         for (dc, conn) in standbys {

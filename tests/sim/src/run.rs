@@ -9,7 +9,7 @@ use crate::world::{Violation, World};
 /// How a run ended.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Its seed.
+    /// Reproduces the run.
     pub seed: u64,
     /// The first broken invariant.
     pub violation: Option<Violation>,

@@ -80,7 +80,7 @@ pub enum Proc {
     Postgres(ReplicaId),
     /// A data center's gateway together with its application instances.
     Gateway(Dc),
-    /// A client.
+    /// A client, by its index.
     Client(usize),
 }
 
@@ -93,7 +93,7 @@ impl fmt::Display for Proc {
             Self::Guard(at) => write!(f, "guard {at}"),
             Self::Postgres(at) => write!(f, "postgres {at}"),
             Self::Gateway(dc) => write!(f, "gateway {}", DC_NAMES[*dc]),
-            Self::Client(n) => write!(f, "client {n}"),
+            Self::Client(index) => write!(f, "client {index}"),
         }
     }
 }

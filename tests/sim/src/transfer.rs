@@ -16,6 +16,20 @@ use rand_chacha::ChaCha8Rng;
 const EVENTS: u32 = 3_000;
 const SLOTS: u16 = 4;
 
+/// An invariant of the slot handover that a schedule broke.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum TransferViolation {
+    #[error("the fence does not reopen")]
+    FenceClosed,
+    #[error("a slot has no owner")]
+    UnownedSlot,
+    #[error("{unit} can write to a slot that it does not own")]
+    ForeignWrite { unit: String },
+    #[error("{unit} lacks an acknowledged commit")]
+    LostCommit { unit: String },
+}
+
 /// A deviation from the protocol, which the invariants must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransferBug {
@@ -71,7 +85,7 @@ struct World {
 ///
 /// # Errors
 /// The violated invariant.
-pub fn run(seed: u64, bug: Option<TransferBug>) -> Result<u32, String> {
+pub fn run(seed: u64, bug: Option<TransferBug>) -> Result<u32, TransferViolation> {
     let mut world = World::new(seed, bug);
     for number in 0..EVENTS {
         world.now += SignedDuration::from_millis(20);
@@ -99,7 +113,7 @@ pub fn run(seed: u64, bug: Option<TransferBug>) -> Result<u32, String> {
             .as_ref()
             .is_some_and(|(_, admitted)| admitted != slots)
         {
-            return Err("the fence does not reopen".to_owned());
+            return Err(TransferViolation::FenceClosed);
         }
     }
 
@@ -293,19 +307,20 @@ impl World {
                 if handover::commit(source, target, &self.moving, self.now).is_err() {
                     return self.abort();
                 }
-                (self.source, self.switches) = (to, self.switches + 1);
+                self.source = to;
+                self.switches += 1;
                 Step::Link
             }
         };
         self.history.push(records);
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), TransferViolation> {
         let records = &self.history[self.history.len() - 1];
         if expand(&[&records[0].spec.slots[..], &records[1].spec.slots].concat()).len()
             != usize::from(SLOTS)
         {
-            return Err("a slot has no owner".to_owned());
+            return Err(TransferViolation::UnownedSlot);
         }
 
         for (record, database) in records.iter().zip(&self.databases) {
@@ -314,10 +329,9 @@ impl World {
                 .iter()
                 .any(|(slot, _)| !record.spec.owns(*slot))
             {
-                return Err(format!(
-                    "{} can write to a slot that it does not own",
-                    record.name()
-                ));
+                return Err(TransferViolation::ForeignWrite {
+                    unit: record.name().to_owned(),
+                });
             }
 
             let owned = |rows: &BTreeSet<(Slot, u32)>| {
@@ -326,7 +340,9 @@ impl World {
                     .count()
             };
             if self.step == Step::Link && owned(&database.rows) != owned(&self.acknowledged) {
-                return Err(format!("{} lacks an acknowledged commit", record.name()));
+                return Err(TransferViolation::LostCommit {
+                    unit: record.name().to_owned(),
+                });
             }
         }
 

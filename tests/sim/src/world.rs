@@ -296,16 +296,19 @@ impl World {
 
     /// Two databases of a unit: the first to change, the second to read.
     pub fn db_pair(&mut self, change: ReplicaId, read: ReplicaId) -> (&mut Postgres, &Postgres) {
-        let c = change.dc * self.unit_count + change.unit;
-        let r = read.dc * self.unit_count + read.unit;
-        assert_ne!(c, r, "a database does not follow itself");
+        let change_index = change.dc * self.unit_count + change.unit;
+        let read_index = read.dc * self.unit_count + read.unit;
+        assert_ne!(
+            change_index, read_index,
+            "a database does not follow itself"
+        );
 
-        if c < r {
-            let (left, right) = self.databases.split_at_mut(r);
-            (&mut left[c], &right[0])
+        if change_index < read_index {
+            let (left, right) = self.databases.split_at_mut(read_index);
+            (&mut left[change_index], &right[0])
         } else {
-            let (left, right) = self.databases.split_at_mut(c);
-            (&mut right[0], &left[r])
+            let (left, right) = self.databases.split_at_mut(change_index);
+            (&mut right[0], &left[read_index])
         }
     }
 

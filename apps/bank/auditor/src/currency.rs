@@ -5,6 +5,14 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+/// Text that is not three capital letters.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum CurrencyError {
+    #[error("{code:?} is not an ISO 4217 code such as CNY")]
+    Malformed { code: String },
+}
+
 /// A three-letter ISO 4217 currency code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -25,19 +33,19 @@ impl Currency {
 }
 
 impl FromStr for Currency {
-    type Err = String;
-    fn from_str(code: &str) -> Result<Self, String> {
+    type Err = CurrencyError;
+    fn from_str(code: &str) -> Result<Self, CurrencyError> {
         let letters = <[u8; 3]>::try_from(code.as_bytes()).ok();
         let letters = letters.filter(|letters| letters.iter().all(u8::is_ascii_uppercase));
-        letters
-            .map(Self)
-            .ok_or_else(|| format!("{code:?} is not an ISO 4217 code such as CNY"))
+        letters.map(Self).ok_or_else(|| CurrencyError::Malformed {
+            code: code.to_owned(),
+        })
     }
 }
 
 impl TryFrom<String> for Currency {
-    type Error = String;
-    fn try_from(code: String) -> Result<Self, String> {
+    type Error = CurrencyError;
+    fn try_from(code: String) -> Result<Self, CurrencyError> {
         code.parse()
     }
 }

@@ -93,13 +93,17 @@ impl Fraction {
 
     /// Reduces to lowest terms, which bounds the size of long-running sums.
     pub(crate) fn reduced(&self) -> Self {
-        let mut a = self.numer.clone();
-        let mut b = self.denom.clone();
-        while b != BigInt::from(0) {
-            (a, b) = (b.clone(), a % b);
+        let mut divisor = self.numer.clone();
+        let mut remainder = self.denom.clone();
+        while remainder != BigInt::from(0) {
+            (divisor, remainder) = (remainder.clone(), divisor % remainder);
         }
 
-        let common = if a < BigInt::from(0) { -a } else { a };
+        let common = if divisor < BigInt::from(0) {
+            -divisor
+        } else {
+            divisor
+        };
         Self {
             numer: &self.numer / &common,
             denom: &self.denom / &common,

@@ -285,7 +285,7 @@ pub struct Holidays {
 /// A closed business day and its entry high-water mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Closing {
-    /// The day.
+    /// The business day that was closed.
     pub day: Date,
     /// Highest entry number at closing.
     pub last_entry: u64,

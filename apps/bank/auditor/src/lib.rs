@@ -23,7 +23,7 @@ mod year_end;
 
 pub mod input;
 
-pub use currency::Currency;
+pub use currency::{Currency, CurrencyError};
 pub use finding::{FINDINGS_PER_RULE_MAX, Finding, Report};
 pub use input::AuditInput;
 

@@ -61,12 +61,12 @@ fn check_digit(body: u64, len: usize) -> u64 {
 
 impl FromStr for AccountNumber {
     type Err = AccountNumberError;
-    fn from_str(s: &str) -> Result<Self, AccountNumberError> {
-        if s.len() != LEN || !s.bytes().all(|byte| byte.is_ascii_digit()) {
+    fn from_str(text: &str) -> Result<Self, AccountNumberError> {
+        if text.len() != LEN || !text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(AccountNumberError::Malformed);
         }
 
-        let value: u64 = s.parse().map_err(|_| AccountNumberError::Malformed)?;
+        let value: u64 = text.parse().map_err(|_| AccountNumberError::Malformed)?;
         if check_digit(value / 10, LEN - 1) != value % 10 {
             return Err(AccountNumberError::CheckDigit);
         }

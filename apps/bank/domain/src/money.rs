@@ -291,7 +291,8 @@ mod tests {
 
         #[test]
         fn subtraction_undoes_addition(a in -1_000_000_000_i64..1_000_000_000, b in -1_000_000_000_i64..1_000_000_000) {
-            let (a, b) = (Money::new(a, Currency::CNY), Money::new(b, Currency::CNY));
+            let a = Money::new(a, Currency::CNY);
+            let b = Money::new(b, Currency::CNY);
             prop_assert_eq!(a.checked_add(b).unwrap().checked_sub(b).unwrap(), a);
         }
     }

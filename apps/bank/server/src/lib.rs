@@ -41,7 +41,7 @@ pub use clearing::simulated::SimulatedClearing;
 pub use common::input::{AMOUNT_MINOR_MAX, BALANCE_MINOR_MAX};
 pub use jobs::gl_aggregation::aggregate_entries;
 pub use journal::verify::{
-    JournalLine, JournalVerifier, journal_checkpoint, journal_lines, journal_name,
+    CheckpointError, JournalLine, JournalVerifier, journal_checkpoint, journal_lines, journal_name,
 };
 pub use ledger::internal_accounts::{BANK, CASH, CLEARING, IN_TRANSIT, NOSTRO};
 pub use ledger::posting::{PostingKind, PostingState};

@@ -46,7 +46,7 @@ pub fn postings(manifest: &LossManifest) -> Vec<LostRecord> {
     };
 
     let mut records: Vec<_> = rows("postings").map(record).collect();
-    records.sort_by(|a, b| (&a.values[0], &a.id).cmp(&(&b.values[0], &b.id)));
+    records.sort_by(|left, right| (&left.values[0], &left.id).cmp(&(&right.values[0], &right.id)));
     records
 }
 

@@ -14,7 +14,7 @@ use crate::request::Request;
 /// All attempts under one idempotency key.
 #[derive(Debug, Clone)]
 pub struct Operation<R: HttpRequest = Request> {
-    /// The request.
+    /// What the client asked for.
     pub request: R,
     /// The unit that owned the request's slot.
     pub unit: UnitId,

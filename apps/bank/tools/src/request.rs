@@ -48,14 +48,14 @@ pub enum Request {
     Deposit {
         /// Account number.
         account: String,
-        /// The amount.
+        /// In minor units, with the currency.
         amount: Money,
     },
     /// Withdraws cash.
     Withdrawal {
         /// Account number.
         account: String,
-        /// The amount.
+        /// In minor units, with the currency.
         amount: Money,
     },
     /// Transfers to an account in any unit.
@@ -64,7 +64,7 @@ pub enum Request {
         from: String,
         /// Account number of the payee.
         to: String,
-        /// The amount.
+        /// In minor units, with the currency.
         amount: Money,
     },
     /// Pays an account at the simulated counterparty bank.
@@ -73,21 +73,21 @@ pub enum Request {
         from: String,
         /// Account number at the counterparty.
         to: String,
-        /// The amount.
+        /// In minor units, with the currency.
         amount: Money,
     },
     /// Reverses a posting.
     Reversal {
         /// Account number, the routing key.
         account: String,
-        /// The posting.
+        /// The ID of the posting to reverse.
         posting: String,
     },
     /// Places a hold.
     Hold {
         /// Account number.
         account: String,
-        /// The amount.
+        /// In minor units, with the currency.
         amount: Money,
         /// Lifetime of the hold.
         seconds: u32,
@@ -96,18 +96,18 @@ pub enum Request {
     Capture {
         /// Account number of the payer.
         account: String,
-        /// The hold.
+        /// The ID from the hold's receipt.
         hold: String,
         /// Account number of the payee.
         to: String,
-        /// The amount.
+        /// In minor units, with the currency.
         amount: Money,
     },
     /// Releases a hold.
     Release {
         /// Account number.
         account: String,
-        /// The hold.
+        /// The ID from the hold's receipt.
         hold: String,
     },
     /// Looks up a balance.

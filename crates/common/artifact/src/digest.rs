@@ -1,23 +1,20 @@
-//! SHA-256 digests, and the context of file errors.
+//! SHA-256 digests.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::path::Path;
 
 use data_encoding::HEXLOWER;
 use ring::digest::{Context, SHA256, digest};
 
-/// For `map_err`: "cannot `action` `path`: cause".
-pub(crate) fn file_error(action: &str, path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("cannot {action} {}: {error}", path.display())
-}
+use crate::error::{ArtifactError, file_error};
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest(&SHA256, bytes).as_ref())
 }
 
 /// A file's SHA-256 in hexadecimal.
-pub fn sha256_of_file(path: &Path) -> Result<String, String> {
+pub fn sha256_of_file(path: &Path) -> Result<String, ArtifactError> {
     let mut file = File::open(path).map_err(file_error("read", path))?;
     let mut context = Context::new(&SHA256);
     let mut buffer = vec![0; 1 << 16];

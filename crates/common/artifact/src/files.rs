@@ -6,26 +6,26 @@ use std::path::Path;
 
 use dujiang_release::project::Project;
 
-use crate::digest::file_error;
+use crate::error::{ArtifactError, file_error};
 
 pub(crate) const METADATA_BYTES_MAX: u64 = 32 << 20;
 const FILES_MAX: usize = 100_000;
 pub(crate) const METADATA_DIR: &str = ".dujiang/";
 
 /// Fails if a path leads out of the project through a link, with which a commit could package files of the build host.
-pub(crate) fn check_inside(dir: &Path, name: &str) -> Result<(), String> {
+pub(crate) fn check_inside(dir: &Path, name: &str) -> Result<(), ArtifactError> {
     let resolve = |path: &Path| path.canonicalize().map_err(file_error("resolve", path));
     if resolve(&dir.join(name))?.starts_with(resolve(dir)?) {
         Ok(())
     } else {
-        Err(format!(
-            "{name} links to a file outside the project; copy it instead"
-        ))
+        Err(ArtifactError::OutsideProject {
+            name: name.to_owned(),
+        })
     }
 }
 
 /// The paths of the project's `files`, with directories expanded and links followed.
-pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<String>, String> {
+pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<String>, ArtifactError> {
     let mut files = BTreeSet::new();
     let mut pending = project.files.clone();
     while let Some(name) = pending.pop() {
@@ -44,9 +44,11 @@ pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<Strin
             }
         } else if !metadata.is_file() || name.starts_with(METADATA_DIR) || files.len() >= FILES_MAX
         {
-            return Err(format!(
-                "{name}: a package has at most {FILES_MAX} regular files, outside {METADATA_DIR}"
-            ));
+            return Err(ArtifactError::NotPackable {
+                name,
+                limit: FILES_MAX,
+                reserved: METADATA_DIR,
+            });
         } else {
             files.insert(name);
         }

@@ -4,8 +4,10 @@ use dujiang_release::release::TestSummary;
 use quick_xml::Reader;
 use quick_xml::events::Event;
 
+use crate::error::JunitError;
+
 /// Adds a report's test cases to `summary`. Fails if it is malformed, truncated or has none.
-pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), String> {
+pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), JunitError> {
     let mut reader = Reader::from_str(xml);
     let mut depth = 0_usize;
     let mut cases = Vec::new();
@@ -13,7 +15,7 @@ pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), Strin
     loop {
         match reader
             .read_event()
-            .map_err(|error| format!("invalid XML: {error}"))?
+            .map_err(|error| JunitError::Xml { error })?
         {
             Event::Start(element) => {
                 depth += 1;
@@ -27,7 +29,7 @@ pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), Strin
             }
             Event::End(_) => depth = depth.saturating_sub(1),
             Event::Eof if depth > 0 || cases.is_empty() => {
-                return Err("the report is truncated or has no test case".to_owned());
+                return Err(JunitError::Incomplete);
             }
             Event::Eof => break,
             _ => {}

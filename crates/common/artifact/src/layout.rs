@@ -8,7 +8,8 @@ use dujiang_pki::ReleaseKey;
 use dujiang_release::release::Provenance;
 use serde_json::{Value, json};
 
-use crate::digest::{file_error, sha256, sha256_of_file};
+use crate::digest::{sha256, sha256_of_file};
+use crate::error::{ArtifactError, file_error};
 
 /// The names of the image and of its signature within a layout.
 pub(crate) const REFS: [&str; 2] = ["release", "signature"];
@@ -37,21 +38,21 @@ impl Layout {
             .join(sha256.replace(['/', '.'], ""))
     }
 
-    fn write(path: &Path, content: &str) -> Result<(), String> {
+    fn write(path: &Path, content: &str) -> Result<(), ArtifactError> {
         fs::write(path, content)
             .and_then(|()| File::open(path)?.sync_all())
             .map_err(file_error("write", path))
     }
 
     /// Stores a JSON blob, and returns its descriptor.
-    fn add(&self, media_type: &str, content: &Value) -> Result<Value, String> {
+    fn add(&self, media_type: &str, content: &Value) -> Result<Value, ArtifactError> {
         let text = content.to_string();
         let hash = sha256(content.to_string().as_bytes());
         Self::write(&self.blob(&hash), &text)?;
         Ok(json!({"mediaType": media_type, "digest": format!("sha256:{hash}"), "size": text.len()}))
     }
 
-    fn add_image(&self, layer: &Value, annotations: &Value) -> Result<Value, String> {
+    fn add_image(&self, layer: &Value, annotations: &Value) -> Result<Value, ArtifactError> {
         let architecture = if cfg!(target_arch = "aarch64") {
             "arm64"
         } else {
@@ -71,7 +72,7 @@ impl Layout {
         (pipeline, creator): (&str, &str),
         provenance: &Provenance,
         key: &ReleaseKey,
-    ) -> Result<SignedImage, String> {
+    ) -> Result<SignedImage, ArtifactError> {
         let package_sha256 = sha256_of_file(package)?;
         let blob = self.blob(&package_sha256);
         let stored = fs::create_dir_all(self.blob(""))
@@ -90,7 +91,7 @@ impl Layout {
         let claim = json!({"critical": {"identity": {"docker-reference": pipeline}, "image": {"docker-manifest-digest": digest},
             "type": "cosign container image signature"}, "optional": null});
         let mut payload = self.add("application/vnd.dev.cosign.simplesigning.v1+json", &claim)?;
-        payload["annotations"] = json!({SIGNATURE: BASE64.encode(&key.sign(claim.to_string().as_bytes()).map_err(|error| error.to_string())?)});
+        payload["annotations"] = json!({SIGNATURE: BASE64.encode(&key.sign(claim.to_string().as_bytes()).map_err(ArtifactError::Sign)?)});
 
         let mut signature = self.add_image(&payload, &json!({}))?;
         // `cosign verify --local-image` finds both by their kind.
@@ -142,13 +143,11 @@ impl Layout {
     }
 
     /// Verifies the chain from the signature to the package, and returns the package's path.
-    pub fn verify(&self, image: &SignedImage, key: &ReleaseKey) -> Result<PathBuf, String> {
+    pub fn verify(&self, image: &SignedImage, key: &ReleaseKey) -> Result<PathBuf, ArtifactError> {
         let digest = json!(image.digest);
-        let (_, manifest) = self
-            .read(&digest)
-            .ok_or("its manifest is missing or was altered")?;
+        let (_, manifest) = self.read(&digest).ok_or(ArtifactError::AlteredManifest)?;
         if self.signed_digest(key) != Some(digest) {
-            return Err("it has no valid signature of this platform".to_owned());
+            return Err(ArtifactError::Unsigned);
         }
 
         let package = self.blob(&image.package_sha256);
@@ -156,7 +155,7 @@ impl Layout {
         if manifest["layers"][0]["digest"] != expected
             || sha256_of_file(&package)? != image.package_sha256
         {
-            return Err("its package was altered".to_owned());
+            return Err(ArtifactError::AlteredPackage);
         }
 
         Ok(package)

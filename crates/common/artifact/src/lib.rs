@@ -1,8 +1,7 @@
 //! Release artifacts: a tar package with a project's files and metadata, stored as a signed OCI image.
-//!
-//! Errors are messages for the user, with the file and the cause.
 
 mod digest;
+mod error;
 mod files;
 mod junit;
 mod layout;
@@ -11,6 +10,7 @@ mod package;
 pub mod registry;
 
 pub use digest::sha256_of_file;
+pub use error::{ArtifactError, JunitError};
 pub use junit::summarize_tests;
 pub use layout::{Layout, SignedImage};
 pub use metadata::{BuildOutputs, Metadata, read_text};

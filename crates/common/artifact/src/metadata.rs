@@ -9,7 +9,8 @@ use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary, is_commit};
 use serde_json::{Value, json};
 
-use crate::digest::{file_error, sha256_of_file};
+use crate::digest::sha256_of_file;
+use crate::error::{ArtifactError, file_error};
 use crate::files::{METADATA_BYTES_MAX, check_inside, list_files};
 use crate::junit::summarize_tests;
 
@@ -49,7 +50,11 @@ pub struct Metadata(pub BTreeMap<String, String>);
 
 impl Metadata {
     /// Gathers the metadata of the project in `dir`. Without an SBOM, it generates one of the packaged files.
-    pub fn collect(dir: &Path, project: &Project, outputs: &BuildOutputs) -> Result<Self, String> {
+    pub fn collect(
+        dir: &Path,
+        project: &Project,
+        outputs: &BuildOutputs,
+    ) -> Result<Self, ArtifactError> {
         let read = |path: &Path| read_text(path).map_err(file_error("read", path));
         let mut names = vec![PROJECT_FILE.to_owned()];
         names.extend(
@@ -112,37 +117,50 @@ impl Metadata {
         Ok(Self(files))
     }
 
-    fn file(&self, name: &str) -> Result<&str, String> {
+    fn file(&self, name: &str) -> Result<&str, ArtifactError> {
         self.0
             .get(name)
             .map(String::as_str)
-            .ok_or_else(|| format!("the package lacks {name}"))
+            .ok_or_else(|| ArtifactError::MissingFile {
+                name: name.to_owned(),
+            })
     }
 
     /// The project, with its image pinned to the built one.
-    pub fn project(&self) -> Result<Project, String> {
-        let mut project = Project::parse(self.file(PROJECT_FILE)?)
-            .map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
+    pub fn project(&self) -> Result<Project, ArtifactError> {
+        let mut project = Project::parse(self.file(PROJECT_FILE)?).map_err(|(_, cause)| {
+            ArtifactError::InvalidProject {
+                file: PROJECT_FILE,
+                cause,
+            }
+        })?;
         if project.image.is_some() {
             let image = self.provenance()?.image.or(project.image).filter(|image| {
                 image
                     .rsplit_once("@sha256:")
                     .is_some_and(|(_, hash)| is_commit(hash))
             });
-            project.image = Some(image.ok_or("a release needs the digest of its image; set pipeline.image_digest, or pass --image NAME@sha256:…")?);
+            project.image = Some(image.ok_or(ArtifactError::UnpinnedImage)?);
         }
 
         Ok(project)
     }
 
     /// The commit and the image.
-    pub fn provenance(&self) -> Result<Provenance, String> {
-        let provenance: Provenance = serde_json::from_str(self.file(PROVENANCE_FILE)?)
-            .map_err(|error| format!("{PROVENANCE_FILE}: {error}"))?;
+    pub fn provenance(&self) -> Result<Provenance, ArtifactError> {
+        let provenance: Provenance =
+            serde_json::from_str(self.file(PROVENANCE_FILE)?).map_err(|error| {
+                ArtifactError::Json {
+                    file: PROVENANCE_FILE,
+                    error,
+                }
+            })?;
         if is_commit(&provenance.commit) {
             Ok(provenance)
         } else {
-            Err(format!("{PROVENANCE_FILE}: the commit is not a full hash"))
+            Err(ArtifactError::InvalidCommit {
+                file: PROVENANCE_FILE,
+            })
         }
     }
 
@@ -155,9 +173,9 @@ impl Metadata {
     }
 
     /// The migrations, in order.
-    pub fn migrations(&self) -> Result<Vec<Migration>, String> {
+    pub fn migrations(&self) -> Result<Vec<Migration>, ArtifactError> {
         let parse = |(path, sql): (&String, &String)| {
-            let unnumbered = || format!("{path} has no version; name it like 001_tables.sql");
+            let unnumbered = || ArtifactError::UnnumberedMigration { path: path.clone() };
             Some(
                 Migration::from_file(path.strip_prefix(MIGRATIONS)?, sql.clone())
                     .ok_or_else(unnumbered),
@@ -171,23 +189,29 @@ impl Metadata {
     }
 
     /// The sum of all test reports.
-    pub fn tests(&self) -> Result<TestSummary, String> {
+    pub fn tests(&self) -> Result<TestSummary, ArtifactError> {
         let mut summary = TestSummary::default();
         for (path, xml) in self.0.iter().filter(|(path, _)| path.starts_with(TESTS)) {
-            summarize_tests(xml, &mut summary).map_err(|cause| format!("{path}: {cause}"))?;
+            summarize_tests(xml, &mut summary).map_err(|cause| ArtifactError::TestReport {
+                path: path.clone(),
+                cause,
+            })?;
         }
         Ok(summary)
     }
 
     /// The SBOM's file name and text.
-    pub fn sbom(&self) -> Result<(String, String), String> {
+    pub fn sbom(&self) -> Result<(String, String), ArtifactError> {
         Ok((SBOM_FILE.to_owned(), self.file(SBOM_FILE)?.to_owned()))
     }
 
     /// The number of top-level components in the SBOM.
-    pub fn components(&self) -> Result<usize, String> {
-        let sbom: Value = serde_json::from_str(self.file(SBOM_FILE)?)
-            .map_err(|error| format!("{SBOM_FILE}: {error}"))?;
+    pub fn components(&self) -> Result<usize, ArtifactError> {
+        let sbom: Value =
+            serde_json::from_str(self.file(SBOM_FILE)?).map_err(|error| ArtifactError::Json {
+                file: SBOM_FILE,
+                error,
+            })?;
         Ok(sbom["components"].as_array().map_or(0, Vec::len))
     }
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use dujiang_release::project::{Project, is_inside};
 use tar::{Archive, Builder, Entry, Header};
 
-use crate::digest::file_error;
+use crate::error::{ArtifactError, file_error};
 use crate::files::{METADATA_BYTES_MAX, METADATA_DIR, list_files};
 use crate::metadata::Metadata;
 
@@ -26,7 +26,7 @@ pub fn pack(
     project: &Project,
     metadata: &Metadata,
     output: impl Write,
-) -> Result<(), String> {
+) -> Result<(), ArtifactError> {
     let mut builder = Builder::new(io::BufWriter::new(output));
     let mut append = |name: &str, size: u64, mode: u32, content: &mut dyn Read| {
         let mut header = Header::new_gnu();
@@ -56,7 +56,7 @@ pub fn pack(
             .map_err(file_error("read", &path))?;
         total += info.len();
         if total > PACKAGE_BYTES_MAX {
-            return Err("the files exceed 1 GiB".to_owned());
+            return Err(ArtifactError::TooLarge);
         }
 
         append(
@@ -70,14 +70,14 @@ pub fn pack(
     builder
         .into_inner()
         .and_then(|mut output| output.flush())
-        .map_err(|error| format!("cannot write the package: {error}"))
+        .map_err(|error| ArtifactError::Write { error })
 }
 
 /// Visits the files of an untrusted package. Fails at a link, a device, a repeated path or one that leaves the directory.
 fn visit(
     package: &Path,
     mut visitor: impl FnMut(String, &mut Entry<'_, File>) -> io::Result<()>,
-) -> Result<(), String> {
+) -> Result<(), ArtifactError> {
     let mut visit_all = || {
         let mut archive = Archive::new(File::open(package)?);
         let mut seen = BTreeSet::new();
@@ -100,11 +100,11 @@ fn visit(
 
         Ok(())
     };
-    visit_all().map_err(|error: io::Error| format!("invalid package: {error}"))
+    visit_all().map_err(|error: io::Error| ArtifactError::InvalidPackage { error })
 }
 
 /// Validates a package's entries, and reads its metadata.
-pub fn read_metadata(package: &Path) -> Result<Metadata, String> {
+pub fn read_metadata(package: &Path) -> Result<Metadata, ArtifactError> {
     let mut metadata = Metadata::default();
     let mut total = 0_u64;
     visit(package, |name, entry| {
@@ -127,7 +127,7 @@ pub fn read_metadata(package: &Path) -> Result<Metadata, String> {
 }
 
 /// Durably extracts the project's files into a new directory that everyone can read.
-pub fn unpack(package: &Path, dir: &Path) -> Result<(), String> {
+pub fn unpack(package: &Path, dir: &Path) -> Result<(), ArtifactError> {
     let create_dir = |path: &Path| {
         fs::create_dir_all(path)?;
         path.ancestors()

@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use dujiang_release::release::RegistrySpec;
 
+use crate::error::ArtifactError;
 use crate::layout::{Layout, REFS};
 
 /// The image's address in the registry.
@@ -38,7 +39,7 @@ pub fn push(
     registry: &RegistrySpec,
     pipeline: &str,
     digest: &str,
-) -> Result<(), String> {
+) -> Result<(), ArtifactError> {
     names(layout, registry, pipeline, digest)
         .iter()
         .try_for_each(|[local, remote]| copy(registry, local, remote))
@@ -50,13 +51,13 @@ pub fn pull(
     registry: &RegistrySpec,
     pipeline: &str,
     digest: &str,
-) -> Result<(), String> {
+) -> Result<(), ArtifactError> {
     let [[signature, remote], [image, _]] = names(layout, registry, pipeline, digest);
     copy(registry, &remote, &signature)?;
     copy(registry, &reference(registry, pipeline, digest), &image)
 }
 
-fn copy(registry: &RegistrySpec, from: &str, to: &str) -> Result<(), String> {
+fn copy(registry: &RegistrySpec, from: &str, to: &str) -> Result<(), ArtifactError> {
     let mut command = Command::new("skopeo");
     command.args([
         "--insecure-policy",
@@ -77,13 +78,14 @@ fn copy(registry: &RegistrySpec, from: &str, to: &str) -> Result<(), String> {
         .args([from, to])
         .stdin(Stdio::null())
         .output()
-        .map_err(|error| format!("cannot run skopeo: {error}; install it on the control hosts"))?;
+        .map_err(|error| ArtifactError::Skopeo { error })?;
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!(
-            "cannot copy {from} to {to}: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        ))
+        Err(ArtifactError::Copy {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        })
     }
 }

@@ -47,8 +47,11 @@ fn package_round_trips_and_every_alteration_is_detected() {
 
     let package = layout.verify(&image, &key).unwrap();
     assert_eq!(
-        (read_metadata(&package).unwrap(), metadata.components()),
-        (metadata.clone(), Ok(1))
+        (
+            read_metadata(&package).unwrap(),
+            metadata.components().unwrap()
+        ),
+        (metadata.clone(), 1)
     );
     unpack(&package, &dir.join("out")).unwrap();
     assert_eq!(
@@ -60,6 +63,7 @@ fn package_round_trips_and_every_alteration_is_detected() {
         layout
             .verify(&image, &ReleaseKey::generate().unwrap())
             .unwrap_err()
+            .to_string()
             .contains("no valid signature")
     );
     let blobs = fs::read_dir(layout.blob(""))
@@ -96,6 +100,7 @@ fn rejects_links_and_escaping_paths() {
         assert!(
             read_metadata(&package)
                 .unwrap_err()
+                .to_string()
                 .contains("not a regular file"),
             "{name}"
         );

@@ -6,13 +6,13 @@ use crate::{Envelope, EnvelopeError, PublicKey, Report};
 
 /// A chain verification failure.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum ChainError {
     /// A report is malformed or has no valid signature.
     #[error("{id}: {source}")]
     Report {
         /// Its storage name.
         id: String,
-        /// The cause.
         #[source]
         source: EnvelopeError,
     },
@@ -27,7 +27,6 @@ pub enum ChainError {
     /// A report was modified after its successor was signed.
     #[error("{previous} does not match the digest recorded in {id}")]
     Changed {
-        /// The successor.
         id: String,
         /// The modified report.
         previous: String,

@@ -27,7 +27,7 @@ pub struct Report {
     pub kind: Kind,
     /// A title, such as `move of unit-1 to chengdu-2`.
     pub subject: String,
-    /// The outcome.
+    /// How the run ended.
     pub outcome: Outcome,
     /// The reason for the outcome.
     pub conclusion: String,
@@ -107,7 +107,7 @@ pub enum Outcome {
 /// The section of a report about one unit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UnitReport {
-    /// The unit.
+    /// The unit that these results describe.
     pub unit: UnitId,
     /// Its home before.
     pub from: Option<DcId>,
@@ -187,7 +187,7 @@ pub struct Requests {
 pub struct Measurement {
     /// The quantity measured.
     pub name: String,
-    /// The value.
+    /// In the measurement's unit.
     pub value: f64,
     /// Its unit of measurement: `ms`, `requests`.
     pub unit: String,
@@ -275,7 +275,7 @@ pub struct EvidenceSummary {
     pub kind: Kind,
     /// The title.
     pub subject: String,
-    /// The outcome.
+    /// How the run ended.
     pub outcome: Outcome,
     /// Start of the event.
     #[schema(value_type = String, format = DateTime)]

@@ -42,7 +42,7 @@ impl MetricFamily {
         }
     }
 
-    /// A gauge.
+    /// A family whose values can rise and fall.
     pub fn gauge(name: &'static str, help: &'static str) -> Self {
         Self {
             kind: Kind::Gauge,

@@ -41,7 +41,7 @@ pub struct Header {
 /// One key with its value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupEntry {
-    /// The key.
+    /// The full key, including its prefix.
     pub key: String,
     /// The revision at which it was set.
     pub revision: Revision,
@@ -52,7 +52,7 @@ pub struct BackupEntry {
 /// The persistent entries of a store at one revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The revision.
+    /// The store's revision when it was read.
     pub revision: Revision,
     /// The entries, ascending by key.
     pub entries: Vec<BackupEntry>,
@@ -69,16 +69,14 @@ pub struct Backup {
 
 /// A failure to create or decode a backup.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum BackupError {
     /// The header is missing.
     #[error("the file is not a backup of a store")]
     NotABackup,
     /// The format version is unsupported.
     #[error("unsupported format version {found}; expected {VERSION}")]
-    Version {
-        /// The version.
-        found: u32,
-    },
+    Version { found: u32 },
     /// The file is truncated or modified.
     #[error("the backup is damaged: {detail}")]
     Damaged {
@@ -87,10 +85,7 @@ pub enum BackupError {
     },
     /// A value is not UTF-8.
     #[error("the value of {key:?} is not UTF-8")]
-    NotText {
-        /// The key.
-        key: String,
-    },
+    NotText { key: String },
 }
 
 impl Snapshot {
@@ -186,7 +181,7 @@ impl Backup {
         if entries.len() != header.entries {
             return Err(damaged("the entry count does not match the header"));
         }
-        if !entries.is_sorted_by(|a, b| a.key < b.key) {
+        if !entries.is_sorted_by(|left, right| left.key < right.key) {
             return Err(damaged("the entries are not sorted"));
         }
 

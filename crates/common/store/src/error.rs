@@ -15,6 +15,7 @@ pub type Cause = Arc<dyn std::error::Error + Send + Sync>;
 
 /// A failed store request.
 #[derive(Debug, Clone, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Error {
     /// The revision was compacted, or is in the future because the store was restored. List again and watch
     /// from the listing's revision.
@@ -39,25 +40,17 @@ pub enum Error {
     TooLarge {
         /// The limited quantity.
         quantity: String,
-        /// Its size.
         size: usize,
-        /// The limit.
         max: usize,
     },
     /// The store URL is invalid.
     #[error(
         "invalid store URL {url:?}; use redb:PATH or etcd:https://ADDRESS:PORT,https://ADDRESS:PORT"
     )]
-    UrlInvalid {
-        /// The URL.
-        url: String,
-    },
+    UrlInvalid { url: String },
     /// Another process has the file open.
     #[error("{} is in use by another process; stop it first", path.display())]
-    Locked {
-        /// The file.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// The store is unreachable or failing. The outcome of a write is unknown.
     #[error("the store is unavailable: cannot {action}")]
     Unavailable {

@@ -139,7 +139,8 @@ mod tests {
             Err(Error::Invalid { .. })
         ));
 
-        let many = (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.put(format!("k{i}"), "1"));
+        let many =
+            (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, index| txn.put(format!("k{index}"), "1"));
         assert!(matches!(check_txn(&many), Err(Error::TooLarge { .. })));
 
         let value = vec![0_u8; VALUE_BYTES_MAX];

@@ -18,9 +18,9 @@ impl fmt::Display for LeaseId {
 /// A key with its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The key.
+    /// The full key, including its prefix.
     pub key: String,
-    /// The value.
+    /// Opaque to the store.
     pub value: Bytes,
     /// Revision of the write that set the value.
     pub revision: Revision,
@@ -46,7 +46,7 @@ pub enum Event {
     Put(Entry),
     /// The key was deleted, or its lease ended.
     Delete {
-        /// The key.
+        /// The full key, including its prefix.
         key: String,
     },
 }
@@ -64,7 +64,7 @@ impl Event {
 /// A precondition of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
-    /// The key.
+    /// The key whose revision is compared.
     pub key: String,
     /// The revision its entry must have; 0: the key must not exist.
     pub revision: Revision,
@@ -75,9 +75,9 @@ pub struct Check {
 pub enum Write {
     /// Sets the key.
     Put {
-        /// The key.
+        /// The full key, including its prefix.
         key: String,
-        /// The value.
+        /// Opaque to the store.
         value: Bytes,
         /// The lease the key is bound to from now on; `None` unbinds it.
         lease: Option<LeaseId>,
@@ -85,14 +85,14 @@ pub enum Write {
     /// Sets the key, without a lease, if it exists with a bytewise lower value. The maximum wins regardless
     /// of arrival order.
     Raise {
-        /// The key.
+        /// The full key, including its prefix.
         key: String,
-        /// The value.
+        /// Opaque to the store.
         value: Bytes,
     },
     /// Deletes the key. If it does not exist nothing happens.
     Delete {
-        /// The key.
+        /// The full key, including its prefix.
         key: String,
     },
 }

@@ -1,6 +1,7 @@
 //! Requests to the agents of a unit's replicas: their reports, and jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::time::Duration;
 
 use axum::http::Method;
@@ -32,8 +33,8 @@ pub(crate) enum Poll<T> {
     Unreachable(String),
 }
 
-pub(crate) fn rejected(detail: impl Into<String>) -> ApiError {
-    ApiError::new(Code::Rejected, detail)
+pub(crate) fn rejected(detail: impl Display) -> ApiError {
+    ApiError::new(Code::Rejected, detail.to_string())
 }
 
 /// Starts or polls a job at the replica in `dc`. Fails with the job's error.

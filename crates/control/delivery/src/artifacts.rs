@@ -1,10 +1,10 @@
 //! Creates, verifies and removes the artifacts of releases. Each is an OCI layout on the control host, and a copy in the registry.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{fs, io};
 
 use bytes::Bytes;
 use dujiang_api::scope::name_of;
@@ -12,7 +12,9 @@ use dujiang_api::{Code, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_apiserver::{App, admission};
-use dujiang_artifact::{Layout, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata, registry};
+use dujiang_artifact::{
+    ArtifactError, Layout, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata, registry,
+};
 use dujiang_compliance::{Evaluator, reject_blocking, rulebook, team_and_zone};
 use dujiang_pki::ReleaseKey;
 use dujiang_release::pipeline::PipelineSpec;
@@ -26,12 +28,37 @@ use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
-use crate::support::{blocking, rejected};
+use crate::support::rejected;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a directory without a release may still belong to an upload in progress.
 const ORPHAN_AGE: Duration = Duration::from_secs(7 * 3600);
 const PACKAGE_FILE: &str = "package";
+
+/// Runs file or process work on a blocking thread. Its error rejects the request.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
+) -> ApiResult<T> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(ApiError::internal)?
+        .map_err(rejected)
+}
+
+/// Why this server cannot store or provide a release's package.
+#[derive(Debug, thiserror::Error)]
+enum StorageError {
+    #[error("cannot write to {dir}: {error}")]
+    Stage { dir: PathBuf, error: io::Error },
+    #[error("cannot store the release: {error}")]
+    Install { error: io::Error },
+    #[error("{release} cannot be trusted: {cause}; build a new release")]
+    Untrusted { release: String, cause: Box<Self> },
+    #[error(transparent)]
+    Artifact(#[from] ArtifactError),
+    #[error(transparent)]
+    Remove(io::Error),
+}
 
 /// A control server's directory of releases, and the key that signs them.
 #[derive(Debug)]
@@ -56,20 +83,23 @@ impl ArtifactStore {
         Layout(self.dir.join(digest.replace([':', '/'], "-")))
     }
 
-    fn staging(&self) -> Result<TempDir, String> {
+    fn staging(&self) -> Result<TempDir, StorageError> {
         files::create_private_dir(&self.dir)
             .and_then(|()| TempDir::new_in(&self.dir))
-            .map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))
+            .map_err(|error| StorageError::Stage {
+                dir: self.dir.clone(),
+                error,
+            })
     }
 
-    fn install(&self, staged: &Layout, digest: &str) -> Result<Layout, String> {
+    fn install(&self, staged: &Layout, digest: &str) -> Result<Layout, StorageError> {
         let layout = self.layout(digest);
         let moved = files::remove_dir(&layout.0)
             .and_then(|()| fs::rename(&staged.0, &layout.0))
             .and_then(|()| files::sync_dir(&self.dir));
         moved
             .map(|()| layout)
-            .map_err(|error| format!("cannot store the release: {error}"))
+            .map_err(|error| StorageError::Install { error })
     }
 
     /// The verified package. A local copy that is missing or altered is replaced from the registry.
@@ -77,14 +107,14 @@ impl ArtifactStore {
         &self,
         release: &ReleaseSpec,
         remote: Option<&RegistrySpec>,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, StorageError> {
         let image = SignedImage {
             digest: release.digest.clone(),
             package_sha256: release.package_sha256.clone(),
         };
         let verify_local = || self.layout(&release.digest).verify(&image, &self.key);
         let (Err(_), Some(remote)) = (verify_local(), remote) else {
-            return verify_local();
+            return Ok(verify_local()?);
         };
 
         let _guard = lock(&self.replacing);
@@ -118,12 +148,12 @@ pub(crate) async fn open(app: &App, release: &ReleaseSpec) -> ApiResult<PathBuf>
     let remote = remote(app).await?;
     let release = release.clone();
     blocking(move || {
-        store.open(&release, remote.as_ref()).map_err(|cause| {
-            format!(
-                "{} cannot be trusted: {cause}; build a new release",
-                release.to_ref().name
-            )
-        })
+        store
+            .open(&release, remote.as_ref())
+            .map_err(|cause| StorageError::Untrusted {
+                release: release.to_ref().name,
+                cause: Box::new(cause),
+            })
     })
     .await
 }
@@ -131,7 +161,7 @@ pub(crate) async fn open(app: &App, release: &ReleaseSpec) -> ApiResult<PathBuf>
 /// The metadata of a verified release.
 pub(crate) async fn metadata(app: &App, release: &ReleaseSpec) -> ApiResult<Metadata> {
     let package = open(app, release).await?;
-    blocking(move || read_metadata(&package)).await
+    blocking(move || Ok(read_metadata(&package)?)).await
 }
 
 /// Writes an uploaded package into a temporary directory.
@@ -267,7 +297,6 @@ pub(crate) async fn create(
         let reference = remote.map_or(local, |remote| {
             registry::reference(&remote, &pipeline, &digest)
         });
-
         Ok(ReleaseSpec {
             pipeline,
             number: 0,
@@ -337,7 +366,7 @@ pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
             .filter(|entry| !kept.contains(&entry.path()) && is_old(entry));
         orphans
             .try_for_each(|entry| files::remove_dir(&entry.path()))
-            .map_err(|error| error.to_string())
+            .map_err(StorageError::Remove)
     })
     .await
 }

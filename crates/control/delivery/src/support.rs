@@ -1,5 +1,6 @@
 //! Helpers that the handlers, the controller and the workflows share.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use dujiang_api::Code;
@@ -18,18 +19,8 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(50);
 /// Bounds the size of an operation that waits for changing reasons.
 const WAITING_EVENTS_MAX: usize = 100;
 
-pub(crate) fn rejected(detail: impl Into<String>) -> ApiError {
-    ApiError::new(Code::Rejected, detail)
-}
-
-/// Runs file or process work on a blocking thread. Its error rejects the request.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> ApiResult<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(ApiError::internal)?
-        .map_err(rejected)
+pub(crate) fn rejected(detail: impl Display) -> ApiError {
+    ApiError::new(Code::Rejected, detail.to_string())
 }
 
 /// Whether programs get users of their own. All agents of an installation run as root, or none does.

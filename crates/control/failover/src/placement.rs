@@ -156,7 +156,7 @@ fn place(app: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
     for dc in unplaced(unit).cloned().collect::<Vec<_>>() {
         match scheduler.place(unit, &dc) {
             Ok(placement) => drop(unit.status.placement.insert(dc, placement)),
-            Err(reason) => reasons.push(reason),
+            Err(reason) => reasons.push(reason.to_string()),
         }
     }
 

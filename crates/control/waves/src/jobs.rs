@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::operation::Verdict;
-use dujiang_migration::{Break, Error, Observer, Rejection};
+use dujiang_migration::{Break, Error, Observer, RejectedRecord};
 use dujiang_service::lock;
 use tokio::sync::watch;
 
@@ -33,7 +33,7 @@ pub(crate) struct Outcome {
 #[derive(Debug, Clone)]
 pub(crate) enum JobState {
     Running(String),
-    Finished(Box<Result<Outcome, Error>>),
+    Finished(Box<Result<Outcome, Arc<Error>>>),
 }
 
 struct Job {
@@ -78,18 +78,18 @@ impl Observer<Break> for Reporter {
     }
 }
 
-impl Observer<Rejection> for Reporter {
+impl Observer<RejectedRecord> for Reporter {
     /// The reconciliation finds the record missing, but only the load knows the reason.
     fn found(
         &mut self,
-        Rejection {
+        RejectedRecord {
             kind,
             dataset,
             record,
             key,
             reason,
             ..
-        }: Rejection,
+        }: RejectedRecord,
     ) -> Result<(), Error> {
         let key = key.unwrap_or_else(|| format!("{dataset}#{record}"));
         self.found(Break {
@@ -123,7 +123,7 @@ impl Jobs {
                 });
                 let jobs = self.clone();
                 let work = async move {
-                    let result = work.await;
+                    let result = work.await.map_err(Arc::new);
                     sender.send_replace(JobState::Finished(Box::new(result)));
                     // The result stays available in case the step's commit fails.
                     std::future::pending::<()>().await;
@@ -153,9 +153,7 @@ impl Jobs {
         .is_ok_and(|result| result.is_err());
 
         if is_lost {
-            JobState::Finished(Box::new(Err(Error(
-                "the step's task failed unexpectedly".to_owned(),
-            ))))
+            JobState::Finished(Box::new(Err(Arc::new(Error::TaskPanicked))))
         } else {
             state.borrow().clone()
         }

@@ -2,7 +2,6 @@
 
 use std::io::Write as _;
 
-use dujiang_api::error::chain;
 use dujiang_migration::{Endpoints, Error, Extract, Mapping};
 use reqwest::Method;
 use serde::Deserialize;
@@ -60,13 +59,17 @@ impl Legacy {
             .call(Method::PUT, &path, &json!({"since": since}))
             .await?;
         if position < since.max(1) {
-            return Err(Error(format!(
-                "the extract {name} has the position {position}, which precedes {}",
-                since.max(1)
-            )));
+            return Err(Error::StaleExtract {
+                name: name.to_owned(),
+                position,
+                since: since.max(1),
+            });
         }
 
-        let failed = |error: std::io::Error| format!("cannot store the extract {name}: {error}");
+        let failed = |error: std::io::Error| Error::StoreExtract {
+            name: name.to_owned(),
+            error,
+        };
         let dir = tempfile::tempdir().map_err(failed)?;
         for dataset in mapping.loaded_datasets() {
             let mut file = std::fs::File::create(dir.path().join(dataset)).map_err(failed)?;
@@ -74,11 +77,10 @@ impl Legacy {
                 .adapter
                 .require(Method::GET, &format!("{path}/{dataset}"), None)
                 .await?;
-            while let Some(bytes) = response
-                .chunk()
-                .await
-                .map_err(|error| format!("cannot download {dataset}: {}", chain(&error)))?
-            {
+            while let Some(bytes) = response.chunk().await.map_err(|error| Error::Download {
+                dataset: dataset.to_owned(),
+                error,
+            })? {
                 file.write_all(&bytes).map_err(failed)?;
             }
         }

@@ -253,10 +253,9 @@ async fn transfer(
         progress.breaks.append(&mut reporter.breaks);
         if step == MigrateStep::Preload {
             if read == 0 {
-                return Err(Error(format!(
-                    "the legacy system has no records for {}",
-                    session.spec.selector
-                )));
+                return Err(Error::EmptyExtract {
+                    selector: session.spec.selector.clone(),
+                });
             }
             progress.loaded = report;
         }

@@ -327,7 +327,7 @@ where
             }));
             return Ok(Progress::Waiting);
         }
-        JobState::Finished(result) => result.map_err(failed)?,
+        JobState::Finished(result) => result.map_err(|error| rejected(error.to_string()))?,
     };
 
     let status = &mut operation.status;

@@ -68,9 +68,12 @@ impl FieldErrors {
     }
 
     /// Adds the error of a check such as [`check_url`].
-    pub fn check(&mut self, field: &str, result: Result<(), String>) {
-        self.0
-            .extend(result.err().map(|message| FieldError::new(field, message)));
+    pub fn check(&mut self, field: &str, result: Result<(), impl std::fmt::Display>) {
+        self.0.extend(
+            result
+                .err()
+                .map(|error| FieldError::new(field, error.to_string())),
+        );
     }
 
     /// Checks a number.

@@ -38,7 +38,7 @@ pub enum Command {
     Restore {
         /// The copy's name.
         copy: String,
-        /// The series.
+        /// The name of the backup series.
         series: String,
         /// Where recovery stops.
         target: RecoveryTarget,
@@ -47,7 +47,7 @@ pub enum Command {
     },
     /// Restores to the end of the archive, runs the application's check and deletes the copy. Returns the `DatabaseCopy`.
     Verify {
-        /// The series.
+        /// The name of the backup series.
         series: String,
     },
     /// Records a successful test restore in the repository. Only the primary writes to it.
@@ -91,7 +91,7 @@ pub enum Command {
     InspectSchema,
     /// Applies a migration on the primary, unless it was applied before.
     Migrate {
-        /// The migration.
+        /// The schema change to apply.
         migration: Migration,
         /// How long one attempt may wait for a lock, in milliseconds.
         lock_timeout_ms: u32,
@@ -131,7 +131,7 @@ pub enum TransferCommand {
     Seal,
     /// On the target: applies the sealed source's last commits and sequences, and stops replicating.
     TakeOver {
-        /// The source.
+        /// The database to replicate from.
         source: Publisher,
         /// Identifies this cutover.
         token: String,

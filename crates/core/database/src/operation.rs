@@ -146,7 +146,7 @@ params! {
         /// A label selector; empty for all units.
         #[serde(default)]
         pub selector: String,
-        /// The job.
+        /// What is done to each selected unit.
         pub job: FleetJob,
         /// Units per wave after the first.
         pub wave_size: u16,
@@ -157,7 +157,7 @@ params! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MigrationPlan {
-    /// The application.
+    /// The application whose schema changes.
     pub application: AppId,
     /// The revision of its `MigrationSet`, which binds an approval and all waves to one content.
     pub revision: Revision,

@@ -86,8 +86,8 @@ pub fn differences(expected: &SchemaObjects, actual: &SchemaObjects) -> Vec<Stri
 }
 
 /// The drift of every unit. Of equally common schemas, that of the first unit is the reference.
-pub fn drift(
-    units: &BTreeMap<UnitId, Result<SchemaState, String>>,
+pub fn drift<E: std::fmt::Display>(
+    units: &BTreeMap<UnitId, Result<SchemaState, E>>,
     desired: &[Migration],
 ) -> BTreeMap<UnitId, SchemaDrift> {
     let mut counts = Vec::<(&SchemaState, usize)>::new();
@@ -98,9 +98,9 @@ pub fn drift(
         }
     }
 
-    let entry = |state: &Result<SchemaState, String>| match state {
+    let entry = |state: &Result<SchemaState, E>| match state {
         Err(error) => SchemaDrift {
-            error: Some(error.clone()),
+            error: Some(error.to_string()),
             ..SchemaDrift::default()
         },
         Ok(state) => {

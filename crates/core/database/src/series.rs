@@ -10,6 +10,16 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// Why no base backup leads to a recovery target.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RecoveryError {
+    #[error("{reported}")]
+    Repository { reported: String },
+    #[error("no backup can be restored to {target}; see `dujiang db backups`")]
+    Unreachable { target: RecoveryTarget },
+}
+
 /// The type of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -134,7 +144,7 @@ impl Series {
             })
         };
         self.backups
-            .chunk_by(|a, b| a.later_gaps == b.later_gaps)
+            .chunk_by(|left, right| left.later_gaps == right.later_gaps)
             .filter_map(window)
             .collect()
     }
@@ -144,9 +154,11 @@ impl Series {
     ///
     /// # Errors
     /// Explains why no backup qualifies.
-    pub fn base_backup(&self, target: &RecoveryTarget) -> Result<&Backup, String> {
+    pub fn base_backup(&self, target: &RecoveryTarget) -> Result<&Backup, RecoveryError> {
         if let Some(error) = &self.error {
-            return Err(error.clone());
+            return Err(RecoveryError::Repository {
+                reported: error.clone(),
+            });
         }
 
         let mut intact = self
@@ -168,8 +180,8 @@ impl Series {
             }
         };
 
-        backup.ok_or_else(|| {
-            format!("no backup can be restored to {target}; see `dujiang db backups`")
+        backup.ok_or_else(|| RecoveryError::Unreachable {
+            target: target.clone(),
         })
     }
 

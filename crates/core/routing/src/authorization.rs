@@ -2,7 +2,7 @@
 
 use dujiang_api::Code;
 
-use crate::decision::Rejection;
+use crate::decision::RoutingRejection;
 use crate::table::Grant;
 
 /// An authenticated caller.
@@ -15,14 +15,18 @@ pub enum Caller<'a> {
 }
 
 /// The index of the first grant that permits the path, which has no query.
-pub fn authorize(grants: &[Grant], caller: Caller<'_>, path: &str) -> Result<usize, Rejection> {
+pub fn authorize(
+    grants: &[Grant],
+    caller: Caller<'_>,
+    path: &str,
+) -> Result<usize, RoutingRejection> {
     let is_own = |grant: &Grant| match (caller, &grant.key_sha256) {
         (Caller::Application(name), None) => grant.caller == name,
         (Caller::Key(digest), Some(expected)) => digest == expected,
         _ => false,
     };
     if matches!(caller, Caller::Key(_)) && !grants.iter().any(is_own) {
-        return Err(Rejection {
+        return Err(RoutingRejection {
             code: Code::ApiKeyInvalid,
             detail: "Send the key of a subscription in X-Api-Key.",
         });
@@ -30,7 +34,7 @@ pub fn authorize(grants: &[Grant], caller: Caller<'_>, path: &str) -> Result<usi
 
     if is_ambiguous(path) {
         let detail = "Servers interpret this path differently. Remove dot segments, ';', and escaped or invalid delimiters.";
-        return Err(Rejection {
+        return Err(RoutingRejection {
             code: Code::RequestInvalid,
             detail,
         });
@@ -43,7 +47,7 @@ pub fn authorize(grants: &[Grant], caller: Caller<'_>, path: &str) -> Result<usi
     grants
         .iter()
         .position(|grant| is_own(grant) && grant.prefixes.iter().any(covers))
-        .ok_or(Rejection {
+        .ok_or(RoutingRejection {
             code: Code::Forbidden,
             detail: "No subscription of the caller covers this path. See `dujiang api subscribe`.",
         })

@@ -45,9 +45,9 @@ pub struct CompiledTable {
 /// A unit's route from one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompiledUnit {
-    /// The unit.
+    /// The unit that requests are forwarded to.
     pub unit: UnitId,
-    /// Its epoch.
+    /// Increases with each new primary.
     pub epoch: Epoch,
     /// Index into [`CompiledTable::applications`].
     pub application: usize,
@@ -182,7 +182,7 @@ pub enum Target {
 
 /// The reason why a request cannot be routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rejection {
+pub struct RoutingRejection {
     /// The error code.
     pub code: Code,
     /// Explanation for the client.
@@ -387,10 +387,10 @@ impl CompiledTable {
         owner: Option<usize>,
         path: &str,
         header: impl FnOnce(&str) -> HeaderText<'h>,
-    ) -> Result<Target, Rejection> {
+    ) -> Result<Target, RoutingRejection> {
         let path = path.split_once('?').map_or(path, |(path, _)| path);
         if has_dot_segment(path) {
-            return Err(Rejection {
+            return Err(RoutingRejection {
                 code: Code::RequestInvalid,
                 detail: "The path contains a \".\" or \"..\" segment. Normalize it.",
             });
@@ -405,7 +405,7 @@ impl CompiledTable {
             return Ok(Target::Backend(backend));
         }
 
-        let (application, rule) = rule.ok_or(Rejection {
+        let (application, rule) = rule.ok_or(RoutingRejection {
             code: Code::RouteUnknown,
             detail: "No application of this platform serves this hostname and path.",
         })?;
@@ -467,9 +467,9 @@ impl CompiledTable {
     }
 
     /// The unit of an application that owns the slot.
-    fn unit_of(&self, application: usize, slot: Slot) -> Result<usize, Rejection> {
+    fn unit_of(&self, application: usize, slot: Slot) -> Result<usize, RoutingRejection> {
         match self.applications[application].slots[usize::from(slot.get())] {
-            UNOWNED => Err(Rejection {
+            UNOWNED => Err(RoutingRejection {
                 code: Code::SlotUnowned,
                 detail: "No unit currently owns the slot of this routing key.",
             }),
@@ -498,7 +498,7 @@ fn key_slot<'h>(
     rule: &RouteRule,
     path: &str,
     header: impl FnOnce(&str) -> HeaderText<'h>,
-) -> Result<Option<Slot>, Rejection> {
+) -> Result<Option<Slot>, RoutingRejection> {
     if let Some(alias) = alias_range(rule, path) {
         return Ok(Some(slot_of(path[alias].as_bytes())));
     }
@@ -510,9 +510,9 @@ fn key_slot<'h>(
     };
     slot_of_key(form, &key)
         .map(Some)
-        .map_err(|detail| Rejection {
+        .map_err(|error| RoutingRejection {
             code: Code::RoutingKeyInvalid,
-            detail,
+            detail: error.detail(),
         })
 }
 
@@ -539,12 +539,12 @@ fn has_dot_segment(path: &str) -> bool {
         && path.split('/').any(dots)
 }
 
-const KEY_MISSING: Rejection = Rejection {
+const KEY_MISSING: RoutingRejection = RoutingRejection {
     code: Code::RoutingKeyMissing,
     detail: "The routing key is missing or empty.",
 };
 
-fn segment_key(rest: &str) -> Result<Cow<'_, str>, Rejection> {
+fn segment_key(rest: &str) -> Result<Cow<'_, str>, RoutingRejection> {
     let segment = rest.split('/').next().unwrap_or_default();
     if segment.is_empty() {
         return Err(KEY_MISSING);
@@ -553,24 +553,26 @@ fn segment_key(rest: &str) -> Result<Cow<'_, str>, Rejection> {
         return Ok(Cow::Borrowed(segment));
     }
 
-    percent_decoded(segment).map(Cow::Owned).ok_or(Rejection {
-        code: Code::RequestInvalid,
-        detail: "The routing key in the path is not valid percent-encoded UTF-8.",
-    })
+    percent_decoded(segment)
+        .map(Cow::Owned)
+        .ok_or(RoutingRejection {
+            code: Code::RequestInvalid,
+            detail: "The routing key in the path is not valid percent-encoded UTF-8.",
+        })
 }
 
-fn header_key(text: HeaderText<'_>) -> Result<Cow<'_, str>, Rejection> {
+fn header_key(text: HeaderText<'_>) -> Result<Cow<'_, str>, RoutingRejection> {
     match text {
         HeaderText::Absent | HeaderText::One(b"") => Err(KEY_MISSING),
         HeaderText::One(value) => {
             std::str::from_utf8(value)
                 .map(Cow::Borrowed)
-                .map_err(|_| Rejection {
+                .map_err(|_| RoutingRejection {
                     code: Code::RequestInvalid,
                     detail: "The routing key header is not valid UTF-8.",
                 })
         }
-        HeaderText::Many => Err(Rejection {
+        HeaderText::Many => Err(RoutingRejection {
             code: Code::RequestInvalid,
             detail: "The routing key header occurs more than once.",
         }),

@@ -7,6 +7,31 @@ use dujiang_api::platform::{CheckDigit, KeyForm};
 /// Leading digits of a numeric key that hold its slot.
 const SLOT_DIGITS: usize = 5;
 
+/// Why a numeric routing key names no slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.detail())]
+pub enum KeyError {
+    /// It has another length, or a character that is not a digit.
+    Malformed,
+    /// Its last digit does not match the others.
+    WrongCheckDigit,
+    /// Its leading digits exceed the last slot.
+    NoSlot,
+}
+
+impl KeyError {
+    /// The message for the client, without an allocation.
+    pub fn detail(self) -> &'static str {
+        match self {
+            Self::Malformed => "The routing key is not a number of the required length.",
+            Self::WrongCheckDigit => {
+                "The check digit of the routing key is wrong. Was it mistyped?"
+            }
+            Self::NoSlot => "The first five digits of the routing key are not a slot.",
+        }
+    }
+}
+
 /// The slot of a hashed key: zlib's CRC-32 modulo 16384, which load balancers such as HAProxy can also compute.
 pub fn slot_of(key: &[u8]) -> Slot {
     let hash = crc32fast::hash(key) % u32::from(SLOT_COUNT);
@@ -15,7 +40,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
 }
 
 /// The slot of a key in the form that its application declares. The error is an explanation for the client.
-pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, &'static str> {
+pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, KeyError> {
     let KeyForm::Numeric {
         length,
         check_digit,
@@ -25,7 +50,7 @@ pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, &'static str> {
     };
 
     if key.len() != usize::from(length) || !key.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err("The routing key is not a number of the required length.");
+        return Err(KeyError::Malformed);
     }
 
     let mut digits = key.bytes().map(|byte| byte - b'0');
@@ -34,13 +59,13 @@ pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, &'static str> {
         Some(CheckDigit::Iso7064Mod11_10) => digits.next_back() == Some(mod11_10(digits)),
     };
     if !is_valid {
-        return Err("The check digit of the routing key is wrong. Was it mistyped?");
+        return Err(KeyError::WrongCheckDigit);
     }
 
     let slot = key
         .get(..SLOT_DIGITS)
         .and_then(|digits| Slot::new(digits.parse().ok()?));
-    slot.ok_or("The first five digits of the routing key are not a slot.")
+    slot.ok_or(KeyError::NoSlot)
 }
 
 /// The ISO/IEC 7064 MOD 11,10 check digit of decimal digits (values 0 to 9, most significant first).

@@ -6,6 +6,6 @@ pub mod decision;
 pub mod key;
 pub mod table;
 
-pub use decision::{CompiledTable, Destination, HeaderText, Rejection, Target};
-pub use key::{slot_of, slot_of_key};
+pub use decision::{CompiledTable, Destination, HeaderText, RoutingRejection, Target};
+pub use key::{KeyError, slot_of, slot_of_key};
 pub use table::{Mode, RoutingTable, UnitRoute};

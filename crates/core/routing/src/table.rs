@@ -40,7 +40,7 @@ pub struct RoutingTable {
 /// How to route to one unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnitRoute {
-    /// The unit.
+    /// The unit that requests are forwarded to.
     pub unit: UnitId,
     /// The application that serves it.
     pub application: AppId,
@@ -76,7 +76,7 @@ pub struct ApplicationRoute {
     /// Its instances by host.
     #[schema(value_type = BTreeMap<String, Vec<String>>)]
     pub instances: BTreeMap<HostId, Vec<SocketAddr>>,
-    /// Its canary.
+    /// Present while a new revision takes part of the traffic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary: Option<CanaryRoute>,
     /// The hostnames under which it is served to anyone.

@@ -74,7 +74,7 @@ pub enum Process {
         /// WAL replay position.
         replayed: Option<Lsn>,
     },
-    /// A primary.
+    /// Running as the primary of an epoch.
     Primary {
         /// The epoch in its fence.
         epoch: Epoch,
@@ -139,7 +139,7 @@ pub enum Action {
     },
     /// Apply the sync set and confirm it.
     SetSync {
-        /// The set.
+        /// The standbys that must acknowledge commits.
         set: SyncSet,
     },
     /// Admit clients.

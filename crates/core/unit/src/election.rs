@@ -54,7 +54,7 @@ fn floor(claim: &Claim, detached: &BTreeMap<DcId, Detached>) -> Result<Option<Po
     let members = detached
         .iter()
         .filter(|(dc, _)| claim.set.members.contains(*dc));
-    let by_members = members.clone().map(|(_, d)| d.position).max();
+    let by_members = members.clone().map(|(_, replica)| replica.position).max();
     if members.count() >= quorum(claim) {
         return Ok(by_members);
     }
@@ -106,7 +106,7 @@ pub fn complete(
     };
     Ok(detached
         .iter()
-        .filter(|(_, d)| holds_all(d))
+        .filter(|(_, replica)| holds_all(replica))
         .map(|(dc, _)| dc.clone())
         .collect())
 }
@@ -257,11 +257,11 @@ mod tests {
             let mut positions = flushed;
             positions[0] = 20;
             let mut of_members: Vec<u64> = members.iter().map(|member| positions[*member]).collect();
-            of_members.sort_unstable_by(|x, y| y.cmp(x));
+            of_members.sort_unstable_by(|left, right| right.cmp(left));
             let acknowledged = match usize::from(need) {
                 0 => 20,
-                n if n > of_members.len() => 0,
-                n => of_members[n - 1],
+                acks if acks > of_members.len() => 0,
+                acks => of_members[acks - 1],
             };
             let member_names: Vec<&str> = members.iter().map(|member| all[*member]).collect();
             let claims = [claim(1, "p", &member_names, need)];

@@ -11,6 +11,20 @@ use dujiang_api::{DcId, HostId, RegionId};
 
 use crate::controller::UNKNOWN_EPOCH;
 
+/// Why no host of a data center can take a replica.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum PlacementError {
+    #[error("{dc} has no active host; add or uncordon one")]
+    NoActiveHost { dc: DcId },
+    #[error("a host in {dc} may already hold this unit's data; cordon the other hosts")]
+    UnknownLocation { dc: DcId },
+    #[error("no active host in {dc} is reporting")]
+    NotReporting { dc: DcId },
+    #[error("no host in {dc} has free capacity; add a host, or raise a host's spec.capacity")]
+    NoCapacity { dc: DcId },
+}
+
 /// The hosts that accept replicas, with their current load.
 #[derive(Debug, Clone)]
 pub struct Scheduler {
@@ -104,7 +118,7 @@ impl Scheduler {
     ///
     /// # Errors
     /// No host qualifies. The message gives the reason and the remedy.
-    pub fn place(&mut self, unit: &Unit, dc: &DcId) -> Result<Placement, String> {
+    pub fn place(&mut self, unit: &Unit, dc: &DcId) -> Result<Placement, PlacementError> {
         let is_new = unit.status.phase == Phase::Initializing;
         let buffers_mb = unit.spec.buffers_mb;
         let local: Vec<_> = self
@@ -113,13 +127,11 @@ impl Scheduler {
             .filter(|(_, host)| host.dc == *dc)
             .collect();
         if local.is_empty() {
-            return Err(format!("{dc} has no active host; add or uncordon one"));
+            return Err(PlacementError::NoActiveHost { dc: dc.clone() });
         }
 
         if unit.status.epoch == UNKNOWN_EPOCH && local.len() > 1 {
-            return Err(format!(
-                "a host in {dc} may already hold this unit's data; cordon the other hosts"
-            ));
+            return Err(PlacementError::UnknownLocation { dc: dc.clone() });
         }
 
         let mut available = local
@@ -127,16 +139,12 @@ impl Scheduler {
             .filter(|(_, host)| host.is_reporting || is_new && !host.has_joined)
             .peekable();
         if available.peek().is_none() {
-            return Err(format!("no active host in {dc} is reporting"));
+            return Err(PlacementError::NotReporting { dc: dc.clone() });
         }
 
         let fitting =
             available.filter_map(|(name, host)| Some((host.utilization(buffers_mb)?, name, host)));
-        let full = || {
-            format!(
-                "no host in {dc} has free capacity; add a host, or raise a host's spec.capacity"
-            )
-        };
+        let full = || PlacementError::NoCapacity { dc: dc.clone() };
         let (_, name, host) = fitting
             .min_by_key(|(utilization, ..)| *utilization)
             .ok_or_else(full)?;
@@ -198,7 +206,7 @@ mod tests {
     fn place(scheduler: &mut Scheduler, unit: &Unit) -> String {
         let placed = scheduler.place(unit, &"a".parse().unwrap());
         placed.map_or_else(
-            |reason| reason,
+            |error| error.to_string(),
             |placed| format!("{}:{}", placed.host, placed.port),
         )
     }

@@ -9,10 +9,23 @@ use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::{DcId, UnitId};
 use jiff::Timestamp;
 
+use self::Outcome::{Failed, Passed};
 use crate::agent::Process;
 use crate::controller::{View, proven_candidate};
 use crate::rpo::LagTracker;
 use crate::safety;
+
+/// Why a replica must not be copied for a test promotion.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum TestPromotionError {
+    #[error("the unit is {phase}")]
+    NotServing { phase: Phase },
+    #[error("{dc} is the unit's home")]
+    Home { dc: DcId },
+    #[error("the replica does not stream from {home}")]
+    NotStreaming { home: DcId },
+}
 
 /// Evaluates the checks that need no action by an agent.
 pub fn failover_readiness(
@@ -27,7 +40,7 @@ pub fn failover_readiness(
     } else {
         vec![
             unit_check(view),
-            replica(view, progress, to),
+            check(Aspect::Replica, replication(view, progress, to)),
             sync_set(view, to),
             nothing_lost(view),
             data_center(view, to),
@@ -43,64 +56,68 @@ pub fn failover_readiness(
     }
 }
 
-fn check(aspect: Aspect, result: Result<String, String>) -> Check {
-    let holds = result.is_ok();
+/// What a check observed, in words for the operator.
+enum Outcome {
+    Passed(String),
+    Failed(String),
+}
+
+fn check(aspect: Aspect, outcome: Outcome) -> Check {
+    let passed = matches!(outcome, Passed(_));
+    let (Passed(detail) | Failed(detail)) = outcome;
     Check {
         aspect,
-        passed: holds,
-        detail: result.unwrap_or_else(|reason| reason),
+        passed,
+        detail,
     }
 }
 
 fn unit_check(view: &View) -> Check {
     let status = &view.unit.status;
-    let result = match (&status.phase, &status.operation) {
-        (Phase::Serving, None) => Ok(format!(
+    let outcome = match (&status.phase, &status.operation) {
+        (Phase::Serving, None) => Passed(format!(
             "serving in {} under epoch {}",
             status.home, status.epoch
         )),
-        (Phase::Serving, Some(operation)) => Err(format!("{operation} is in progress")),
-        (phase, _) => Err(format!("the unit is {phase}")),
+        (Phase::Serving, Some(operation)) => Failed(format!("{operation} is in progress")),
+        (phase, _) => Failed(format!("the unit is {phase}")),
     };
 
-    check(Aspect::Unit, result)
+    check(Aspect::Unit, outcome)
 }
 
-fn replica(view: &View, progress: &LagTracker, to: &DcId) -> Check {
+fn replication(view: &View, progress: &LagTracker, to: &DcId) -> Outcome {
     let home = &view.unit.status.home;
-    let result = || {
-        let report = view
-            .fresh(to)
-            .ok_or_else(|| format!("the replica in {to} is not reporting"))?;
-        match &report.state {
-            ReplicaState::Following {
-                streaming: true, ..
-            } => {}
-            _ if report.note.is_empty() => return Err("not streaming".to_owned()),
-            _ => return Err(format!("not streaming: {}", report.note)),
-        }
+    let Some(report) = view.fresh(to) else {
+        return Failed(format!("the replica in {to} is not reporting"));
+    };
+    match &report.state {
+        ReplicaState::Following {
+            streaming: true, ..
+        } => {}
+        _ if report.note.is_empty() => return Failed("not streaming".to_owned()),
+        _ => return Failed(format!("not streaming: {}", report.note)),
+    }
 
-        let standbys = view
-            .home_standbys()
-            .ok_or_else(|| format!("no primary is reporting from {home}"))?;
-        let standby = standbys.get(to).filter(|standby| standby.streaming);
-        let lag_bytes = standby
-            .ok_or_else(|| format!("{home} does not stream to it"))?
-            .lag_bytes;
-        if lag_bytes > view.timing.join_lag_bytes_max {
-            return Err(format!("replication lag is {lag_bytes} bytes"));
-        }
-        if let Some(reason) = crate::controller::unfit_target(view, to) {
-            return Err(reason);
-        }
-
-        let lag_ms = progress.lag(to).map_or(0, |behind| behind.lag_ms);
-        Ok(format!(
-            "streaming; replication lag is {lag_bytes} bytes, {lag_ms} ms"
-        ))
+    let Some(standbys) = view.home_standbys() else {
+        return Failed(format!("no primary is reporting from {home}"));
+    };
+    let Some(standby) = standbys.get(to).filter(|standby| standby.streaming) else {
+        return Failed(format!("{home} does not stream to it"));
     };
 
-    check(Aspect::Replica, result())
+    let lag_bytes = standby.lag_bytes;
+    if lag_bytes > view.timing.join_lag_bytes_max {
+        return Failed(format!("replication lag is {lag_bytes} bytes"));
+    }
+    if let Some(reason) = crate::controller::unfit_target(view, to) {
+        return Failed(reason);
+    }
+
+    let lag_ms = progress.lag(to).map_or(0, |behind| behind.lag_ms);
+    Passed(format!(
+        "streaming; replication lag is {lag_bytes} bytes, {lag_ms} ms"
+    ))
 }
 
 fn sync_set(view: &View, to: &DcId) -> Check {
@@ -111,22 +128,24 @@ fn sync_set(view: &View, to: &DcId) -> Check {
             ReplicaState::Primary { confirmed, .. } => confirmed.as_ref(),
             _ => None,
         });
-    let result = match status.desired_set() {
-        None => Err("no sync set is in force".to_owned()),
-        Some(_) if status.claims.len() > 1 => Err("the sync set is being changed".to_owned()),
-        Some(set) if set.required_acks == 0 => Ok("the unit replicates asynchronously".to_owned()),
-        Some(_) if !view.may_acknowledge(to) && *to != status.home => Ok(format!(
+    let outcome = match status.desired_set() {
+        None => Failed("no sync set is in force".to_owned()),
+        Some(_) if status.claims.len() > 1 => Failed("the sync set is being changed".to_owned()),
+        Some(set) if set.required_acks == 0 => {
+            Passed("the unit replicates asynchronously".to_owned())
+        }
+        Some(_) if !view.may_acknowledge(to) && *to != status.home => Passed(format!(
             "in the region of {}, so a standby in another region acknowledges commits",
             status.home
         )),
         Some(set) if !set.members.contains(to) => {
-            Err(format!("not in the sync set of {}", status.home))
+            Failed(format!("not in the sync set of {}", status.home))
         }
-        Some(set) if confirmed != Some(set) => Err(format!(
+        Some(set) if confirmed != Some(set) => Failed(format!(
             "{} has not confirmed the recorded sync set",
             status.home
         )),
-        Some(set) => Ok(format!(
+        Some(set) => Passed(format!(
             "in the sync set; {} waits for {} of {}",
             status.home,
             set.required_acks,
@@ -134,49 +153,49 @@ fn sync_set(view: &View, to: &DcId) -> Check {
         )),
     };
 
-    check(Aspect::SyncSet, result)
+    check(Aspect::SyncSet, outcome)
 }
 
 fn nothing_lost(view: &View) -> Check {
     let home = &view.unit.status.home;
-    let result = match proven_candidate(view) {
-        Ok(to) => Ok(format!(
+    let outcome = match proven_candidate(view) {
+        Ok(to) => Passed(format!(
             "without {home}, {to} provably holds every acknowledged commit"
         )),
-        Err(missing) => Err(format!("without {home}: {missing}")),
+        Err(missing) => Failed(format!("without {home}: {missing}")),
     };
 
-    check(Aspect::NoDataLoss, result)
+    check(Aspect::NoDataLoss, outcome)
 }
 
 fn data_center(view: &View, to: &DcId) -> Check {
-    let result = match (
+    let outcome = match (
         &view.context.serving,
         safety::serving_minimum(view.context, to),
     ) {
-        (_, Some(rejection)) => Err(rejection.reason),
-        (Some(serving), None) => Ok(format!(
+        (_, Some(rejection)) => Failed(rejection.reason),
+        (Some(serving), None) => Passed(format!(
             "agent and gateway are reporting; {} of {} data centers are serving",
             serving.available.len(),
             serving.total
         )),
-        (None, None) => Err("the set of serving data centers is unknown".to_owned()),
+        (None, None) => Failed("the set of serving data centers is unknown".to_owned()),
     };
-    check(Aspect::DataCenter, result)
+    check(Aspect::DataCenter, outcome)
 }
 
 fn capacity(view: &View, to: &DcId) -> Check {
-    let result = match (view.context.hosts.get(to), safety::capacity(view, to)) {
-        (_, Some(rejection)) => Err(rejection.reason),
-        (Some(host), None) => Ok(format!(
+    let outcome = match (view.context.hosts.get(to), safety::capacity(view, to)) {
+        (_, Some(rejection)) => Failed(rejection.reason),
+        (Some(host), None) => Passed(format!(
             "{} MiB of disk free, load {} % on each of {} CPUs",
             host.disk_free_bytes >> 20,
             host.load_percent,
             host.cpus
         )),
-        (None, None) => Err(format!("no host statistics from {to}")),
+        (None, None) => Failed(format!("no host statistics from {to}")),
     };
-    check(Aspect::Capacity, result)
+    check(Aspect::Capacity, outcome)
 }
 
 /// Checks the certificates that the agent's peers presented.
@@ -193,19 +212,19 @@ pub fn check_certificates(certificates: &[CertificateStatus], now: Timestamp) ->
         .filter_map(|identity| Some((identity.not_after?, &identity.process)))
         .min();
 
-    let result = match (invalid, first) {
-        (Some(invalid), _) => Err(invalid),
-        (None, None) => Err("no certificate was presented".to_owned()),
+    let outcome = match (invalid, first) {
+        (Some(invalid), _) => Failed(invalid),
+        (None, None) => Failed("no certificate was presented".to_owned()),
         (None, Some((at, of))) => {
             let remaining_min = at.duration_since(now).as_secs() / 60;
-            Ok(format!(
+            Passed(format!(
                 "{} valid; {of} expires first, in {remaining_min} min",
                 certificates.len()
             ))
         }
     };
 
-    check(Aspect::Certificates, result)
+    check(Aspect::Certificates, outcome)
 }
 
 /// Certificates are renewed at half their lifetime. Renewal counts as failing once half of the remainder has
@@ -231,28 +250,34 @@ fn certificate_error(identity: &CertificateStatus, now: Timestamp) -> Option<Str
 
 /// Checks the outcome of a test promotion.
 pub fn check_test_promotion(trial: &TestPromotion) -> Check {
-    let result = match trial {
-        TestPromotion::Promoted(promotion) => Ok(format!(
+    let outcome = match trial {
+        TestPromotion::Promoted(promotion) => Passed(format!(
             "a copy of {} MiB was promoted to timeline {} and committed a write within {} ms",
             promotion.bytes >> 20,
             promotion.timeline,
             promotion.promoted_ms
         )),
-        TestPromotion::Rejected { reason } => Err(format!("skipped: {reason}")),
-        TestPromotion::Failed { reason } => Err(format!("the test promotion failed: {reason}")),
+        TestPromotion::Rejected { reason } => Failed(format!("skipped: {reason}")),
+        TestPromotion::Failed { reason } => Failed(format!("the test promotion failed: {reason}")),
     };
-    check(Aspect::TestPromotion, result)
+    check(Aspect::TestPromotion, outcome)
 }
 
 /// Checks that the replica in `dc` may be copied for a test promotion. `process` is `None` if its state is
 /// unknown.
-pub fn may_test_promote(unit: &Unit, dc: &DcId, process: Option<&Process>) -> Result<(), String> {
+pub fn may_test_promote(
+    unit: &Unit,
+    dc: &DcId,
+    process: Option<&Process>,
+) -> Result<(), TestPromotionError> {
     let status = &unit.status;
     if status.phase != Phase::Serving {
-        return Err(format!("the unit is {}", status.phase));
+        return Err(TestPromotionError::NotServing {
+            phase: status.phase.clone(),
+        });
     }
     if status.home == *dc {
-        return Err(format!("{dc} is the unit's home"));
+        return Err(TestPromotionError::Home { dc: dc.clone() });
     }
 
     match process {
@@ -261,6 +286,8 @@ pub fn may_test_promote(unit: &Unit, dc: &DcId, process: Option<&Process>) -> Re
             streaming: true,
             ..
         }) if *upstream == status.home => Ok(()),
-        _ => Err(format!("the replica does not stream from {}", status.home)),
+        _ => Err(TestPromotionError::NotStreaming {
+            home: status.home.clone(),
+        }),
     }
 }

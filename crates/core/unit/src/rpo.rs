@@ -426,8 +426,13 @@ mod tests {
     fn bounds_samples_and_keeps_oldest() {
         let mut progress = LagTracker::default();
         progress.observe(&dc("a"), &home(1, 0, &[("b", 0)]), &with_writes(0), 0);
-        for n in 1..100_000 {
-            progress.observe(&dc("a"), &home(1, n * 10, &[]), &with_writes(n), n * 500);
+        for index in 1..100_000 {
+            progress.observe(
+                &dc("a"),
+                &home(1, index * 10, &[]),
+                &with_writes(index),
+                index * 500,
+            );
         }
 
         assert!(progress.samples.len() <= SAMPLES_MAX);

@@ -100,28 +100,28 @@ impl fmt::Display for Rule {
 
 /// A violated safety rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejection {
-    /// The rule.
+pub struct RuleViolation {
+    /// The rule that forbids the action.
     pub rule: Rule,
     /// How it is violated.
     pub reason: String,
 }
 
-impl fmt::Display for Rejection {
+impl fmt::Display for RuleViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.rule, self.reason)
     }
 }
 
-pub(crate) fn reject(rule: Rule, reason: impl Into<String>) -> Rejection {
-    Rejection {
+pub(crate) fn reject(rule: Rule, reason: impl Into<String>) -> RuleViolation {
+    RuleViolation {
         rule,
         reason: reason.into(),
     }
 }
 
 /// Evaluates the rules for a move whose target replica is ready.
-pub fn rejection(view: &View, to: &DcId) -> Option<Rejection> {
+pub fn rejection(view: &View, to: &DcId) -> Option<RuleViolation> {
     let context = view.context;
     if let Some(operation) = &view.unit.status.operation {
         return Some(reject(
@@ -142,7 +142,11 @@ pub fn rejection(view: &View, to: &DcId) -> Option<Rejection> {
 }
 
 /// The verdicts for a move, in evaluation order. Rules after a rejection are not evaluated.
-pub(crate) fn move_verdicts(view: &View, to: &DcId, rejection: Option<&Rejection>) -> Vec<Verdict> {
+pub(crate) fn move_verdicts(
+    view: &View,
+    to: &DcId,
+    rejection: Option<&RuleViolation>,
+) -> Vec<Verdict> {
     let context = view.context;
     let serving = context.serving.as_ref().map_or_else(
         || "the set of serving data centers is unknown".to_owned(),
@@ -200,7 +204,7 @@ fn describe_capacity(context: &SafetyContext, dc: &DcId) -> String {
     )
 }
 
-pub(crate) fn serving_minimum(context: &SafetyContext, to: &DcId) -> Option<Rejection> {
+pub(crate) fn serving_minimum(context: &SafetyContext, to: &DcId) -> Option<RuleViolation> {
     let serving = context.serving.as_ref()?;
     let minimum = SERVING_MIN.min(serving.total);
     let reason = if serving.available.len() < minimum {
@@ -218,7 +222,7 @@ pub(crate) fn serving_minimum(context: &SafetyContext, to: &DcId) -> Option<Reje
     Some(reject(Rule::ServingMinimum, reason))
 }
 
-pub(crate) fn capacity(view: &View, to: &DcId) -> Option<Rejection> {
+pub(crate) fn capacity(view: &View, to: &DcId) -> Option<RuleViolation> {
     let context = view.context;
     let home = &view.unit.status.home;
     let rejected = |reason: String| Some(reject(Rule::Capacity, reason));
@@ -267,7 +271,7 @@ pub fn required_disk_bytes(host: &HostStats) -> u64 {
 
 /// Evaluates the rules for a failover target. They are weaker than for a move, because degraded service beats
 /// none, unless the unit is [`FailoverPolicy::Strict`].
-pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Rejection> {
+pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, RuleViolation> {
     let full = view
         .context
         .hosts
@@ -305,7 +309,7 @@ pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Reje
 /// It delays the failover if the unit already failed over within the window and the home may only be stalled: its agent
 /// is unreachable but its gateway reports. The primary has stopped by then, so the delay ends after `home_grace_ms`
 /// without an operator. The failover is counted in [`LastFailover`].
-pub(crate) fn flapping(view: &View, memory: &ControllerState) -> Result<String, Rejection> {
+pub(crate) fn flapping(view: &View, memory: &ControllerState) -> Result<String, RuleViolation> {
     let home = &view.unit.status.home;
     let Some(previous) = recent_failover(view) else {
         return Ok(no_recent_failover());

@@ -345,7 +345,7 @@ pub(crate) fn surely_not_primary(state: &ReplicaState) -> bool {
 pub(crate) fn streaming_of(standbys: &BTreeMap<DcId, StandbyReport>) -> BTreeSet<DcId> {
     standbys
         .iter()
-        .filter(|(_, s)| s.streaming)
+        .filter(|(_, standby)| standby.streaming)
         .map(|(dc, _)| dc.clone())
         .collect()
 }

@@ -223,7 +223,9 @@ async fn run_test_promotion(
     };
 
     if let Err(reason) = may_test_promote(&unit, &handle.dc, handle.process().as_ref()) {
-        return TestPromotion::Rejected { reason };
+        return TestPromotion::Rejected {
+            reason: reason.to_string(),
+        };
     }
     if let Err(reason) = check_disk_space(shared, handle.settings()).await {
         return TestPromotion::Rejected { reason };

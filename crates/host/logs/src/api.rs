@@ -87,9 +87,9 @@ fn routes() -> OpenApiRouter<App> {
         .routes(routes!(tail))
 }
 
-struct Rejection(Problem);
+struct ErrorResponse(Problem);
 
-impl Rejection {
+impl ErrorResponse {
     fn new(code: Code, detail: impl Into<String>) -> Self {
         Self(Problem::new(code, detail))
     }
@@ -99,34 +99,34 @@ impl Rejection {
     }
 }
 
-impl From<Error> for Rejection {
+impl From<Error> for ErrorResponse {
     fn from(error: Error) -> Self {
         tracing::error!(error = chain(&error), "log store failed");
         Self::new(Code::Internal, chain(&error))
     }
 }
 
-impl From<QueryRejection> for Rejection {
+impl From<QueryRejection> for ErrorResponse {
     fn from(error: QueryRejection) -> Self {
         Self::new(Code::RequestInvalid, error.body_text())
     }
 }
 
-impl From<JsonRejection> for Rejection {
+impl From<JsonRejection> for ErrorResponse {
     fn from(error: JsonRejection) -> Self {
         Self::new(Code::RequestInvalid, error.body_text())
     }
 }
 
-impl IntoResponse for Rejection {
+impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         problem_response(&self.0)
     }
 }
 
-fn filter(query: &LogQuery) -> Result<Filter, Rejection> {
+fn filter(query: &LogQuery) -> Result<Filter, ErrorResponse> {
     let mut filter = Filter::parse(query.query.as_deref().unwrap_or_default())
-        .map_err(|error| Rejection::invalid("query", &error))?;
+        .map_err(|error| ErrorResponse::invalid("query", &error))?;
     let labels = [
         ("unit", &query.unit),
         ("dc", &query.dc),
@@ -138,7 +138,7 @@ fn filter(query: &LogQuery) -> Result<Filter, Rejection> {
     for (name, value) in labels {
         filter = filter
             .and(name, value.as_deref())
-            .map_err(|error| Rejection::invalid(name, &error))?;
+            .map_err(|error| ErrorResponse::invalid(name, &error))?;
     }
 
     filter.from = time("from", query.from.as_deref())?;
@@ -146,11 +146,11 @@ fn filter(query: &LogQuery) -> Result<Filter, Rejection> {
     Ok(filter)
 }
 
-fn time(name: &str, text: Option<&str>) -> Result<Option<Timestamp>, Rejection> {
+fn time(name: &str, text: Option<&str>) -> Result<Option<Timestamp>, ErrorResponse> {
     let text = text.filter(|text| !text.is_empty());
     text.map(|text| {
         text.parse()
-            .map_err(|error: jiff::Error| Rejection::invalid(name, &error))
+            .map_err(|error: jiff::Error| ErrorResponse::invalid(name, &error))
     })
     .transpose()
 }
@@ -172,12 +172,12 @@ async fn search(
     State(app): State<App>,
     query: Result<Query<LogQuery>, QueryRejection>,
     paging: Result<Query<Paging>, QueryRejection>,
-) -> Result<Json<Page>, Rejection> {
+) -> Result<Json<Page>, ErrorResponse> {
     let filter = filter(&query?.0)?;
     let Paging { limit, before } = paging?.0;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(Rejection::invalid(
+        return Err(ErrorResponse::invalid(
             "limit",
             &format_args!("{limit} is not between 1 and {PAGE_MAX}"),
         ));
@@ -186,9 +186,9 @@ async fn search(
     let before = before.filter(|before| !before.is_empty());
     let before = before
         .map_or(Ok(Cursor::END), |before| before.parse())
-        .map_err(|error| Rejection::invalid("before", &error))?;
+        .map_err(|error| ErrorResponse::invalid("before", &error))?;
     let Ok(Ok(permit)) = tokio::time::timeout(WAIT_MAX, app.searches.acquire_owned()).await else {
-        return Err(Rejection::new(
+        return Err(ErrorResponse::new(
             Code::Overloaded,
             "too many concurrent log searches; retry later",
         ));
@@ -199,7 +199,7 @@ async fn search(
         app.logs.search(&filter, before, limit, SEARCH_TIME)
     });
     Ok(Json(result.await.map_err(|error| {
-        Rejection::new(Code::Internal, error.to_string())
+        ErrorResponse::new(Code::Internal, error.to_string())
     })??))
 }
 
@@ -211,10 +211,10 @@ async fn search(
 async fn tail(
     State(app): State<App>,
     query: Result<Query<LogQuery>, QueryRejection>,
-) -> Result<impl IntoResponse, Rejection> {
+) -> Result<impl IntoResponse, ErrorResponse> {
     let filter = filter(&query?.0)?;
     let Ok(permit) = app.tails.try_acquire_owned() else {
-        return Err(Rejection::new(
+        return Err(ErrorResponse::new(
             Code::Overloaded,
             "too many concurrent log tails; retry later",
         ));
@@ -262,10 +262,10 @@ fn event(line: &Line) -> Event {
 async fn ingest(
     State(app): State<App>,
     batch: Result<Json<LogBatch>, JsonRejection>,
-) -> Result<Json<AckOffset>, Rejection> {
+) -> Result<Json<AckOffset>, ErrorResponse> {
     let Json(batch) = batch?;
     let result = tokio::task::spawn_blocking(move || app.logs.ingest(batch)).await;
     Ok(Json(result.map_err(|error| {
-        Rejection::new(Code::Internal, error.to_string())
+        ErrorResponse::new(Code::Internal, error.to_string())
     })??))
 }

@@ -9,6 +9,19 @@ const LINES_MAX: usize = 256;
 /// Uncompressed block size, unless a single line is longer.
 const BYTES_MAX: usize = 256 << 10;
 
+/// How a stored block is corrupt.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BlockError {
+    #[error(transparent)]
+    Compression(#[from] lz4_flex::block::DecompressError),
+    #[error(transparent)]
+    Encoding(#[from] std::string::FromUtf8Error),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("line {id} is missing from its block")]
+    MissingLine { id: i64 },
+}
+
 /// Packs lines into blocks. Returns the line IDs and compressed bytes of each.
 pub(crate) fn pack(lines: &[(i64, &Line)]) -> Vec<(Vec<i64>, Vec<u8>)> {
     let mut blocks = Vec::new();
@@ -42,28 +55,26 @@ fn compressed(text: &str) -> Vec<u8> {
 pub(crate) struct Block(String);
 
 impl Block {
-    pub(crate) fn unpack(bytes: &[u8]) -> Result<Self, String> {
-        let text = lz4_flex::decompress_size_prepended(bytes).map_err(|error| error.to_string())?;
+    pub(crate) fn unpack(bytes: &[u8]) -> Result<Self, BlockError> {
+        let text = lz4_flex::decompress_size_prepended(bytes)?;
         String::from_utf8(text)
             .map(Self)
-            .map_err(|error| error.to_string())
+            .map_err(BlockError::Encoding)
     }
 
-    pub(crate) fn line(&self, id: i64) -> Result<Line, String> {
+    pub(crate) fn line(&self, id: i64) -> Result<Line, BlockError> {
         let start = format!("{id} ");
         let line = self.0.lines().find_map(|line| line.strip_prefix(&start));
-        let line = line.ok_or_else(|| format!("line {id} is missing from its block"))?;
-        serde_json::from_str(line).map_err(|error| error.to_string())
+        let line = line.ok_or(BlockError::MissingLine { id })?;
+        serde_json::from_str(line).map_err(BlockError::Json)
     }
 
-    pub(crate) fn lines(&self) -> Result<Vec<Line>, String> {
+    pub(crate) fn lines(&self) -> Result<Vec<Line>, BlockError> {
         let json = |line: &str| {
             line.split_once(' ')
                 .map_or_else(String::new, |(_, json)| json.to_owned())
         };
         let lines = self.0.lines().map(|line| serde_json::from_str(&json(line)));
-        lines
-            .collect::<Result<_, _>>()
-            .map_err(|error| error.to_string())
+        lines.collect::<Result<_, _>>().map_err(BlockError::Json)
     }
 }

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 /// Failure to store or search logs.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Error {
     /// A file system operation failed.
     #[error("cannot access {path}")]
     File {
         /// The file or directory.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: std::io::Error,
     },
@@ -19,7 +19,6 @@ pub enum Error {
     Segment {
         /// The segment file.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: rusqlite::Error,
     },

@@ -11,7 +11,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Transaction};
 
-use crate::block::{self, Block};
+use crate::block::{self, Block, BlockError};
 use crate::error::Error;
 use crate::filter::Filter;
 use crate::line::Line;
@@ -120,10 +120,10 @@ impl Segment {
         }
     }
 
-    fn corrupt(&self, what: String) -> Error {
+    fn corrupt(&self, error: &BlockError) -> Error {
         Error::Corrupt {
             path: self.path.clone(),
-            what,
+            what: error.to_string(),
         }
     }
 
@@ -367,7 +367,7 @@ impl Reader<'_> {
         let lines = Block::unpack(&bytes).and_then(|block| block.lines());
         Ok(Some((
             id,
-            lines.map_err(|what| self.segment.corrupt(what))?,
+            lines.map_err(|error| self.segment.corrupt(&error))?,
         )))
     }
 }
@@ -407,12 +407,12 @@ impl<'r> BlockCache<'r> {
                 .read
                 .query_row([number], |row| row.get(0))
                 .map_err(&error)?;
-            let block = Block::unpack(&bytes).map_err(|what| self.segment.corrupt(what))?;
+            let block = Block::unpack(&bytes).map_err(|error| self.segment.corrupt(&error))?;
             self.blocks.insert(number, block);
         }
 
         self.blocks[&number]
             .line(id)
-            .map_err(|what| self.segment.corrupt(what))
+            .map_err(|error| self.segment.corrupt(&error))
     }
 }

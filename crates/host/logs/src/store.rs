@@ -426,7 +426,8 @@ mod tests {
             for query in queries {
                 let filter = Filter::parse(&query).unwrap();
                 let mut expected: Vec<Line> = batches.iter().flatten().filter(|line| filter.matches(line)).cloned().collect();
-                let (mut actual, mut before) = (Vec::new(), None);
+                let mut actual = Vec::new();
+                let mut before = None;
                 loop {
                     let page = search(&logs, &query, before.as_deref(), limit);
                     actual.extend(page.lines);

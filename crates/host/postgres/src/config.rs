@@ -331,6 +331,7 @@ pub(crate) fn slot_name(member: &DcId) -> String {
     member.as_str().replace('-', "_")
 }
 
+#[expect(clippy::too_many_lines, reason = "one table of settings")]
 fn parameters(
     settings: &Settings,
     state: &State,

@@ -7,6 +7,7 @@ use tokio_postgres::error::SqlState;
 
 /// Why a replica operation failed.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum PostgresError {
     /// No PostgreSQL is installed, or its user is missing.
     #[error("{0}")]
@@ -16,9 +17,7 @@ pub enum PostgresError {
     File {
         /// The attempted operation.
         operation: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -35,7 +34,6 @@ pub enum PostgresError {
     Run {
         /// The program's name.
         program: String,
-        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -59,7 +57,6 @@ pub enum PostgresError {
     Sql {
         /// The attempted operation.
         operation: &'static str,
-        /// The cause.
         #[source]
         source: tokio_postgres::Error,
     },

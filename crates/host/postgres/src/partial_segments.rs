@@ -190,7 +190,7 @@ pub(crate) fn timeline_starts(pg_wal: &Path) -> io::Result<Vec<TimelineStart>> {
             u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()
         })
         .collect();
-    timelines.sort_unstable_by(|a, b| b.cmp(a));
+    timelines.sort_unstable_by(|left, right| right.cmp(left));
 
     let mut starts = Vec::new();
     for timeline in timelines {
@@ -217,7 +217,7 @@ pub(crate) fn timeline_starts(pg_wal: &Path) -> io::Result<Vec<TimelineStart>> {
 fn differ(one: &Path, other: &Path, bytes: u64) -> io::Result<bool> {
     let read = |path: &Path| -> io::Result<Option<Vec<u8>>> {
         let file = match File::open(path) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
         let mut text = Vec::new();

@@ -30,7 +30,7 @@ pub(crate) const ROLE_MAINTENANCE: &str = dujiang_pki::MAINTENANCE_DATABASE_ROLE
 pub struct Settings {
     /// Whether the application connects through sidecars, which get an outbox and time to disconnect before a move.
     pub has_sidecars: bool,
-    /// The unit.
+    /// The unit that this replica belongs to.
     pub unit: UnitId,
     /// This data center.
     pub dc: DcId,

@@ -79,10 +79,10 @@ pub fn timeline_at(pg_wal: &Path, end: Lsn) -> io::Result<Option<u32>> {
     let mut timelines: Vec<u32> = names
         .iter()
         .filter_map(|name| parse_name(name))
-        .filter(|(_, s)| *s == expected)
-        .map(|(t, _)| t)
+        .filter(|(_, segment)| *segment == expected)
+        .map(|(timeline, _)| timeline)
         .collect();
-    timelines.sort_unstable_by(|a, b| b.cmp(a));
+    timelines.sort_unstable_by(|left, right| right.cmp(left));
 
     for timeline in timelines {
         let begins = read_history(pg_wal, timeline)?
@@ -287,7 +287,7 @@ pub fn remove_trailing_placeholders(pg_wal: &Path) -> io::Result<()> {
         .into_iter()
         .filter(|name| name.ends_with(".history"))
         .collect();
-    histories.sort_unstable_by(|a, b| b.cmp(a));
+    histories.sort_unstable_by(|left, right| right.cmp(left));
     for name in histories {
         let path = pg_wal.join(name);
         if fs::read_to_string(&path)? != PLACEHOLDER {
@@ -335,7 +335,8 @@ pub fn archive_diverged(
     let first = segment(metadata.fork);
     let last = segment(Lsn(metadata.end.flushed.0.saturating_sub(1)));
     for name in names(pg_wal)? {
-        let diverged = parse_name(&name).is_some_and(|(_, s)| *first <= *s && *s <= *last);
+        let diverged =
+            parse_name(&name).is_some_and(|(_, segment)| *first <= *segment && *segment <= *last);
         if diverged || name.ends_with(".history") {
             fs::copy(pg_wal.join(&name), staging.join(&name))?;
             File::open(staging.join(&name))?.sync_all()?;
@@ -364,7 +365,10 @@ mod tests {
     fn history(timeline: u32, ancestors: &[(u32, u64)]) -> History {
         History {
             timeline,
-            ancestors: ancestors.iter().map(|(t, at)| (*t, Lsn(*at))).collect(),
+            ancestors: ancestors
+                .iter()
+                .map(|(ancestor, at)| (*ancestor, Lsn(*at)))
+                .collect(),
         }
     }
 

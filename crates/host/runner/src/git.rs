@@ -9,6 +9,7 @@ use dujiang_release::build::Repository;
 use dujiang_release::release::{Provenance, is_commit};
 use jiff::Timestamp;
 
+use crate::error::GitError;
 use crate::log::Log;
 use crate::step;
 
@@ -33,17 +34,17 @@ fn authenticate(command: &mut Command, repository: &Repository) {
     }
 }
 
-fn output(command: &mut Command) -> Result<String, String> {
+fn output(command: &mut Command) -> Result<String, GitError> {
     let output = command
         .stdin(Stdio::null())
         .output()
-        .map_err(|error| format!("cannot run git: {error}"))?;
+        .map_err(|error| GitError::Start { error })?;
     match String::from_utf8_lossy(&output.stderr).lines().next() {
         _ if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        cause => Err(cause
-            .unwrap_or("git did not respond in time")
-            .trim_start_matches("fatal: ")
-            .to_owned()),
+        Some(line) => Err(GitError::Failed {
+            stderr: line.trim_start_matches("fatal: ").to_owned(),
+        }),
+        None => Err(GitError::TimedOut),
     }
 }
 
@@ -51,7 +52,7 @@ fn output(command: &mut Command) -> Result<String, String> {
 pub(crate) fn resolve(
     command: impl Fn(&str) -> Command,
     repository: &Repository,
-) -> Result<String, String> {
+) -> Result<String, GitError> {
     let source = &repository.source;
     let mut git = command("timeout");
     let reference = format!("refs/heads/{}", source.branch);
@@ -67,14 +68,19 @@ pub(crate) fn resolve(
         repository,
     );
 
-    let listing =
-        output(&mut git).map_err(|cause| format!("cannot read {}: {cause}", source.url))?;
+    let listing = output(&mut git).map_err(|cause| GitError::Unreadable {
+        url: source.url.clone(),
+        cause: Box::new(cause),
+    })?;
     let head = listing
         .lines()
         .filter_map(|line| line.split_once('\t'))
         .find(|(commit, name)| *name == reference && is_commit(commit));
     head.map(|(commit, _)| commit.to_owned())
-        .ok_or_else(|| format!("{} has no branch {}", source.url, source.branch))
+        .ok_or_else(|| GitError::NoBranch {
+            url: source.url.clone(),
+            branch: source.branch.clone(),
+        })
 }
 
 /// Checks a commit of the branch out into the commands' working directory.
@@ -83,7 +89,7 @@ pub(crate) fn check_out(
     repository: &Repository,
     commit: &str,
     log: &Log,
-) -> Result<(), String> {
+) -> Result<(), GitError> {
     let branch = format!("refs/heads/{}", repository.source.branch);
     // The branch may have advanced since the commit was resolved.
     let fetch = [
@@ -102,14 +108,17 @@ pub(crate) fn check_out(
     ] {
         let mut git = command("git");
         authenticate(git.args(args), repository);
-        step::run(git, FETCH_TIMEOUT, log).map_err(|cause| format!("git {}: {cause}", args[0]))?;
+        step::run(git, FETCH_TIMEOUT, log).map_err(|cause| GitError::Checkout {
+            subcommand: args[0].to_owned(),
+            cause,
+        })?;
     }
 
     Ok(())
 }
 
 /// The commit that is checked out in `dir`, and whether tracked files below `dir` differ from it.
-pub fn commit_of(dir: &Path) -> Result<(Provenance, bool), String> {
+pub fn commit_of(dir: &Path) -> Result<(Provenance, bool), GitError> {
     let git = |args: &[&str]| output(Command::new("git").current_dir(dir).args(args));
     let line = git(&["log", "-1", "--format=%H %ct"])?;
     let (commit, seconds) = line.trim().split_once(' ').unwrap_or_default();
@@ -117,7 +126,7 @@ pub fn commit_of(dir: &Path) -> Result<(Provenance, bool), String> {
         .parse()
         .ok()
         .and_then(|seconds| Timestamp::from_second(seconds).ok())
-        .ok_or("the commit has no valid time")?;
+        .ok_or(GitError::InvalidTime)?;
     let is_modified = !git(&["status", "--porcelain", "--untracked-files=no", "."])?.is_empty();
 
     Ok((

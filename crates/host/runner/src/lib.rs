@@ -4,6 +4,7 @@
 //! root, and then becomes the pipeline's own user. Steps can therefore neither read the platform's files nor alter the record.
 
 mod builds;
+mod error;
 mod git;
 mod job;
 mod log;
@@ -12,5 +13,6 @@ mod step;
 mod throwaway;
 
 pub use builds::Builds;
+pub use error::{GitError, ProcessError, RunError};
 pub use git::commit_of;
 pub use run::main;

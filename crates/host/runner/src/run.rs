@@ -17,6 +17,7 @@ use jiff::Timestamp;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
+use crate::error::RunError;
 use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, Task};
 use crate::log::{Log, Mask};
 use crate::throwaway::Throwaway;
@@ -27,10 +28,13 @@ const NICENESS: i32 = 10;
 const TASKS_MAX: u64 = 4_096;
 
 /// Runs the job on standard input. The failure of a build is recorded in its progress, and is not an error.
-pub fn main() -> Result<(), String> {
+pub fn main() -> Result<(), RunError> {
     let job: Job = serde_json::from_reader(io::stdin().lock())
-        .map_err(|error| format!("invalid job: {error}"))?;
-    let failed = |error: io::Error| format!("cannot prepare {}: {error}", job.dir.display());
+        .map_err(|error| RunError::InvalidJob { error })?;
+    let failed = |error: io::Error| RunError::Prepare {
+        dir: job.dir.clone(),
+        error,
+    };
     let (dir, request) = match &job.task {
         Task::Build(dir, request) => (dir, request),
         Task::Resolve(repository) => {
@@ -76,7 +80,14 @@ pub fn main() -> Result<(), String> {
         Ok(()) => run.progress.is_packaged = true,
         Err(error) => {
             run.log.line(&format!("error: {error}"));
-            run.progress.error = Some(run.log.mask.apply(&error).chars().take(800).collect());
+            run.progress.error = Some(
+                run.log
+                    .mask
+                    .apply(&error.to_string())
+                    .chars()
+                    .take(800)
+                    .collect(),
+            );
         }
     }
 
@@ -145,18 +156,18 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn save(&mut self) -> Result<(), String> {
+    fn save(&mut self) -> Result<(), RunError> {
         let line = serde_json::json!(self.progress).to_string() + "\n";
         self.progress_file
             .write_all(line.as_bytes())
-            .map_err(|error| format!("cannot record the progress: {error}"))
+            .map_err(|error| RunError::Progress { error })
     }
 
     fn step<T>(
         &mut self,
         name: &str,
-        body: impl FnOnce(&mut Self) -> Result<T, String>,
-    ) -> Result<T, String> {
+        body: impl FnOnce(&mut Self) -> Result<T, RunError>,
+    ) -> Result<T, RunError> {
         let started = Instant::now();
         let index = self.progress.steps.len();
         self.log.line(&format!("== {name}"));
@@ -166,12 +177,15 @@ impl Run<'_> {
         });
         self.save()?;
 
-        let result = body(self).map_err(|cause| format!("step {name} failed: {cause}"))?;
+        let result = body(self).map_err(|cause| RunError::Step {
+            name: name.to_owned(),
+            cause: Box::new(cause),
+        })?;
         self.progress.steps[index].duration_ms = started.elapsed().as_millis().try_into().ok();
         Ok(result)
     }
 
-    fn execute(&mut self, package: File) -> Result<(), String> {
+    fn execute(&mut self, package: File) -> Result<(), RunError> {
         let (project, mut outputs) = self.step("checkout", Self::check_out)?;
         self.move_cache(&project, true);
 
@@ -185,7 +199,7 @@ impl Run<'_> {
                 run.check_standards(&project, &mut outputs)
             })?;
             self.step("package", |run| {
-                pack(&run.project_dir, &project, &metadata, package)
+                pack(&run.project_dir, &project, &metadata, package).map_err(RunError::Artifact)
             })
         });
 
@@ -193,7 +207,7 @@ impl Run<'_> {
         packaged
     }
 
-    fn check_out(&mut self) -> Result<(Project, BuildOutputs), String> {
+    fn check_out(&mut self) -> Result<(Project, BuildOutputs), RunError> {
         for dir in ["source", "home", "tmp"].map(|name| self.work.join(name)) {
             // Some tools make their directories read-only.
             let _ = Command::new("/usr/bin/chmod")
@@ -202,7 +216,10 @@ impl Run<'_> {
                 .output();
             files::remove_dir(&dir)
                 .and_then(|()| fs::create_dir(&dir))
-                .map_err(|error| format!("cannot empty {}: {error}", dir.display()))?;
+                .map_err(|error| RunError::Clean {
+                    dir: dir.clone(),
+                    error,
+                })?;
         }
 
         let source = self.work.join("source");
@@ -217,10 +234,15 @@ impl Run<'_> {
         )?;
         self.log.line(&format!("commit {commit}"));
 
-        let text = read_text(&self.project_dir.join(PROJECT_FILE))
-            .map_err(|error| format!("cannot read {PROJECT_FILE}: {error}"))?;
-        let project =
-            Project::parse(&text).map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
+        let text =
+            read_text(&self.project_dir.join(PROJECT_FILE)).map_err(|error| RunError::Read {
+                name: PROJECT_FILE.to_owned(),
+                error,
+            })?;
+        let project = Project::parse(&text).map_err(|(_, cause)| RunError::InvalidProject {
+            file: PROJECT_FILE,
+            cause,
+        })?;
         let junit = project
             .pipeline
             .steps
@@ -266,10 +288,11 @@ impl Run<'_> {
         }
     }
 
-    fn script(&mut self, step: &BuildStep, project: &Project) -> Result<(), String> {
+    fn script(&mut self, step: &BuildStep, project: &Project) -> Result<(), RunError> {
         let command = |program: &str| command(program, &self.work, &self.project_dir);
         let start = || {
-            let migrations = Metadata(read_project(&self.project_dir)?).migrations()?;
+            let migrations = Metadata(read_project(&self.project_dir).map_err(RunError::Sources)?)
+                .migrations()?;
             Throwaway::start(
                 command,
                 &self.work.join("tmp/throwaway"),
@@ -288,8 +311,7 @@ impl Run<'_> {
         // A report from the repository or the cache must not pass for this step's.
         report
             .iter()
-            .try_for_each(|(_, path)| files::remove_file(path))
-            .map_err(|error| error.to_string())?;
+            .try_for_each(|(_, path)| files::remove_file(path))?;
 
         let mut shell = command("sh");
         shell
@@ -303,7 +325,8 @@ impl Run<'_> {
                 .map(|(name, secret)| (name, &secret.0)),
         );
 
-        let outcome = step::run(shell, Duration::from_secs(step.timeout_s), &self.log);
+        let outcome = step::run(shell, Duration::from_secs(step.timeout_s), &self.log)
+            .map_err(RunError::Process);
         drop(throwaway);
 
         let Some((name, path)) = report else {
@@ -312,8 +335,7 @@ impl Run<'_> {
 
         let mut tests = TestSummary::default();
         let parsed = read_text(&path)
-            .map_err(|error| error.to_string())
-            .and_then(|xml| summarize_tests(&xml, &mut tests));
+            .and_then(|xml| summarize_tests(&xml, &mut tests).map_err(io::Error::other));
         if let Some(status) = self.progress.steps.last_mut().filter(|_| parsed.is_ok()) {
             status.tests = Some(tests);
             self.log.line(&format!(
@@ -323,9 +345,14 @@ impl Run<'_> {
         }
 
         if tests.failed > 0 {
-            Err(format!("{} tests failed", tests.failed))
+            Err(RunError::TestsFailed {
+                count: tests.failed,
+            })
         } else {
-            outcome.and(parsed.map_err(|cause| format!("{name}: {cause}")))
+            outcome.and(parsed.map_err(|cause| RunError::TestReport {
+                name: name.clone(),
+                cause,
+            }))
         }
     }
 
@@ -333,23 +360,25 @@ impl Run<'_> {
         &self,
         project: &Project,
         outputs: &mut BuildOutputs,
-    ) -> Result<Metadata, String> {
+    ) -> Result<Metadata, RunError> {
         if let Some((image, name)) = project
             .image
             .as_ref()
             .zip(project.pipeline.image_digest.as_ref())
         {
-            let digest = read_text(&self.project_dir.join(name))
-                .map_err(|error| format!("cannot read {name}: {error}"))?;
+            let digest =
+                read_text(&self.project_dir.join(name)).map_err(|error| RunError::Read {
+                    name: name.clone(),
+                    error,
+                })?;
             outputs.provenance.image = Some(format!("{image}@{}", digest.trim()));
         }
 
         let metadata = Metadata::collect(&self.project_dir, project, outputs)?;
-        let mut files = read_project(&self.project_dir)?;
+        let mut files = read_project(&self.project_dir).map_err(RunError::Sources)?;
         files.extend([metadata.sbom()?]);
 
-        let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone())
-            .map_err(|error| error.to_string())?;
+        let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone())?;
         let name = Some(self.request.repository.pipeline.clone());
         let environment = self.request.environment.clone();
         let subjects = subjects_of_files(
@@ -387,6 +416,10 @@ impl Run<'_> {
             .findings
             .iter()
             .find(|finding| finding.is_blocking())
-            .map_or(Ok(metadata), |first| Err(first.to_string()))
+            .map_or(Ok(metadata), |first| {
+                Err(RunError::Standards {
+                    finding: first.to_string(),
+                })
+            })
     }
 }

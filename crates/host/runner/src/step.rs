@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
+use crate::error::ProcessError;
 use crate::log::Log;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -23,7 +24,7 @@ pub(crate) struct ProcessGroup {
 }
 
 impl ProcessGroup {
-    pub(crate) fn start(mut command: Command, log: &Log) -> Result<Self, String> {
+    pub(crate) fn start(mut command: Command, log: &Log) -> Result<Self, ProcessError> {
         let program = command.get_program().display().to_string();
         let log = log.clone();
         let (ended, output_ended) = mpsc::channel();
@@ -46,7 +47,7 @@ impl ProcessGroup {
             })
         };
 
-        start().map_err(|error: io::Error| format!("cannot start {program}: {error}"))
+        start().map_err(|error: io::Error| ProcessError::Start { program, error })
     }
 }
 
@@ -63,18 +64,17 @@ impl Drop for ProcessGroup {
 }
 
 /// Fails unless the command exits with status 0 in time.
-pub(crate) fn run(command: Command, timeout: Duration, log: &Log) -> Result<(), String> {
+pub(crate) fn run(command: Command, timeout: Duration, log: &Log) -> Result<(), ProcessError> {
     let mut group = ProcessGroup::start(command, log)?;
     let started = Instant::now();
     loop {
-        match group.child.try_wait().map_err(|error| error.to_string())? {
+        match group.child.try_wait()? {
             Some(status) if status.success() => return Ok(()),
-            Some(status) => return Err(format!("it ended with {status}")),
+            Some(status) => return Err(ProcessError::Failed { status }),
             None if started.elapsed() > timeout => {
-                return Err(format!(
-                    "it was killed after its timeout of {} s",
-                    timeout.as_secs()
-                ));
+                return Err(ProcessError::TimedOut {
+                    seconds: timeout.as_secs(),
+                });
             }
             None => thread::sleep(POLL_INTERVAL),
         }

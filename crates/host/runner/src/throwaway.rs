@@ -11,6 +11,7 @@ use dujiang_api::migration::Migration;
 use dujiang_release::project::Project;
 use dujiang_service::files;
 
+use crate::error::RunError;
 use crate::log::Log;
 use crate::step::{self, POLL_INTERVAL, ProcessGroup};
 
@@ -25,12 +26,12 @@ pub(crate) struct Throwaway<'a, F> {
     pub(crate) env: BTreeMap<&'static str, String>,
 }
 
-fn free_port() -> Result<String, String> {
+fn free_port() -> Result<String, RunError> {
     let address =
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
     address
         .map(|address| address.port().to_string())
-        .map_err(|error| format!("no port is free: {error}"))
+        .map_err(|error| RunError::NoFreePort { error })
 }
 
 /// The programs of the newest PostgreSQL that Debian has installed.
@@ -47,11 +48,11 @@ fn postgres_dir() -> PathBuf {
 }
 
 /// Writes a file, and returns its path.
-fn write(dir: &Path, name: &str, text: &str) -> Result<String, String> {
+fn write(dir: &Path, name: &str, text: &str) -> Result<String, RunError> {
     let path = dir.join(name);
     fs::write(&path, text)
         .map(|()| path.display().to_string())
-        .map_err(|error| error.to_string())
+        .map_err(RunError::Io)
 }
 
 impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
@@ -62,7 +63,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         project: &Project,
         migrations: &[Migration],
         log: &'a Log,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RunError> {
         let mut this = Self {
             command,
             log,
@@ -70,9 +71,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             env: BTreeMap::new(),
         };
         let password = uuid::Uuid::new_v4().to_string();
-        files::remove_dir(dir)
-            .and_then(|()| fs::create_dir(dir))
-            .map_err(|error| error.to_string())?;
+        files::remove_dir(dir).and_then(|()| fs::create_dir(dir))?;
         if project.database {
             this.start_database(dir, &password, migrations)?;
         }
@@ -139,7 +138,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         dir: &Path,
         password: &str,
         migrations: &[Migration],
-    ) -> Result<(), String> {
+    ) -> Result<(), RunError> {
         let port = free_port()?;
         let data = dir.join("postgres").display().to_string();
         let program = |name: &str| postgres_dir().join(name).display().to_string();
@@ -219,21 +218,25 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         command
     }
 
-    fn run(&self, program: &str, args: &[&str]) -> Result<(), String> {
-        step::run(self.command(program, args), START_TIMEOUT, self.log)
-            .map_err(|cause| format!("{program}: {cause}"))
+    fn run(&self, program: &str, args: &[&str]) -> Result<(), RunError> {
+        step::run(self.command(program, args), START_TIMEOUT, self.log).map_err(|cause| {
+            RunError::Setup {
+                program: program.to_owned(),
+                cause,
+            }
+        })
     }
 
     /// Starts a server, and waits until it listens.
-    fn serve(&mut self, program: &str, args: &[&str], port: &str) -> Result<(), String> {
+    fn serve(&mut self, program: &str, args: &[&str], port: &str) -> Result<(), RunError> {
         let mut group = ProcessGroup::start(self.command(program, args), self.log)?;
         let started = Instant::now();
         while TcpStream::connect(format!("127.0.0.1:{port}")).is_err() {
             if started.elapsed() > START_TIMEOUT || !matches!(group.child.try_wait(), Ok(None)) {
-                return Err(format!(
-                    "`{program} {}` did not start listening",
-                    args.join(" ")
-                ));
+                return Err(RunError::NotListening {
+                    program: program.to_owned(),
+                    arguments: args.join(" "),
+                });
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -90,9 +90,7 @@ fn external_backend(options: &Options, metrics: &MetricsSpec) -> Option<Backend>
     let base = metrics.query.clone()?;
     let client = external_client(options, metrics.ca_file.as_deref());
     let client = client.inspect_err(|reason| {
-        tracing::warn!(
-            reason,
-            base,
+        tracing::warn!(%reason, base,
             "cannot use the external metrics server; querying locally"
         );
     });

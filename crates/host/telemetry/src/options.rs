@@ -14,6 +14,17 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default sample interval of long-term metrics.
 pub const LONG_TERM_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
+/// Why there is no client for an external telemetry server.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExternalClientError {
+    #[error("{path}: {error}")]
+    CaFile { path: String, error: io::Error },
+    #[error(transparent)]
+    Tls(#[from] dujiang_pki::Error),
+    #[error(transparent)]
+    Build(#[from] reqwest::Error),
+}
+
 /// Collector configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -70,13 +81,12 @@ impl Addresses {
 
 /// Failure to start the collector.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum TelemetryError {
     /// Writing a file failed.
     #[error("cannot write {}", path.display())]
     File {
-        /// The file.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -92,9 +102,7 @@ pub enum TelemetryError {
     /// Binding the listener failed.
     #[error("cannot listen on {address}")]
     Listen {
-        /// The address.
         address: SocketAddr,
-        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -104,13 +112,17 @@ pub enum TelemetryError {
 pub(crate) fn external_client(
     options: &Options,
     ca_file: Option<&str>,
-) -> Result<reqwest::Client, String> {
-    let read = |path| std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
+) -> Result<reqwest::Client, ExternalClientError> {
+    let read = |path: &str| {
+        std::fs::read_to_string(path).map_err(|error| ExternalClientError::CaFile {
+            path: path.to_owned(),
+            error,
+        })
+    };
     let ca_file = ca_file.map(read).transpose()?;
     let client = dujiang_pki::external_http_client(&options.identity, ca_file.as_deref());
-    client
-        .map_err(|error| error.to_string())?
+    client?
         .connect_timeout(CONNECT_TIMEOUT)
         .build()
-        .map_err(|error| error.to_string())
+        .map_err(ExternalClientError::Build)
 }

@@ -1,8 +1,11 @@
 //! EBCDIC code pages, as lookup tables that are read from the system's `iconv` program.
 
 use std::collections::HashMap;
+use std::io;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
+
+use crate::error::ValueError;
 
 /// The supported coded character set identifiers.
 pub const CCSIDS: [u16; 6] = [37, 500, 1047, 1140, 935, 1388];
@@ -11,6 +14,18 @@ pub(crate) const SPACE: u8 = 0x40;
 const SHIFT_OUT: u8 = 0x0E;
 const SHIFT_IN: u8 = 0x0F;
 const LINE_FEED: u8 = 0x25;
+
+/// Why the tables of a code page cannot be built from the system's converters.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum CodePageError {
+    #[error("the code page {ccsid} is not one of {CCSIDS:?}")]
+    Unknown { ccsid: u16 },
+    #[error("cannot run iconv: {error}; install libc-bin")]
+    Iconv { error: io::Error },
+    #[error("iconv does not support {name}; install glibc's converters")]
+    NoConverter { name: String },
+}
 
 /// The characters of one CCSID.
 #[derive(Debug)]
@@ -28,7 +43,7 @@ pub struct CodePage {
 }
 
 /// Converts each sequence on its own line, which stays empty if the sequence is invalid.
-fn convert(ccsid: u16, sequences: &[Vec<u8>]) -> Result<Vec<Option<char>>, String> {
+fn convert(ccsid: u16, sequences: &[Vec<u8>]) -> Result<Vec<Option<char>>, CodePageError> {
     let name = format!("IBM{ccsid:03}");
     let input = sequences.join(&LINE_FEED);
     let mut command = Command::new("iconv");
@@ -45,7 +60,7 @@ fn convert(ccsid: u16, sequences: &[Vec<u8>]) -> Result<Vec<Option<char>>, Strin
             child.wait_with_output()
         })
     });
-    let output = output.map_err(|error| format!("cannot run iconv: {error}; install libc-bin"))?;
+    let output = output.map_err(|error| CodePageError::Iconv { error })?;
     let table: Vec<_> = String::from_utf8_lossy(&output.stdout)
         .split('\n')
         .map(|line| line.chars().next())
@@ -54,17 +69,15 @@ fn convert(ccsid: u16, sequences: &[Vec<u8>]) -> Result<Vec<Option<char>>, Strin
     if table.len() == sequences.len() {
         Ok(table)
     } else {
-        Err(format!(
-            "iconv does not support {name}; install glibc's converters"
-        ))
+        Err(CodePageError::NoConverter { name })
     }
 }
 
 impl CodePage {
     /// Loads one of [`CCSIDS`].
-    pub fn load(ccsid: u16) -> Result<Self, String> {
+    pub fn load(ccsid: u16) -> Result<Self, CodePageError> {
         if !CCSIDS.contains(&ccsid) {
-            return Err(format!("the code page {ccsid} is not one of {CCSIDS:?}"));
+            return Err(CodePageError::Unknown { ccsid });
         }
 
         let is_mixed = matches!(ccsid, 935 | 1388);
@@ -108,7 +121,7 @@ impl CodePage {
         let is_unique = double
             .iter()
             .zip(0..=u16::MAX)
-            .map(|(it, code)| it.is_some_and(|character| codes[&character] == code))
+            .map(|(character, code)| character.is_some_and(|character| codes[&character] == code))
             .collect();
         Ok(Self {
             ccsid,
@@ -155,7 +168,7 @@ impl CodePage {
     }
 
     /// Decodes one field. A graphic field consists of double-byte characters without shifts; any other starts unshifted.
-    pub(crate) fn decode(&self, mut bytes: &[u8], is_graphic: bool) -> Result<String, String> {
+    pub(crate) fn decode(&self, mut bytes: &[u8], is_graphic: bool) -> Result<String, ValueError> {
         let mut text = String::new();
         let mut is_shifted = is_graphic;
         let can_shift = !is_graphic && !self.double.is_empty();
@@ -178,8 +191,9 @@ impl CodePage {
             } else {
                 self.single[index]
             };
-            text.push(character.ok_or_else(|| {
-                format!("{index:02X} is not a character of CCSID {}", self.ccsid)
+            text.push(character.ok_or(ValueError::UnknownCode {
+                index,
+                ccsid: self.ccsid,
             })?);
             bytes = rest;
         }
@@ -187,12 +201,12 @@ impl CodePage {
         if is_shifted == is_graphic {
             Ok(text)
         } else {
-            Err("a shift-in is missing".to_owned())
+            Err(ValueError::MissingShiftIn)
         }
     }
 
     /// The inverse of [`Self::decode`], without padding.
-    pub(crate) fn encode(&self, text: &str, is_graphic: bool) -> Result<Vec<u8>, String> {
+    pub(crate) fn encode(&self, text: &str, is_graphic: bool) -> Result<Vec<u8>, ValueError> {
         let mut bytes = Vec::new();
         let mut is_shifted = is_graphic;
         for character in text.chars() {
@@ -202,11 +216,10 @@ impl CodePage {
                 .filter(|code| !is_graphic || **code > 0xFF);
             let kind = if is_graphic { "double-byte " } else { "" };
             let [high, low] = code
-                .ok_or_else(|| {
-                    format!(
-                        "{character:?} is not a {kind}character of CCSID {}",
-                        self.ccsid
-                    )
+                .ok_or(ValueError::UnknownCharacter {
+                    character,
+                    kind,
+                    ccsid: self.ccsid,
                 })?
                 .to_be_bytes();
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::code_page::CodePage;
+use crate::error::CodecError;
 use crate::field::FieldType;
 use crate::layout::{Area, Item, Layout};
 use crate::number::{Number, Representation};
@@ -46,7 +47,7 @@ pub struct FieldError {
     pub field: String,
     /// Its position in the record.
     pub range: Range<usize>,
-    /// The cause.
+    /// What is wrong with the value, without the field's name.
     pub reason: String,
 }
 
@@ -97,7 +98,7 @@ impl Codec {
         layout: Layout,
         code_page: CodePage,
         options: &CodecOptions,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, CodecError> {
         let mut root = layout.root;
         if options.has_full_range_binary {
             widen_binary(&mut root);
@@ -107,15 +108,16 @@ impl Codec {
         if let Some(item) = items.iter().find(|item| {
             item.follows_variable_table && item.alignment > 1 && !options.has_full_tables
         }) {
-            return Err(format!(
-                "{} has SYNC after a variable table, which is supported only for tables at their full size",
-                item.name()
-            ));
+            return Err(CodecError::SyncAfterVariableTable {
+                item: item.name().to_owned(),
+            });
         }
 
         let parse = |text: &String| {
-            Selection::parse(text, &root, &code_page)
-                .map_err(|cause| format!("the selection {text}: {cause}"))
+            Selection::parse(text, &root, &code_page).map_err(|cause| CodecError::Selection {
+                text: text.clone(),
+                cause,
+            })
         };
         let selections = options
             .selections
@@ -178,7 +180,7 @@ impl Codec {
         let is_possible = |index| {
             self.selections_of(area)
                 .map(|selection| selection.variant == index)
-                .reduce(|a, b| a || b)
+                .reduce(|left, right| left || right)
                 .unwrap_or(index == 0)
         };
         area.variants

@@ -159,7 +159,7 @@ impl<'a> Decoder<'a> {
             })?;
             let decoded = field
                 .decode(bytes, &self.codec.code_page, out)
-                .map_err(|reason| FieldError::new(item, offset, reason))?;
+                .map_err(|error| FieldError::new(item, offset, error.to_string()))?;
             self.skip_to(offset, record);
             self.numbers[item.id] = decoded.number;
             self.position = range.end;

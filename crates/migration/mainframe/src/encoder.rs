@@ -149,7 +149,7 @@ impl<'a> Encoder<'a> {
                     &self.codec.code_page,
                     &mut self.record[offset..offset + item.size],
                 )
-                .map_err(error)?;
+                .map_err(|cause| error(cause.to_string()))?;
             return Ok(item.size);
         }
 

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::code_page::{CodePage, SPACE};
+use crate::error::ValueError;
 use crate::float;
 use crate::number::{Number, Representation};
 
@@ -94,7 +95,7 @@ impl FieldType {
         bytes: &[u8],
         code_page: &CodePage,
         out: &mut Vec<u8>,
-    ) -> Result<Decoded, String> {
+    ) -> Result<Decoded, ValueError> {
         let value = match self {
             Self::Text {
                 encoding: TextEncoding::Alphanumeric,
@@ -114,7 +115,7 @@ impl FieldType {
                         .chunks_exact(2)
                         .map(|pair| u16::from_be_bytes([pair[0], pair[1]]))
                         .collect();
-                    String::from_utf16(&units).map_err(|_| "it is not UTF-16")?
+                    String::from_utf16(&units).map_err(|_| ValueError::InvalidUtf16)?
                 } else {
                     code_page.decode(bytes, *encoding == TextEncoding::Graphic)?
                 };
@@ -136,7 +137,7 @@ impl FieldType {
                     Representation::Edited(picture) => (
                         picture
                             .parse(&code_page.decode(bytes, false)?)
-                            .ok_or("it does not match its picture")?,
+                            .ok_or(ValueError::PictureMismatch)?,
                         true,
                     ),
                     _ => number.read(bytes)?,
@@ -167,7 +168,7 @@ impl FieldType {
         value: &Value,
         code_page: &CodePage,
         bytes: &mut [u8],
-    ) -> Result<i128, String> {
+    ) -> Result<i128, ValueError> {
         match (self, value) {
             (
                 Self::Text {
@@ -188,7 +189,10 @@ impl FieldType {
                 };
 
                 let padding = bytes.len().checked_sub(encoded.len()).ok_or_else(|| {
-                    format!("it needs {} bytes, and has {}", encoded.len(), bytes.len())
+                    ValueError::TextTooLong {
+                        needed: encoded.len(),
+                        available: bytes.len(),
+                    }
                 })?;
                 for (index, byte) in bytes.iter_mut().enumerate() {
                     *byte = space[index % 2];
@@ -198,7 +202,7 @@ impl FieldType {
                     .copy_from_slice(&encoded);
                 Ok(0)
             }
-            (Self::Text { .. }, _) => Err("it must be a string".to_owned()),
+            (Self::Text { .. }, _) => Err(ValueError::ExpectedString),
             (Self::Float, _)
                 if value
                     .as_f64()
@@ -206,9 +210,7 @@ impl FieldType {
             {
                 Ok(0)
             }
-            (Self::Float, _) => {
-                Err("it must be a number within the range of hexadecimal floating point".to_owned())
-            }
+            (Self::Float, _) => Err(ValueError::ExpectedFloat),
             (Self::Number(number), _) => {
                 let value = match value {
                     Value::String(text) => number.parse(text)?,
@@ -216,10 +218,7 @@ impl FieldType {
                         number.parse(&integer.to_string())?
                     }
                     _ => {
-                        return Err(
-                            r#"it must be an integer, or a decimal in a string such as "12.50""#
-                                .to_owned(),
-                        );
+                        return Err(ValueError::ExpectedNumber);
                     }
                 };
 

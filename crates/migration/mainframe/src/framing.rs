@@ -5,6 +5,20 @@ use std::io::{self, ErrorKind, Read, Write};
 const WORD: usize = 4;
 const BLOCK_MAX: usize = 32_760;
 
+/// A file whose size contradicts its record format.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum FramingError {
+    #[error(
+        "the file's {size} bytes are not a multiple of the record length {length}: {remainder} remain"
+    )]
+    PartialRecord {
+        size: u64,
+        length: usize,
+        remainder: u64,
+    },
+}
+
 /// How records are delimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordFormat {
@@ -19,7 +33,7 @@ pub enum RecordFormat {
 /// The record format of a file.
 #[derive(Debug, Clone, Copy)]
 pub struct Framing {
-    /// The format.
+    /// How record boundaries are found.
     pub format: RecordFormat,
     /// Whether a descriptor word's length excludes its own four bytes. On z/OS it includes them.
     pub excludes_header: bool,
@@ -37,14 +51,16 @@ impl Framing {
     }
 
     /// Fails if a file of this size cannot consist of whole records.
-    pub fn check_size(self, size: u64) -> Result<(), String> {
+    pub fn check_size(self, size: u64) -> Result<(), FramingError> {
         match self
             .fixed_length()
             .and_then(|length| Some((length, size.checked_rem(length as u64)?)))
         {
-            Some((length, remainder @ 1..)) => Err(format!(
-                "the file's {size} bytes are not a multiple of the record length {length}: {remainder} remain"
-            )),
+            Some((length, remainder @ 1..)) => Err(FramingError::PartialRecord {
+                size,
+                length,
+                remainder,
+            }),
             _ => Ok(()),
         }
     }

@@ -1,11 +1,13 @@
 //! Arranges a copybook's entries in a tree, and assigns offsets and slack bytes.
 
+use std::io;
 use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 use std::vec::IntoIter;
 
 use serde::Serialize;
 
+use crate::error::EntryError;
 use crate::field::FieldType;
 use crate::number::{Number, NumberFormat, Representation};
 use crate::parser::{Entry, FILLER, entries};
@@ -13,6 +15,16 @@ use crate::picture::{Description, SIZE_MAX};
 use crate::source::{CopybookError, expand};
 
 const EXTENSIONS: [&str; 6] = ["", ".cpy", ".CPY", ".cbl", ".CBL", ".cob"];
+
+/// Why a copybook file yields no layout.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum LayoutError {
+    #[error("cannot read {path}: {error}")]
+    Read { path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Copybook(#[from] CopybookError),
+}
 
 /// A group or an elementary item. Offsets are those of the first occurrence, with every table at its full size.
 #[derive(Debug, Clone, Default)]
@@ -226,7 +238,7 @@ impl Builder {
             }
         } else {
             let resolved = if has_children {
-                Err("a group cannot have a PICTURE".to_owned())
+                Err(EntryError::GroupWithPicture)
             } else {
                 description.resolve()
             };
@@ -426,9 +438,11 @@ impl Layout {
     }
 
     /// Reads a copybook. Members are looked up in its directory, and then in `include`.
-    pub fn read(path: &Path, include: &[PathBuf]) -> Result<Self, String> {
-        let text =
-            read_text(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    pub fn read(path: &Path, include: &[PathBuf]) -> Result<Self, LayoutError> {
+        let text = read_text(path).map_err(|error| LayoutError::Read {
+            path: path.to_owned(),
+            error,
+        })?;
         let dirs: Vec<&Path> = path
             .parent()
             .into_iter()
@@ -436,7 +450,7 @@ impl Layout {
             .collect();
         let library = |member: &str| find_member(member, &dirs);
 
-        Self::parse(&path.display().to_string(), &text, &library).map_err(|error| error.to_string())
+        Self::parse(&path.display().to_string(), &text, &library).map_err(LayoutError::Copybook)
     }
 
     /// The length of the longest record in bytes.

@@ -8,6 +8,7 @@ mod codec;
 mod decoder;
 mod edited;
 mod encoder;
+mod error;
 mod field;
 mod float;
 mod framing;
@@ -19,10 +20,11 @@ mod selection;
 mod source;
 mod stream;
 
-pub use code_page::{CCSIDS, CodePage};
+pub use code_page::{CCSIDS, CodePage, CodePageError};
 pub use codec::{Codec, CodecOptions, FieldError};
-pub use framing::{Framing, RecordFormat};
-pub use layout::{Layout, LayoutRow, find_member};
+pub use error::{CodecError, SelectionError, ValueError};
+pub use framing::{Framing, FramingError, RecordFormat};
+pub use layout::{Layout, LayoutError, LayoutRow, find_member};
 pub use number::NumberFormat;
 pub use source::CopybookError;
 pub use stream::{

@@ -1,6 +1,7 @@
 //! Zoned, packed and binary numbers as unscaled integers, and their decimal text.
 
 use crate::edited::EditedPicture;
+use crate::error::ValueError;
 
 const PLUS: u8 = 0x4E;
 const MINUS: u8 = 0x60;
@@ -39,11 +40,11 @@ pub enum NumberFormat {
     Fraction(usize),
 }
 
-fn digit(nibble: u8) -> Result<i128, &'static str> {
+fn digit(nibble: u8) -> Result<i128, ValueError> {
     if nibble <= 9 {
         Ok(nibble.into())
     } else {
-        Err("a digit is invalid")
+        Err(ValueError::InvalidDigit)
     }
 }
 
@@ -82,12 +83,12 @@ impl Number {
     }
 
     /// Applies a sign nibble. Also returns whether it is the preferred one.
-    fn signed(&self, magnitude: i128, sign: u8) -> Result<(i128, bool), &'static str> {
+    fn signed(&self, magnitude: i128, sign: u8) -> Result<(i128, bool), ValueError> {
         let value = match sign {
             0xA | 0xC | 0xE | 0xF => magnitude,
             0xB | 0xD if self.is_signed => -magnitude,
-            0xB | 0xD => return Err("an unsigned number is negative"),
-            _ => return Err("the sign is invalid"),
+            0xB | 0xD => return Err(ValueError::NegativeUnsigned),
+            _ => return Err(ValueError::InvalidSign),
         };
         Ok((value, sign == self.preferred_sign(value)))
     }
@@ -104,7 +105,7 @@ impl Number {
     }
 
     /// The value of `size()` bytes that are not edited, and whether [`Self::write`] reproduces them.
-    pub(crate) fn read(&self, bytes: &[u8]) -> Result<(i128, bool), &'static str> {
+    pub(crate) fn read(&self, bytes: &[u8]) -> Result<(i128, bool), ValueError> {
         let last = bytes.len() - 1;
         if let Representation::Zoned {
             is_leading,
@@ -130,7 +131,7 @@ impl Number {
                 (false, byte) => self.signed(magnitude, byte >> 4),
                 (true, PLUS) => self.signed(magnitude, 0xC),
                 (true, MINUS) => self.signed(magnitude, 0xD),
-                _ => Err("the sign is invalid"),
+                _ => Err(ValueError::InvalidSign),
             };
         }
 
@@ -154,7 +155,7 @@ impl Number {
         if self.fits(value) {
             Ok((value, is_preferred))
         } else {
-            Err("the number has more digits than its picture")
+            Err(ValueError::TooManyDigits)
         }
     }
 
@@ -238,7 +239,7 @@ impl Number {
     }
 
     /// The unscaled value of a decimal text. Nothing is rounded or truncated.
-    pub(crate) fn parse(&self, text: &str) -> Result<i128, &'static str> {
+    pub(crate) fn parse(&self, text: &str) -> Result<i128, ValueError> {
         let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
         let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
         if whole.is_empty()
@@ -247,7 +248,7 @@ impl Number {
                 .chain(fraction.bytes())
                 .all(|byte| byte.is_ascii_digit())
         {
-            return Err("it is not a decimal number");
+            return Err(ValueError::InvalidDecimal);
         }
 
         let fraction = fraction.trim_end_matches('0');
@@ -261,7 +262,7 @@ impl Number {
         let magnitude = match magnitude.zip(power) {
             Some((magnitude, power)) if shift >= 0 => magnitude.checked_mul(power),
             Some((magnitude, power)) if magnitude % power == 0 => Some(magnitude / power),
-            Some(_) => return Err("it is more precise than its picture"),
+            Some(_) => return Err(ValueError::TooPrecise),
             None => None,
         };
 
@@ -275,6 +276,6 @@ impl Number {
 
         value
             .filter(|value| self.fits(*value))
-            .ok_or("it does not fit its picture")
+            .ok_or(ValueError::OutOfRange)
     }
 }

@@ -1,5 +1,6 @@
 //! Parses data description entries.
 
+use crate::error::EntryError;
 use crate::picture::{Sign, Usage};
 use crate::source::{CopybookError, Token};
 
@@ -59,11 +60,11 @@ pub(crate) struct Entry {
 struct Words<'a>(&'a [Token]);
 
 impl<'a> Words<'a> {
-    fn next(&mut self) -> Result<&'a str, String> {
+    fn next(&mut self) -> Result<&'a str, EntryError> {
         self.0
             .split_off_first()
             .map(|token| token.text.as_str())
-            .ok_or_else(|| "a clause is incomplete".to_owned())
+            .ok_or(EntryError::IncompleteClause)
     }
 
     /// Skips one of these words, if it is next.
@@ -80,12 +81,15 @@ impl<'a> Words<'a> {
         })
     }
 
-    fn count(&mut self) -> Result<usize, String> {
-        self.next()
-            .and_then(|word| word.parse().map_err(|_| format!("{word} is not a count")))
+    fn count(&mut self) -> Result<usize, EntryError> {
+        self.next().and_then(|word| {
+            word.parse().map_err(|_| EntryError::InvalidCount {
+                word: word.to_owned(),
+            })
+        })
     }
 
-    fn qualified_name(&mut self) -> Result<Vec<String>, String> {
+    fn qualified_name(&mut self) -> Result<Vec<String>, EntryError> {
         let mut names = vec![self.next()?.to_owned()];
         while self.accept(&["OF", "IN"]) {
             names.push(self.next()?.to_owned());
@@ -93,7 +97,7 @@ impl<'a> Words<'a> {
         Ok(names)
     }
 
-    fn occurs(&mut self) -> Result<Occurs, String> {
+    fn occurs(&mut self) -> Result<Occurs, EntryError> {
         let first = self.count()?;
         let last = self.accept(&["TO"]).then(|| self.count()).transpose()?;
         let mut occurs = Occurs {
@@ -110,7 +114,9 @@ impl<'a> Words<'a> {
                     occurs.depending_on = self.qualified_name()?;
                 }
                 word if word.parse::<u8>().is_ok() => {
-                    return Err(format!("a period is missing before {word}"));
+                    return Err(EntryError::MissingPeriod {
+                        word: word.to_owned(),
+                    });
                 }
                 _ => {}
             }
@@ -122,11 +128,11 @@ impl<'a> Words<'a> {
         if is_valid {
             Ok(occurs)
         } else {
-            Err("OCCURS needs a positive count, or a range with DEPENDING ON".to_owned())
+            Err(EntryError::InvalidOccurs)
         }
     }
 
-    fn range(&mut self) -> Result<(String, String), String> {
+    fn range(&mut self) -> Result<(String, String), EntryError> {
         self.accept(&["IS", "ARE"]);
         self.accept(&["ALL"]);
 
@@ -139,7 +145,7 @@ impl<'a> Words<'a> {
         Ok((first, last))
     }
 
-    fn clause(&mut self, entry: &mut Entry) -> Result<(), String> {
+    fn clause(&mut self, entry: &mut Entry) -> Result<(), EntryError> {
         match self.next()? {
             "PIC" | "PICTURE" if entry.picture.is_empty() => {
                 self.accept(&["IS"]);
@@ -166,21 +172,26 @@ impl<'a> Words<'a> {
             "USAGE" | "GROUP-USAGE" | "SIGN" | "IS" | "CHARACTER" | "LEFT" | "RIGHT" | "WHEN"
             | "ZERO" | "ZEROS" | "ZEROES" | "EXTERNAL" | "GLOBAL" | "VOLATILE" => {}
             word => {
-                entry.usage = Some(Usage::named(word).ok_or_else(|| {
-                    format!("{word} is not a supported clause; is a period missing?")
-                })?);
+                entry.usage =
+                    Some(
+                        Usage::named(word).ok_or_else(|| EntryError::UnsupportedClause {
+                            word: word.to_owned(),
+                        })?,
+                    );
             }
         }
         Ok(())
     }
 
-    fn entry(&mut self, start: &Token) -> Result<Entry, String> {
+    fn entry(&mut self, start: &Token) -> Result<Entry, EntryError> {
         let level = self
             .next()?
             .parse()
             .ok()
             .filter(|level| matches!(level, 1..=49 | 66 | 77 | 88));
-        let level = level.ok_or_else(|| format!("expected a level number, not {}", start.text))?;
+        let level = level.ok_or_else(|| EntryError::InvalidLevel {
+            word: start.text.clone(),
+        })?;
         let name = if self.has_operand() {
             self.next()?
         } else {
@@ -192,7 +203,9 @@ impl<'a> Words<'a> {
             .all(|character| character.is_alphanumeric() || "-_:#@$".contains(character))
             || name.starts_with('_')
         {
-            return Err(format!("{name} is not a data name"));
+            return Err(EntryError::InvalidName {
+                name: name.to_owned(),
+            });
         }
 
         let mut entry = Entry {
@@ -203,7 +216,10 @@ impl<'a> Words<'a> {
         };
         while !self.0.is_empty() {
             self.clause(&mut entry)
-                .map_err(|cause| format!("{name}: {cause}"))?;
+                .map_err(|cause| EntryError::Clause {
+                    name: name.to_owned(),
+                    cause: Box::new(cause),
+                })?;
         }
 
         Ok(entry)
@@ -218,7 +234,7 @@ pub(crate) fn entries(tokens: &[Token]) -> Result<Vec<Entry>, CopybookError> {
         .map(|sentence| {
             Words(sentence)
                 .entry(&sentence[0])
-                .map_err(|cause| sentence[0].error(cause))
+                .map_err(|cause| sentence[0].error(cause.to_string()))
         })
         .collect()
 }

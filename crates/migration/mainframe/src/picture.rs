@@ -1,6 +1,7 @@
 //! Derives an elementary item's type and size from its `PICTURE`, `USAGE` and `SIGN` clauses.
 
 use crate::edited::EditedPicture;
+use crate::error::EntryError;
 use crate::field::{FieldType, TextEncoding};
 use crate::number::{Number, Representation};
 
@@ -89,7 +90,7 @@ fn symbols(picture: &str) -> Option<Vec<char>> {
 
 impl Description {
     /// The type and its size in bytes.
-    pub(crate) fn resolve(&self) -> Result<(FieldType, usize), String> {
+    pub(crate) fn resolve(&self) -> Result<(FieldType, usize), EntryError> {
         match self.usage {
             Usage::Float(size) => return Ok((FieldType::Float, size)),
             Usage::Pointer(size) => {
@@ -107,16 +108,13 @@ impl Description {
                 ));
             }
             _ if self.picture.is_empty() => {
-                return Err("it has neither a PICTURE nor subordinate items".to_owned());
+                return Err(EntryError::MissingPicture);
             }
             _ => {}
         }
 
-        let unsupported = || {
-            format!(
-                "PICTURE {} is invalid, or not supported with this usage",
-                self.picture
-            )
+        let unsupported = || EntryError::UnsupportedPicture {
+            picture: self.picture.to_owned(),
         };
         let symbols = symbols(&self.picture).ok_or_else(unsupported)?;
         let has = |any: &str| symbols.iter().any(|symbol| any.contains(*symbol));

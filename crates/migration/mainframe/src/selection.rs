@@ -4,6 +4,7 @@ use data_encoding::HEXUPPER_PERMISSIVE;
 use serde_json::Value;
 
 use crate::code_page::CodePage;
+use crate::error::SelectionError;
 use crate::field::FieldType;
 use crate::layout::Item;
 use crate::number::{Number, Representation};
@@ -37,7 +38,7 @@ fn numeric(item: &Item) -> Option<&Number> {
 }
 
 /// The key of a literal of level 88, or of a value on the command line.
-fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> {
+fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, SelectionError> {
     let text = literal.trim_matches(['"', '\'']);
     let mut bytes = vec![0; item.size];
     let hexadecimal = literal
@@ -56,13 +57,16 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> 
                 .filter(|bytes| bytes.len() == item.size);
             bytes
                 .map(Key::Bytes)
-                .ok_or_else(|| format!("{literal} does not have {} bytes", item.size))
+                .ok_or_else(|| SelectionError::LiteralLength {
+                    literal: literal.to_owned(),
+                    size: item.size,
+                })
         }
         (_, word, _) => {
             let field = item
                 .field
                 .as_ref()
-                .ok_or("a discriminator must be an elementary item")?;
+                .ok_or(SelectionError::GroupDiscriminator)?;
             field.encode(
                 &Value::from(if word == "SPACE" { "" } else { text }),
                 code_page,
@@ -76,11 +80,13 @@ fn key(item: &Item, literal: &str, code_page: &CodePage) -> Result<Key, String> 
 
 impl Selection {
     /// Parses `FIELD=VALUE:VARIANT` or `CONDITION:VARIANT`.
-    pub(crate) fn parse(text: &str, root: &Item, code_page: &CodePage) -> Result<Self, String> {
+    pub(crate) fn parse(
+        text: &str,
+        root: &Item,
+        code_page: &CodePage,
+    ) -> Result<Self, SelectionError> {
         let items = root.descendants();
-        let (test, variant) = text
-            .rsplit_once(':')
-            .ok_or("expected FIELD=VALUE:ITEM or CONDITION:ITEM")?;
+        let (test, variant) = text.rsplit_once(':').ok_or(SelectionError::Syntax)?;
         let (name, value) = test
             .split_once('=')
             .map_or((test, None), |(name, value)| (name, Some(value.to_owned())));
@@ -97,8 +103,9 @@ impl Selection {
                     .position(|item| item.name().eq_ignore_ascii_case(variant))?,
             ))
         });
-        let (first, variant) =
-            found.ok_or_else(|| format!("{variant} neither redefines an item nor is redefined"))?;
+        let (first, variant) = found.ok_or_else(|| SelectionError::NotRedefined {
+            variant: variant.to_owned(),
+        })?;
 
         let ranges_of = |item: &Item| match &value {
             Some(value) => item
@@ -115,15 +122,13 @@ impl Selection {
         let found = items
             .iter()
             .find_map(|item| Some((*item, ranges_of(item)?)));
-        let (item, ranges) = found.ok_or_else(|| {
-            format!(
-                "the copybook has no {} {name}",
-                if value.is_some() {
-                    "field"
-                } else {
-                    "condition"
-                }
-            )
+        let (item, ranges) = found.ok_or_else(|| SelectionError::UnknownDiscriminator {
+            kind: if value.is_some() {
+                "field"
+            } else {
+                "condition"
+            },
+            name: name.to_owned(),
         })?;
 
         let has_both = |group: &&Item| {
@@ -137,10 +142,9 @@ impl Selection {
         };
 
         if item.follows_variable_table || item.is_in_table && !items.iter().any(has_both) {
-            return Err(format!(
-                "{} is in another table, or follows a variable one",
-                item.name()
-            ));
+            return Err(SelectionError::UnreachableDiscriminator {
+                name: item.name().to_owned(),
+            });
         }
 
         let range = |(low, high): &(String, String)| {
@@ -150,7 +154,10 @@ impl Selection {
             area: first.id,
             variant,
             discriminator: item.clone(),
-            ranges: ranges.iter().map(range).collect::<Result<_, String>>()?,
+            ranges: ranges
+                .iter()
+                .map(range)
+                .collect::<Result<_, SelectionError>>()?,
         })
     }
 

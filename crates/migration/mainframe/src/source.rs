@@ -17,7 +17,7 @@ pub struct CopybookError {
     pub file: String,
     /// The line, counted from 1.
     pub line: usize,
-    /// The cause.
+    /// What is wrong, without the location.
     pub message: String,
 }
 

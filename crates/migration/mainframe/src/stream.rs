@@ -51,7 +51,7 @@ pub struct Reject {
     pub file_offset: u64,
     /// The field in hexadecimal.
     pub bytes: String,
-    /// The cause.
+    /// What is wrong with the value, without the field's name.
     pub reason: String,
     /// The whole record in hexadecimal.
     pub record_bytes: String,

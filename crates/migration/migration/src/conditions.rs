@@ -4,7 +4,7 @@ use dujiang_api::import::Fields;
 use dujiang_mainframe::NumberFormat;
 
 use crate::decimal::Decimal;
-use crate::error::Error;
+use crate::error::{MappingError, RecordError};
 use crate::items::Values;
 use crate::template::{Tables, Template};
 
@@ -24,14 +24,12 @@ impl Conditions {
     pub(crate) fn parse(
         when: &Fields,
         format_of: &dyn Fn(&str) -> Option<NumberFormat>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, MappingError> {
         let mut conditions = Vec::new();
         for (text, value) in when {
             let template = Template::parse(text)?;
             if template.inputs().next().is_none() {
-                return Err(Error(format!(
-                    "the condition {text:?} reads no item; write it as ${{ITEM}}"
-                )));
+                return Err(MappingError::ConstantCondition { text: text.clone() });
             }
 
             let expected = value.strip_prefix('!').unwrap_or(value).to_owned();
@@ -39,9 +37,10 @@ impl Conditions {
             // An identifier can have more digits than a decimal.
             let is_integer = expected.parse::<i128>().is_ok();
             if is_numeric && !is_integer && Decimal::parse(&expected).is_none() {
-                return Err(Error(format!(
-                    "{text} is a number, and never equals {expected:?}"
-                )));
+                return Err(MappingError::UnmatchableCondition {
+                    text: text.clone(),
+                    expected,
+                });
             }
 
             conditions.push(Condition {
@@ -57,7 +56,7 @@ impl Conditions {
 
     /// Whether all hold. As with SQL's `AND`, a false one decides even if another is unknown, so a test of the record's type
     /// can guard an item that only this type has.
-    pub(crate) fn hold(&self, values: &Values, tables: &Tables) -> Result<bool, Error> {
+    pub(crate) fn hold(&self, values: &Values, tables: &Tables) -> Result<bool, RecordError> {
         let mut result = Ok(true);
         for condition in &self.0 {
             match condition.template.render(values, tables) {
@@ -65,7 +64,7 @@ impl Conditions {
                     return Ok(false);
                 }
                 Ok(_) => {}
-                Err(cause) => result = Err(Error(cause)),
+                Err(cause) => result = Err(cause),
             }
         }
 
@@ -125,9 +124,10 @@ mod tests {
             ),
         ] {
             let actual = Conditions::parse(&owned(when), &format_of)
+                .map_err(RecordError::Mapping)
                 .and_then(|parsed| parsed.hold(&values, &Tables::new()));
             assert_eq!(
-                actual.map_err(String::from),
+                actual.map_err(|error| error.to_string()),
                 expected.map_err(String::from),
                 "{when:?}"
             );

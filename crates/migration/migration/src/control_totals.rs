@@ -9,7 +9,7 @@ use dujiang_api::import::{Fields, RecordType};
 use dujiang_mainframe::NumberFormat;
 
 use crate::decimal::Decimal;
-use crate::error::Error;
+use crate::error::{Error, MappingError};
 use crate::items::without_subscripts;
 use crate::mapping::{Mapping, parse_fields};
 use crate::source::Extract;
@@ -163,7 +163,7 @@ pub(crate) fn check(
             name: name.clone(),
             source: source
                 .shift(total.shift)
-                .ok_or_else(|| format!("control_totals.{name}: `shift` is too large"))?,
+                .ok_or_else(|| MappingError::ShiftTooLarge { name: name.clone() })?,
             target: total.fields.iter().map(|field| fields.get(field)).sum(),
             detail: if unreadable == 0 {
                 total.items.join(" + ")

@@ -3,7 +3,7 @@
 use dujiang_mainframe::encode;
 use serde_json::{Map, Value};
 
-use crate::error::Error;
+use crate::error::{Error, MappingError};
 use crate::items::Values;
 use crate::mapping::{Mapping, parse_fields};
 use crate::target::Target;
@@ -11,10 +11,7 @@ use crate::template::Tables;
 
 /// The dataset of the mapping's `fallback`, and its number of records. A change that the layout cannot hold is an error.
 pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64), Error> {
-    let rule = mapping
-        .fallback
-        .as_ref()
-        .ok_or_else(|| "the mapping has no `fallback`".to_owned())?;
+    let rule = mapping.fallback.as_ref().ok_or(MappingError::NoFallback)?;
     let templates = parse_fields(&rule.fields)?;
     let mut lines = String::new();
     let tables: Tables = mapping
@@ -31,9 +28,8 @@ pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64)
                     Value::String(template.render(&values, &tables)?),
                 ))
             });
-            lines.push_str(
-                &Value::Object(items.collect::<Result<Map<_, _>, String>>()?).to_string(),
-            );
+            lines
+                .push_str(&Value::Object(items.collect::<Result<Map<_, _>, Error>>()?).to_string());
             lines.push('\n');
 
             Ok(())
@@ -42,7 +38,12 @@ pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64)
 
     let (codec, framing) = mapping.open(&rule.dataset)?;
     let mut dataset = Vec::new();
-    let totals = encode((&codec, framing), lines.as_bytes(), &mut dataset, &|_| {})
-        .map_err(|error| format!("{}: {error}", rule.dataset))?;
+    let totals =
+        encode((&codec, framing), lines.as_bytes(), &mut dataset, &|_| {}).map_err(|error| {
+            Error::Export {
+                dataset: rule.dataset.clone(),
+                error,
+            }
+        })?;
     Ok((dataset, totals.written))
 }

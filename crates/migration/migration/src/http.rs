@@ -56,7 +56,7 @@ impl Endpoints {
             let url = failures
                 .checked_rem(self.urls.len())
                 .map(|index| &self.urls[index])
-                .ok_or_else(|| "there is no gateway".to_owned())?;
+                .ok_or(Error::NoGateway)?;
             let mut request = self
                 .client
                 .request(method.clone(), format!("{url}{path}"))
@@ -83,9 +83,12 @@ impl Endpoints {
             };
 
             if started.elapsed() > RETRY_FOR || defects > DEFECTS_MAX {
-                return Err(Error(format!(
-                    "{method} {url}{path} keeps failing: {cause}"
-                )));
+                return Err(Error::Unavailable {
+                    method,
+                    url: url.clone(),
+                    path: path.to_owned(),
+                    cause,
+                });
             }
 
             self.failures.store(failures + 1, Ordering::Relaxed);
@@ -104,7 +107,9 @@ impl Endpoints {
         if response.status().is_success() {
             Ok(response)
         } else {
-            Err(Error(describe(response).await))
+            Err(Error::Rejected {
+                detail: describe(response).await,
+            })
         }
     }
 
@@ -115,7 +120,7 @@ impl Endpoints {
         path: &str,
         body: &(impl Serialize + Sync),
     ) -> Result<T, Error> {
-        let body = serde_json::to_vec(body).map_err(|error| error.to_string())?;
+        let body = serde_json::to_vec(body).map_err(Error::Json)?;
         let body = (method != Method::GET).then_some(("application/json", body));
 
         // A response can be cut off by the failure that the retries are for.
@@ -128,10 +133,11 @@ impl Endpoints {
                 .await
             {
                 Err(error) if attempts.next().is_none() => {
-                    return Err(Error(format!(
-                        "invalid response to {method} {path}: {}",
-                        chain(&error)
-                    )));
+                    return Err(Error::InvalidResponse {
+                        method,
+                        path: path.to_owned(),
+                        error,
+                    });
                 }
                 Err(_) => {}
                 Ok(value) => return Ok(value),

@@ -18,12 +18,12 @@ mod source;
 mod target;
 mod template;
 
-pub use error::Error;
+pub use error::{Error, FilterError, MappingError, RecordError, TemplateError};
 pub use export::export;
 pub use http::Endpoints;
 pub use load::{LoadReport, TypeLoad, load};
 pub use mapping::{Dataset, Mapping};
 pub use reconcile::{Break, Reconciliation, Scope, Total, reconcile};
 pub use replay::{Cause, Difference, ReplayReport, replay};
-pub use source::{Extract, Observer, Rejection};
+pub use source::{Extract, Observer, RejectedRecord};
 pub use target::Target;

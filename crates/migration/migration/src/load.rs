@@ -6,7 +6,7 @@ use dujiang_api::import::{RecordBatch, RecordType};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::source::{Chunk, Extract, Observer, Rejection, key_of};
+use crate::source::{Chunk, Extract, Observer, RejectedRecord, key_of};
 use crate::target::Target;
 
 /// The result of a load, in the order of loading.
@@ -33,7 +33,7 @@ pub async fn load(
     extract: &Extract,
     target: &Target,
     dry_run: bool,
-    observer: &mut dyn Observer<Rejection>,
+    observer: &mut dyn Observer<RejectedRecord>,
 ) -> Result<LoadReport, Error> {
     let types = target.types().await?;
     let delta = extract.read_with(Extract::delta_digest).await?;
@@ -72,7 +72,7 @@ struct Loader<'a> {
     target: &'a Target,
     types: &'a [RecordType],
     header: RecordBatch,
-    observer: &'a mut dyn Observer<Rejection>,
+    observer: &'a mut dyn Observer<RejectedRecord>,
     /// By index into `types`.
     report: BTreeMap<usize, TypeLoad>,
 }
@@ -103,7 +103,7 @@ impl Loader<'_> {
         counts.read += (keys.len() + chunk.rejections.len()) as u64;
         counts.loaded += (keys.len() - rejected.len()) as u64;
 
-        let by_application = rejected.iter().map(|(number, reason)| Rejection {
+        let by_application = rejected.iter().map(|(number, reason)| RejectedRecord {
             kind: kind.name.clone(),
             dataset: chunk.dataset.clone(),
             record: *number,

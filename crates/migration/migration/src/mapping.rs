@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 
 use crate::conditions::Conditions;
 use crate::decimal::Decimal;
-use crate::error::Error;
+use crate::error::MappingError;
 use crate::items::{has_format, without_subscripts};
 use crate::template::{ANY_KEY, Template};
 
@@ -99,7 +99,7 @@ pub struct RecordRule {
     /// The application's record type.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The dataset.
+    /// A key of the mapping's `datasets`.
     pub dataset: String,
     /// Templates with the value that each must have, or after `!` must not have.
     pub when: BTreeMap<String, String>,
@@ -142,7 +142,7 @@ pub struct BreakExplanation {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ExportRule {
-    /// The dataset.
+    /// A key of the mapping's `datasets`.
     pub dataset: String,
     /// The template of each item.
     pub fields: BTreeMap<String, String>,
@@ -152,7 +152,7 @@ pub struct ExportRule {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ReplayRule {
-    /// The dataset.
+    /// A key of the mapping's `datasets`.
     pub dataset: String,
     /// The template of the transaction's unique ID.
     pub id: String,
@@ -178,7 +178,7 @@ pub struct ReplayRequest {
 
 impl Dataset {
     /// The codec and framing for a layout. The error names the invalid convention.
-    pub fn open(&self, layout: Layout) -> Result<(Codec, Framing), String> {
+    pub fn open(&self, layout: Layout) -> Result<(Codec, Framing), MappingError> {
         let options = CodecOptions {
             selections: self.select.clone(),
             has_full_tables: self.full_tables,
@@ -195,14 +195,14 @@ impl Dataset {
             self.record_length,
         ) {
             (_, Some(length)) if !(1..=1 << 20).contains(&length) => {
-                return Err("record_length: must be between 1 and 1048576".to_owned());
+                return Err(MappingError::RecordLength);
             }
             ("fixed", length) => {
                 RecordFormat::Fixed(length.map_or(codec.record_length(), |length| length as usize))
             }
             ("rdw", _) => RecordFormat::Variable,
             ("bdw", _) => RecordFormat::Blocked,
-            _ => return Err("records: must be fixed, rdw or bdw".to_owned()),
+            _ => return Err(MappingError::RecordFormat),
         };
 
         Ok((
@@ -218,14 +218,17 @@ impl Dataset {
 
 impl Mapping {
     /// Reads a YAML file with its copybooks, and validates it.
-    pub fn read(path: &Path) -> Result<Self, String> {
+    pub fn read(path: &Path) -> Result<Self, MappingError> {
         let read = |path: &Path| {
-            std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+            std::fs::read(path).map_err(|error| MappingError::Read {
+                path: path.to_owned(),
+                error,
+            })
         };
         let text =
             |path: &Path| read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         let mut mapping: Self = serde_saphyr::from_str(&text(path)?)
-            .map_err(|error| format!("{}: {error}", path.display()))?;
+            .map_err(|error| MappingError::Yaml(Box::new(error)).at(path.display()))?;
         let copybooks = RefCell::new(std::mem::take(&mut mapping.copybooks));
 
         for Dataset { copybook, .. } in mapping.datasets.values() {
@@ -240,7 +243,7 @@ impl Mapping {
 
             if !copybooks.borrow().contains_key(copybook) {
                 let text = text(&file)?;
-                Layout::parse(copybook, &text, &library).map_err(|error| error.to_string())?;
+                Layout::parse(copybook, &text, &library)?;
                 copybooks.borrow_mut().insert(copybook.clone(), text);
             }
         }
@@ -249,37 +252,37 @@ impl Mapping {
         mapping
             .validate()
             .map(|()| mapping)
-            .map_err(|error| format!("{}: {error}", path.display()))
+            .map_err(|error| error.at(path.display()))
     }
 
-    pub(crate) fn layout(&self, name: &str) -> Result<(&Dataset, Layout), String> {
-        let unknown = || {
-            format!(
-                "there is no dataset {name:?}{}",
-                suggestion(name, self.datasets.keys().map(String::as_str))
-            )
+    pub(crate) fn layout(&self, name: &str) -> Result<(&Dataset, Layout), MappingError> {
+        let unknown = || MappingError::UnknownDataset {
+            name: name.to_owned(),
+            suggestion: suggestion(name, self.datasets.keys().map(String::as_str)),
         };
         let dataset = self.datasets.get(name).ok_or_else(unknown)?;
-        let text = self
-            .copybooks
-            .get(&dataset.copybook)
-            .ok_or_else(|| format!("copybooks lacks {:?}", dataset.copybook))?;
+        let text =
+            self.copybooks
+                .get(&dataset.copybook)
+                .ok_or_else(|| MappingError::UnknownCopybook {
+                    name: dataset.copybook.clone(),
+                })?;
 
         let layout = Layout::parse(&dataset.copybook, text, &|member| {
             self.copybooks.get(member).cloned()
         });
-        Ok((dataset, layout.map_err(|error| error.to_string())?))
+        Ok((dataset, layout?))
     }
 
-    pub(crate) fn open(&self, name: &str) -> Result<(Codec, Framing), String> {
+    pub(crate) fn open(&self, name: &str) -> Result<(Codec, Framing), MappingError> {
         let (dataset, layout) = self.layout(name)?;
         dataset
             .open(layout)
-            .map_err(|error| format!("datasets.{name}: {error}"))
+            .map_err(|error| error.at(format_args!("datasets.{name}")))
     }
 
     /// Fails if one of the application's types has no rule and is not omitted. A reconciliation cannot find such records missing.
-    pub fn require_complete(&self, types: &[RecordType]) -> Result<(), String> {
+    pub fn require_complete(&self, types: &[RecordType]) -> Result<(), MappingError> {
         let is_missing = |name: &&str| {
             !self.records.iter().any(|rule| rule.kind == *name) && !self.omitted.contains_key(*name)
         };
@@ -292,10 +295,9 @@ impl Mapping {
             return Ok(());
         }
 
-        Err(format!(
-            "the mapping has no rule for the record types {}; add rules, or give the reasons under `omitted`",
-            missing.join(", ")
-        ))
+        Err(MappingError::UncoveredTypes {
+            types: missing.join(", "),
+        })
     }
 
     /// The datasets that a load and its reconciliation read.
@@ -323,7 +325,11 @@ impl Mapping {
     }
 
     /// Parses conditions on the records of a dataset.
-    pub(crate) fn conditions(&self, dataset: &str, when: &Fields) -> Result<Conditions, Error> {
+    pub(crate) fn conditions(
+        &self,
+        dataset: &str,
+        when: &Fields,
+    ) -> Result<Conditions, MappingError> {
         let rows = self.layout(dataset)?.1.rows();
         Conditions::parse(when, &|item| {
             elementary_item(&rows, without_subscripts(item))
@@ -358,24 +364,26 @@ impl Mapping {
         place: &str,
         dataset: Option<&str>,
         templates: impl IntoIterator<Item = &'t String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), MappingError> {
         let rows = dataset
             .map(|name| self.layout(name).map(|(_, layout)| layout.rows()))
             .transpose()
-            .map_err(|error| format!("{place}: {error}"))?;
+            .map_err(|error| error.at(place))?;
         for text in templates {
             self.check_template(text, rows.as_deref())
-                .map_err(|error| format!("{place}: {error}"))?;
+                .map_err(|error| error.at(place))?;
         }
 
         Ok(())
     }
 
-    fn check_template(&self, text: &str, rows: Option<&[LayoutRow]>) -> Result<(), Error> {
+    fn check_template(&self, text: &str, rows: Option<&[LayoutRow]>) -> Result<(), MappingError> {
         let template = Template::parse(text)?;
         let mut tables = template.inputs().flat_map(|(_, tables)| tables);
         if let Some(table) = tables.find(|table| !self.lookups.contains_key(*table)) {
-            return Err(Error(format!("there is no lookup {table:?}")));
+            return Err(MappingError::UnknownLookup {
+                table: table.to_owned(),
+            });
         }
 
         let Some(rows) = rows else { return Ok(()) };
@@ -395,23 +403,26 @@ impl Mapping {
                     NumberFormat::Integer(width) => format!("{width} digits"),
                     NumberFormat::Fraction(places) => format!("{places} decimal places"),
                 };
-                return Err(Error(format!(
-                    "{item} never equals the key {key:?} of the lookup {table}; write it with {form}"
-                )));
+                return Err(MappingError::UnmatchableKey {
+                    item: item.to_owned(),
+                    key: key.clone(),
+                    table: table.to_owned(),
+                    form,
+                });
             }
         }
         Ok(())
     }
 
-    fn check_control_total(&self, total: &ControlTotal) -> Result<(), Error> {
+    fn check_control_total(&self, total: &ControlTotal) -> Result<(), MappingError> {
         if total.items.is_empty() || total.fields.is_empty() {
-            return Err(Error("needs `items` and `fields`".to_owned()));
+            return Err(MappingError::EmptyControlTotal);
         }
 
         for item in &total.items {
             let (dataset, name) = item
                 .rsplit_once('.')
-                .ok_or_else(|| format!("write {item:?} as DATASET.ITEM"))?;
+                .ok_or_else(|| MappingError::UnqualifiedItem { item: item.clone() })?;
             elementary_item(&self.layout(dataset)?.1.rows(), name)?;
         }
 
@@ -419,16 +430,14 @@ impl Mapping {
     }
 
     /// Checks everything that needs neither data nor the application.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), MappingError> {
         for name in self.datasets.keys() {
             if name.starts_with('.')
                 || !name
                     .bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
             {
-                return Err(format!(
-                    "datasets: {name:?} must be a file name of letters, digits, '.', '_' and '-'"
-                ));
+                return Err(MappingError::DatasetName { name: name.clone() });
             }
             self.open(name)?;
         }
@@ -448,12 +457,12 @@ impl Mapping {
                 rule.when.keys().chain(rule.fields.values()),
             )?;
             self.conditions(&rule.dataset, &rule.when)
-                .map_err(|error| format!("records[{index}]: {error}"))?;
+                .map_err(|error| error.at(format_args!("records[{index}]")))?;
         }
 
         for (name, total) in &self.control_totals {
             self.check_control_total(total)
-                .map_err(|error| format!("control_totals.{name}: {error}"))?;
+                .map_err(|error| error.at(format_args!("control_totals.{name}")))?;
         }
 
         if let Some(rule) = &self.fallback {
@@ -474,12 +483,8 @@ impl Mapping {
         };
 
         match self.explained.iter().position(is_invalid) {
-            Some(index) => Err(format!(
-                "explained[{index}]: needs a reason, and `up_to` must be a decimal"
-            )),
-            None if self.records.is_empty() => {
-                Err("records: at least one rule is required".to_owned())
-            }
+            Some(index) => Err(MappingError::InvalidExplanation { index }),
+            None if self.records.is_empty() => Err(MappingError::NoRules),
             None => Ok(()),
         }
     }
@@ -498,26 +503,28 @@ impl ReplayRule {
 }
 
 /// The only entry with this name. Fails unless it has a value in decoded records.
-fn elementary_item<'r>(rows: &'r [LayoutRow], name: &str) -> Result<&'r LayoutRow, Error> {
+fn elementary_item<'r>(rows: &'r [LayoutRow], name: &str) -> Result<&'r LayoutRow, MappingError> {
     let named: Vec<_> = rows.iter().filter(|row| row.name == name).collect();
-    Err(Error(match named[..] {
-        [] => format!(
-            "the copybook has no {name}{}",
-            suggestion(name, rows.iter().map(|row| row.name.as_str()))
-        ),
-        [row] if row.kind == "condition" => {
-            format!("{name} is a condition of level 88; test the item that it belongs to")
-        }
-        [row] if matches!(row.kind, "group" | "renames") => {
-            format!("{name} is not an elementary item; name the items in it")
-        }
+    Err(match named[..] {
+        [] => MappingError::UnknownItem {
+            name: name.to_owned(),
+            suggestion: suggestion(name, rows.iter().map(|row| row.name.as_str())),
+        },
+        [row] if row.kind == "condition" => MappingError::ConditionItem {
+            name: name.to_owned(),
+        },
+        [row] if matches!(row.kind, "group" | "renames") => MappingError::GroupItem {
+            name: name.to_owned(),
+        },
         [row] => return Ok(row),
-        _ => format!("the copybook has several {name}; rename one"),
-    }))
+        _ => MappingError::AmbiguousItem {
+            name: name.to_owned(),
+        },
+    })
 }
 
 /// Parses the templates of fields.
-pub(crate) fn parse_fields(fields: &Fields) -> Result<Vec<(String, Template)>, String> {
+pub(crate) fn parse_fields(fields: &Fields) -> Result<Vec<(String, Template)>, MappingError> {
     fields
         .iter()
         .map(|(name, text)| Ok((name.clone(), Template::parse(text)?)))
@@ -561,7 +568,7 @@ mod tests {
             ("DATA.KIND", "KIND", "as DATASET.ITEM"),
         ] {
             let error = validate(&MAPPING.replace(valid, invalid)).unwrap_err();
-            assert!(error.contains(expected), "{invalid}: {error}");
+            assert!(error.to_string().contains(expected), "{invalid}: {error}");
         }
     }
 }

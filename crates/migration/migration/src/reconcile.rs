@@ -72,7 +72,7 @@ pub struct Total {
 pub struct Reconciliation {
     /// By type, the records that were read, and those of them that the application has.
     pub counts: BTreeMap<String, (u64, u64)>,
-    /// The totals.
+    /// Sums of source and target, by record type, field and group.
     pub totals: Vec<Total>,
     /// The amounts that must be zero.
     pub residuals: Fields,
@@ -408,8 +408,9 @@ impl Comparison<'_> {
         let mut actual = BTreeMap::<_, Fields>::new();
         let mut residuals = BTreeMap::<String, Decimal>::new();
         let number = |text: &str| {
-            Decimal::parse(text)
-                .ok_or_else(|| format!("the application reports the invalid total {text:?}"))
+            Decimal::parse(text).ok_or_else(|| Error::InvalidTotal {
+                text: text.to_owned(),
+            })
         };
 
         for unit in target.totals().await? {

@@ -6,7 +6,7 @@ use dujiang_api::Problem;
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
 
-use crate::error::Error;
+use crate::error::{Error, MappingError, RecordError};
 use crate::mapping::ReplayRule;
 use crate::reconcile::{Break, Scope, reconcile};
 use crate::source::{Extract, Observer};
@@ -21,7 +21,7 @@ const NO_CAUSE: &str = "no differing decision explains it";
 pub struct Difference {
     /// Its number in the dataset, counted from 1.
     pub record: u64,
-    /// Its ID.
+    /// The legacy transaction's ID.
     pub id: String,
     /// The key of the record that it changes.
     pub key: String,
@@ -63,7 +63,7 @@ struct Transaction {
 }
 
 /// Maps the whole file before anything is sent, because a skipped transaction would falsify all later ones.
-fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String> {
+fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, Error> {
     let tables = extract.tables(rule.templates())?;
     let mut transactions = Vec::new();
     let mut ids = BTreeSet::new();
@@ -79,29 +79,24 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
         ))
     });
 
-    let requests = requests.collect::<Result<Vec<_>, String>>()?;
+    let requests = requests.collect::<Result<Vec<_>, Error>>()?;
     let escape = |value: &str, out: &mut String| {
         let quoted = serde_json::Value::from(value).to_string();
         out.push_str(&quoted[1..quoted.len() - 1]);
     };
     extract.read(&rule.dataset, |record, values| {
         let map = || {
-            let values = values.map_err(|reject| format!("{}: {}", reject.field, reject.reason))?;
+            let values = values.map_err(|reject| RecordError::Undecodable(Box::new(reject)))?;
             let mut matching = requests.iter().filter_map(|(when, path, body)| {
                 when.hold(values, &tables)
                     .map(|holds| holds.then_some((path, body)))
                     .transpose()
             });
-            let (path, body) = matching
-                .next()
-                .ok_or("no request of the mapping applies")??;
+            let (path, body) = matching.next().ok_or(RecordError::NoRequest)??;
             let body = body.render_with(values, &tables, escape)?;
             // The application would reject it, which would pass for agreement with a legacy rejection.
             if !body.is_empty() && serde_json::from_str::<serde::de::IgnoredAny>(&body).is_err() {
-                return Err(
-                    "the body is not JSON; `shift:0` removes the leading zeros of a number"
-                        .to_owned(),
-                );
+                return Err(RecordError::InvalidBody);
             }
 
             let render = |template: &Template| template.render(values, &tables);
@@ -112,16 +107,22 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
                 legacy: render(&outcome)?,
                 target: String::new(),
             };
-            Ok::<_, String>(Transaction {
+            Ok::<_, RecordError>(Transaction {
                 legacy,
                 path: render(path)?,
                 body,
             })
         };
 
-        let transaction = map().map_err(|cause| format!("record {record}: {cause}"))?;
+        let transaction = map().map_err(|cause| Error::Replay {
+            record,
+            cause: Box::new(cause),
+        })?;
         if !ids.insert(transaction.legacy.id.clone()) {
-            return Err(format!("record {record}: its ID duplicates an earlier one"));
+            return Err(Error::Replay {
+                record,
+                cause: Box::new(RecordError::DuplicateId),
+            });
         }
 
         transactions.push(transaction);
@@ -144,7 +145,7 @@ pub async fn replay(
         .mapping
         .replay
         .as_ref()
-        .ok_or_else(|| "the mapping has no `replay`".to_owned())?;
+        .ok_or(MappingError::NoReplay)?;
     let mut report = ReplayReport::default();
     let mut causes_by_key = BTreeMap::<String, BTreeSet<String>>::new();
 
@@ -163,9 +164,7 @@ pub async fn replay(
         let outcome = match response.status() {
             status if status.is_success() => POSTED.to_owned(),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                return Err(Error(format!(
-                    "the token does not permit POST {path}; extend hooks.import.token"
-                )));
+                return Err(Error::Forbidden { path });
             }
             status => response
                 .json::<Problem>()

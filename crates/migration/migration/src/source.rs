@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
 use crate::conditions::Conditions;
-use crate::error::Error;
+use crate::error::{Error, MappingError, RecordError};
 use crate::items::{Flattener, Values};
 use crate::mapping::{Mapping, RecordRule, parse_fields};
 use crate::template::{Tables, Template};
@@ -38,11 +38,11 @@ pub struct Extract {
 
 /// A record that was not loaded.
 #[derive(Debug, Clone, Serialize)]
-pub struct Rejection {
+pub struct RejectedRecord {
     /// The record type that it was to become.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its dataset.
+    /// A key of the mapping's `datasets`.
     pub dataset: String,
     /// Its number there, counted from 1.
     pub record: u64,
@@ -79,7 +79,7 @@ pub(crate) struct Chunk {
     pub(crate) dataset: String,
     /// With their numbers in the dataset.
     pub(crate) records: Vec<(u64, Fields)>,
-    pub(crate) rejections: Vec<Rejection>,
+    pub(crate) rejections: Vec<RejectedRecord>,
 }
 
 /// The values of some fields, joined by slashes.
@@ -91,15 +91,13 @@ pub(crate) fn key_of(fields: &[String], record: &Fields) -> String {
         .join("/")
 }
 
-fn type_index(types: &[RecordType], name: &str) -> Result<usize, Error> {
+fn type_index(types: &[RecordType], name: &str) -> Result<usize, MappingError> {
     types
         .iter()
         .position(|kind| kind.name == name)
-        .ok_or_else(|| {
-            Error(format!(
-                "the application imports no {name:?}; it has {}",
-                join(types.iter().map(|kind| &kind.name))
-            ))
+        .ok_or_else(|| MappingError::UnknownType {
+            name: name.to_owned(),
+            known: join(types.iter().map(|kind| &kind.name)),
         })
 }
 
@@ -140,8 +138,7 @@ impl Extract {
     ) -> Result<T, Error> {
         let extract = self.clone();
         let task = tokio::task::spawn_blocking(move || read(&extract));
-        task.await
-            .map_err(|error| format!("cannot read the extract: {error}"))?
+        task.await.map_err(|error| Error::Reader { error })?
     }
 
     /// Identifies a delta by the SHA-256 of its mapping and datasets; `None` for a full extract. It blocks.
@@ -151,10 +148,13 @@ impl Extract {
         }
 
         let mut digest = Sha256::new();
-        digest.update(serde_json::to_vec(&self.mapping).map_err(|error| error.to_string())?);
+        digest.update(serde_json::to_vec(&self.mapping).map_err(Error::Json)?);
         for dataset in self.mapping.loaded_datasets() {
             let path = self.dir.join(dataset);
-            let failed = |error: io::Error| format!("{}: {error}", path.display());
+            let failed = |error: io::Error| Error::Dataset {
+                path: path.clone(),
+                error: error.into(),
+            };
             let file = File::open(&path).map_err(failed)?;
             digest.update(file.metadata().map_err(failed)?.len().to_be_bytes());
 
@@ -171,15 +171,22 @@ impl Extract {
     pub(crate) fn read(
         &self,
         dataset: &str,
-        mut visit: impl FnMut(u64, Result<&Values, Reject>) -> Result<(), String>,
-    ) -> Result<(), String> {
+        mut visit: impl FnMut(u64, Result<&Values, Reject>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let (codec, framing) = self.mapping.open(dataset)?;
         let path = self.dir.join(dataset);
-        let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-        let file = File::open(&path).map_err(|error| failed(&error))?;
+        let failed = |error| Error::Dataset {
+            path: path.clone(),
+            error,
+        };
+        let file = File::open(&path).map_err(|error| failed(Box::from(error)))?;
         framing
-            .check_size(file.metadata().map_err(|error| failed(&error))?.len())
-            .map_err(|error| failed(&error))?;
+            .check_size(
+                file.metadata()
+                    .map_err(|error| failed(Box::from(error)))?
+                    .len(),
+            )
+            .map_err(|error| failed(Box::from(error)))?;
 
         let flattener = Flattener::new(&self.mapping.layout(dataset)?.1);
         let mut values = Values::new();
@@ -192,7 +199,7 @@ impl Extract {
             },
         );
 
-        result.map_err(|error| failed(&error))
+        result.map_err(|error| failed(Box::from(error)))
     }
 
     /// Builds the lookup tables that the templates use. An unreadable or ambiguous entry is an error, because it could
@@ -200,7 +207,7 @@ impl Extract {
     pub(crate) fn tables<'t>(
         &self,
         templates: impl Iterator<Item = &'t String>,
-    ) -> Result<Tables, String> {
+    ) -> Result<Tables, Error> {
         let mut tables = Tables::new();
         let none = Tables::new();
         for (name, table) in self.mapping.tables_of(templates) {
@@ -210,14 +217,14 @@ impl Extract {
             if let Some(dataset) = &table.dataset {
                 let conditions = self.mapping.conditions(dataset, &table.when)?;
                 self.read(dataset, |number, values| {
-                    let failed =
-                        |cause: String| format!("record {number}, for the lookup {name}: {cause}");
+                    let failed = |cause| Error::Lookup {
+                        number,
+                        name: name.clone(),
+                        cause: Box::new(cause),
+                    };
                     let values = values
-                        .map_err(|reject| failed(format!("{}: {}", reject.field, reject.reason)))?;
-                    if !conditions
-                        .hold(values, &none)
-                        .map_err(|Error(cause)| failed(cause))?
-                    {
+                        .map_err(|reject| failed(RecordError::Undecodable(Box::new(reject))))?;
+                    if !conditions.hold(values, &none).map_err(failed)? {
                         return Ok(());
                     }
 
@@ -226,11 +233,7 @@ impl Extract {
                         entries.insert(key.render(values, &none).map_err(failed)?, value.clone());
                     earlier
                         .filter(|earlier| *earlier != value)
-                        .map_or(Ok(()), |_| {
-                            Err(failed(
-                                "its key has another value in an earlier record".to_owned(),
-                            ))
-                        })
+                        .map_or(Ok(()), |_| Err(failed(RecordError::AmbiguousKey)))
                 })?;
             }
 
@@ -250,17 +253,15 @@ impl Extract {
             let emit = |chunk| {
                 sender
                     .blocking_send(Ok(chunk))
-                    .map_err(|_| "the pass was cancelled".to_owned())
+                    .map_err(|_| Error::Cancelled)
             };
 
             // A panic must not look like the end of the extract.
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                 extract.map(&types, &emit)
             }));
-            if let Err(error) =
-                result.unwrap_or_else(|_| Err("the mapping failed unexpectedly".to_owned()))
-            {
-                let _ = sender.blocking_send(Err(Error(error)));
+            if let Err(error) = result.unwrap_or_else(|_| Err(Error::MappingPanicked)) {
+                let _ = sender.blocking_send(Err(error));
             }
         });
 
@@ -268,7 +269,7 @@ impl Extract {
     }
 
     /// The parsed rules, in the application's order of types.
-    fn rules(&self, types: &[RecordType]) -> Result<Vec<Rule<'_>>, Error> {
+    fn rules(&self, types: &[RecordType]) -> Result<Vec<Rule<'_>>, MappingError> {
         let mut rules = Vec::new();
         for RecordRule {
             kind,
@@ -283,9 +284,10 @@ impl Extract {
                 .iter()
                 .find(|name| !fields.contains_key(*name))
             {
-                return Err(Error(format!(
-                    "the rule for {kind} lacks the field {missing}"
-                )));
+                return Err(MappingError::MissingKeyField {
+                    kind: kind.clone(),
+                    missing: missing.clone(),
+                });
             }
 
             let conditions = self.mapping.conditions(dataset, when)?;
@@ -304,8 +306,8 @@ impl Extract {
     fn map(
         &self,
         types: &[RecordType],
-        emit: &dyn Fn(Chunk) -> Result<(), String>,
-    ) -> Result<(), String> {
+        emit: &dyn Fn(Chunk) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let rules = self.rules(types)?;
         let tables = self.tables(
             self.mapping
@@ -340,7 +342,7 @@ impl Extract {
             self.read(rule.dataset, |number, values| {
                 let mut reject = |key, reason, undecodable| {
                     let dataset = rule.dataset.to_owned();
-                    chunk.rejections.push(Rejection {
+                    chunk.rejections.push(RejectedRecord {
                         kind: kind.name.clone(),
                         dataset,
                         record: number,
@@ -354,9 +356,11 @@ impl Extract {
                         Ok(Some(record)) => {
                             match keys.admit(types, kind, &record, !self.is_delta) {
                                 Ok(()) => chunk.records.push((number, record)),
-                                Err(Error(reason)) => {
-                                    reject(Some(key_of(&kind.key, &record)), reason, None)
-                                }
+                                Err(error) => reject(
+                                    Some(key_of(&kind.key, &record)),
+                                    error.to_string(),
+                                    None,
+                                ),
                             }
                         }
                         Ok(None) if rejects_unmatched && is_unmatched(values) => {
@@ -367,7 +371,7 @@ impl Extract {
                             );
                         }
                         Ok(None) => {}
-                        Err(Error(reason)) => reject(None, reason, None),
+                        Err(error) => reject(None, error.to_string(), None),
                     },
                     Err(cause) if is_first => {
                         reject(
@@ -402,7 +406,7 @@ struct Rule<'a> {
 
 impl Rule<'_> {
     /// The mapped record, or `None` if the rule does not apply.
-    fn apply(&self, values: &Values, tables: &Tables) -> Result<Option<Fields>, Error> {
+    fn apply(&self, values: &Values, tables: &Tables) -> Result<Option<Fields>, RecordError> {
         if !self.conditions.hold(values, tables)? {
             return Ok(None);
         }
@@ -430,7 +434,7 @@ impl KeySets {
         kind: &RecordType,
         record: &Fields,
         checks_references: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<(), RecordError> {
         for (other, fields) in kind.references.iter().filter(|_| checks_references) {
             let hash = self.hasher.hash_one(key_of(fields, record));
             if !self
@@ -438,10 +442,10 @@ impl KeySets {
                 .get(other)
                 .is_some_and(|seen| seen.contains(&hash))
             {
-                return Err(Error(format!(
-                    "{}: the extract has no such {other}",
-                    fields.join("/")
-                )));
+                return Err(RecordError::DanglingReference {
+                    fields: fields.join("/"),
+                    other: other.clone(),
+                });
             }
         }
 
@@ -454,15 +458,14 @@ impl KeySets {
         self.insert(kind, record)
     }
 
-    fn insert(&mut self, kind: &RecordType, record: &Fields) -> Result<(), Error> {
+    fn insert(&mut self, kind: &RecordType, record: &Fields) -> Result<(), RecordError> {
         let hash = self.hasher.hash_one(key_of(&kind.key, record));
         if self.seen.entry(kind.name.clone()).or_default().insert(hash) {
             return Ok(());
         }
 
-        Err(Error(format!(
-            "{}: duplicates an earlier record",
-            kind.key.join("/")
-        )))
+        Err(RecordError::DuplicateKey {
+            fields: kind.key.join("/"),
+        })
     }
 }

@@ -34,7 +34,7 @@ impl Target {
     ) -> Result<Self, Error> {
         units.retain(|slots| !slots.is_empty());
         if units.is_empty() {
-            return Err(Error("the application has no unit".to_owned()));
+            return Err(Error::NoUnits);
         }
 
         if import.is_empty()
@@ -42,9 +42,9 @@ impl Target {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
-            return Err(Error(format!(
-                "the name of an import has only letters, digits and '-', unlike {import:?}"
-            )));
+            return Err(Error::ImportName {
+                import: import.to_owned(),
+            });
         }
 
         Ok(Self {
@@ -171,10 +171,9 @@ impl Target {
         delta: Option<String>,
     ) -> Result<(), Error> {
         if self.revisions().await? != revisions {
-            return Err(Error(format!(
-                "the import {} took records during the reconciliation; repeat it after the load",
-                self.import
-            )));
+            return Err(Error::ConcurrentLoad {
+                import: self.import.clone(),
+            });
         }
 
         let requests = revisions.into_iter().enumerate().map(|(unit, revision)| {
@@ -232,7 +231,7 @@ impl Target {
                 .units
                 .iter()
                 .position(|slots| slots.iter().any(|range| range.contains(slot)));
-            shares[unit.ok_or_else(|| format!("no unit owns slot {}", slot.get()))?]
+            shares[unit.ok_or_else(|| Error::UnownedSlot { slot: slot.get() })?]
                 .push((index, record));
         }
 

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use jiff::civil::Date;
 
 use crate::decimal::Decimal;
+use crate::error::{FilterError, RecordError, TemplateError};
 use crate::items::Values;
 
 /// Lookup tables by name.
@@ -34,11 +35,13 @@ enum Filter {
 }
 
 impl Filter {
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, TemplateError> {
         let number = |digits: &str| {
             digits
                 .parse::<u8>()
-                .map_err(|_| format!("{text}: expected a number up to 255"))
+                .map_err(|_| TemplateError::InvalidArgument {
+                    text: text.to_owned(),
+                })
         };
         Ok(match text.split_once(':').unwrap_or((text, "")) {
             ("negate", "") => Self::Negate,
@@ -49,16 +52,16 @@ impl Filter {
             ("date", format) => Self::Date(format.to_owned()),
             ("lookup", table) => Self::Lookup(table.to_owned()),
             _ => {
-                return Err(format!(
-                    "unknown filter {text:?}; expected negate, abs, sign, shift:N, pad:N, date:FORMAT or lookup:NAME"
-                ));
+                return Err(TemplateError::UnknownFilter {
+                    text: text.to_owned(),
+                });
             }
         })
     }
 
     /// An error does not quote the value, which may be personal data.
-    fn apply(&self, value: &str, tables: &Tables) -> Result<String, String> {
-        let number = || Decimal::parse(value).ok_or("is not a number");
+    fn apply(&self, value: &str, tables: &Tables) -> Result<String, FilterError> {
+        let number = || Decimal::parse(value).ok_or(FilterError::NotANumber);
         Ok(match self {
             Self::Negate => (Decimal::default() - number()?).text(0),
             Self::Abs => number()?.abs().text(0),
@@ -68,20 +71,25 @@ impl Filter {
                 "+"
             }
             .to_owned(),
-            Self::Shift(places) => number()?.shift(*places).ok_or("is too large")?.text(0),
+            Self::Shift(places) => number()?
+                .shift(*places)
+                .ok_or(FilterError::TooLarge)?
+                .text(0),
             Self::Pad(width) if value.bytes().all(|byte| byte.is_ascii_digit()) => {
                 format!("{:0>width$}", value.trim_start_matches('0'))
             }
             Self::Pad(width) => format!("{value:0>width$}"),
             Self::Date(format) => Date::strptime(format, value)
-                .map_err(|_| format!("is not a date of the form {format}"))?
+                .map_err(|_| FilterError::NotADate {
+                    format: format.clone(),
+                })?
                 .to_string(),
             Self::Lookup(name) => {
                 let found = tables
                     .get(name)
                     .and_then(|table| table.get(value).or_else(|| table.get(ANY_KEY)));
                 found
-                    .ok_or_else(|| format!("has no entry in the lookup {name}"))?
+                    .ok_or_else(|| FilterError::NoEntry { name: name.clone() })?
                     .clone()
             }
         })
@@ -89,10 +97,10 @@ impl Filter {
 }
 
 impl Template {
-    pub(crate) fn parse(mut text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(mut text: &str) -> Result<Self, TemplateError> {
         let mut parts = Vec::new();
         while let Some((before, rest)) = text.split_once("${") {
-            let (expression, after) = rest.split_once('}').ok_or("a `${` lacks its `}`")?;
+            let (expression, after) = rest.split_once('}').ok_or(TemplateError::Unclosed)?;
             let mut words = expression.split('|').map(str::trim);
             parts.extend((!before.is_empty()).then(|| Part::Text(before.to_owned())));
             parts.push(Part::Field(
@@ -149,7 +157,7 @@ impl Template {
         )
     }
 
-    pub(crate) fn render(&self, values: &Values, tables: &Tables) -> Result<String, String> {
+    pub(crate) fn render(&self, values: &Values, tables: &Tables) -> Result<String, RecordError> {
         self.render_with(values, tables, |value, out| out.push_str(value))
     }
 
@@ -159,7 +167,7 @@ impl Template {
         values: &Values,
         tables: &Tables,
         append: impl Fn(&str, &mut String),
-    ) -> Result<String, String> {
+    ) -> Result<String, RecordError> {
         let mut out = String::new();
         for part in &self.0 {
             match part {
@@ -167,12 +175,15 @@ impl Template {
                 Part::Field(name, filters) => {
                     let value = values
                         .get(name)
-                        .ok_or_else(|| format!("{name}: is not part of this record"))?;
+                        .ok_or_else(|| RecordError::AbsentItem { name: name.clone() })?;
                     let filtered = filters
                         .iter()
                         .try_fold(value.clone(), |value, filter| filter.apply(&value, tables));
                     append(
-                        &filtered.map_err(|cause| format!("{name}: {cause}"))?,
+                        &filtered.map_err(|cause| RecordError::Filter {
+                            name: name.clone(),
+                            cause,
+                        })?,
                         &mut out,
                     );
                 }
@@ -223,8 +234,13 @@ mod tests {
             ("${B}", Err("B: is not part of this record")),
             ("${A", Err("a `${` lacks its `}`")),
         ] {
-            let actual =
-                Template::parse(template).and_then(|template| template.render(&values, &tables));
+            let actual = Template::parse(template)
+                .map_err(|error| error.to_string())
+                .and_then(|template| {
+                    template
+                        .render(&values, &tables)
+                        .map_err(|error| error.to_string())
+                });
             assert_eq!(
                 actual.as_deref().map_err(String::as_str),
                 expected,

@@ -7,6 +7,7 @@ const EXPORT: &str = "export an archive from the running system with `tar --one-
 
 /// A source that cannot be converted.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Error {
     /// A local file or directory is not accessible.
     #[error("cannot {action} {}: {error}; check the path, its permissions and the free space", path.display())]
@@ -23,7 +24,6 @@ pub enum Error {
     Program {
         /// The program's name.
         program: &'static str,
-        /// The cause.
         reason: String,
     },
     /// The source has none of the supported formats.
@@ -60,7 +60,6 @@ pub enum Error {
     TooLarge {
         /// What is too large.
         what: String,
-        /// The limit.
         bytes_max: u64,
     },
 }

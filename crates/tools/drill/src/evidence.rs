@@ -239,10 +239,8 @@ mod tests {
     #[test]
     fn excludes_earlier_and_unrelated_operations() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let (unit, other) = (
-            UnitId::new("unit-1").unwrap(),
-            UnitId::new("unit-2").unwrap(),
-        );
+        let unit = UnitId::new("unit-1").unwrap();
+        let other = UnitId::new("unit-2").unwrap();
         let move_unit = json!({"type": "move", "params": {"unit": "unit-1", "to": "b"}});
         let change_user =
             json!({"type": "change-user", "params": {"user": "li", "change": {"to": "reset"}}});

@@ -105,7 +105,7 @@ pub struct Ended {
     pub sent_us: u64,
     /// End time on the same clock.
     pub at_us: u64,
-    /// The outcome.
+    /// How the run ended.
     pub outcome: Outcome,
 }
 

@@ -17,6 +17,27 @@ use crate::scenario::{LoadSpec, Options, Scenario};
 
 const STEPS_MAX: usize = 100;
 
+/// A defect in a plan file.
+#[derive(Debug, thiserror::Error)]
+enum PlanError {
+    #[error(transparent)]
+    Yaml(#[from] Box<serde_saphyr::Error>),
+    #[error("a plan must have 1 to {STEPS_MAX} steps, not {count}")]
+    StepCount { count: usize },
+    #[error("load.rate: must be at least 1")]
+    ZeroRate,
+    #[error("step {number}: {error}")]
+    Step { number: u32, error: Box<Self> },
+    #[error("{0}")]
+    Duration(String),
+    #[error("count: must be at least 1")]
+    ZeroCount,
+    #[error("set exactly one of readiness, dc-loss, region-loss, primary-crash, moves and pause")]
+    AmbiguousAction,
+    #[error("`{field}` does not apply to this step; remove it")]
+    UnusedField { field: &'static str },
+}
+
 /// A validated plan.
 #[derive(Debug)]
 pub struct Plan {
@@ -34,7 +55,7 @@ pub enum Step {
     Readiness(ReadinessMode),
     /// A drill, with the duration of its fault.
     Drill(Scenario, Option<Duration>),
-    /// A pause.
+    /// Waits before the next step.
     Pause(Duration),
 }
 
@@ -105,24 +126,21 @@ impl Plan {
         )
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
-        let PlanFile { name, load, steps } =
-            serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    fn parse(text: &str) -> Result<Self, PlanError> {
+        let PlanFile { name, load, steps } = serde_saphyr::from_str(text).map_err(Box::new)?;
         if !(1..=STEPS_MAX).contains(&steps.len()) {
-            return Err(format!(
-                "a plan must have 1 to {STEPS_MAX} steps, not {}",
-                steps.len()
-            ));
+            return Err(PlanError::StepCount { count: steps.len() });
         }
 
         if load.rate == 0 {
-            return Err("load.rate: must be at least 1".to_owned());
+            return Err(PlanError::ZeroRate);
         }
 
         let steps = (1_u32..).zip(steps).map(|(number, entry)| {
-            entry
-                .into_step()
-                .map_err(|error| format!("step {number}: {error}"))
+            entry.into_step().map_err(|error| PlanError::Step {
+                number,
+                error: Box::new(error),
+            })
         });
         Ok(Self {
             name,
@@ -234,9 +252,15 @@ impl Plan {
 }
 
 impl Entry {
-    fn into_step(mut self) -> Result<Step, String> {
-        let take_duration =
-            |field: &mut Option<String>| field.take().as_deref().map(parse_duration).transpose();
+    fn into_step(mut self) -> Result<Step, PlanError> {
+        let take_duration = |field: &mut Option<String>| {
+            field
+                .take()
+                .as_deref()
+                .map(parse_duration)
+                .transpose()
+                .map_err(PlanError::Duration)
+        };
         let mut steps = Vec::from_iter(self.readiness.map(Step::Readiness));
         steps.extend(take_duration(&mut self.pause)?.map(Step::Pause));
         if let Some(dc) = self.dc_loss {
@@ -268,14 +292,13 @@ impl Entry {
 
         if let Some(unit) = self.moves {
             match self.count.take().unwrap_or(Scenario::MOVES) {
-                0 => return Err("count: must be at least 1".to_owned()),
+                0 => return Err(PlanError::ZeroCount),
                 count => steps.push(Step::Drill(Scenario::Moves(unit, count), None)),
             }
         }
 
         let Ok([step]) = <[Step; 1]>::try_from(steps) else {
-            return Err("set exactly one of readiness, dc-loss, region-loss, primary-crash, moves and pause"
-                .to_owned());
+            return Err(PlanError::AmbiguousAction);
         };
 
         let unused = [
@@ -290,9 +313,7 @@ impl Entry {
             .into_iter()
             .flatten()
             .next()
-            .map_or(Ok(step), |field| {
-                Err(format!("`{field}` does not apply to this step; remove it"))
-            })
+            .map_or(Ok(step), |field| Err(PlanError::UnusedField { field }))
     }
 }
 
@@ -374,7 +395,7 @@ mod tests {
             ("{dc-loss: NOT A NAME}", "name"),
         ] {
             let error = Plan::parse(&format!("name: q4\nsteps: [{steps}]\n")).unwrap_err();
-            assert!(error.contains(expected), "{steps}: {error}");
+            assert!(error.to_string().contains(expected), "{steps}: {error}");
         }
     }
 }

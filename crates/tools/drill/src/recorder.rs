@@ -109,7 +109,7 @@ impl Recorder {
                 .reason
                 .char_indices()
                 .take_while(|(offset, _)| *offset < REASON_BYTES_MAX)
-                .map(|(_, c)| c)
+                .map(|(_, character)| character)
                 .collect();
         }
 

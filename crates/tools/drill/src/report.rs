@@ -138,7 +138,7 @@ impl Report {
         let worst = self
             .units
             .iter()
-            .max_by(|a, b| a.1.outage_ms.total_cmp(&b.1.outage_ms));
+            .max_by(|left, right| left.1.outage_ms.total_cmp(&right.1.outage_ms));
         let outage = worst.map(|(unit, outage)| {
             format!(
                 "longest outage {:.1} s in {unit} (timing profile {}); ",

@@ -29,7 +29,7 @@ pub enum Scenario {
     Moves(UnitId, u32),
     /// Stalls replication out of a region, then powers the region off. Acknowledged writes are lost.
     RegionLoss {
-        /// The region.
+        /// The region whose data centers all fail.
         region: RegionId,
         /// How long replication is stalled first.
         lag: Duration,

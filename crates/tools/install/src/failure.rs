@@ -24,31 +24,31 @@ pub struct Failure {
 }
 
 impl Failure {
-    fn new(exit_code: u8, message: impl Into<String>) -> Self {
+    fn new(exit_code: u8, message: impl std::fmt::Display) -> Self {
         Self {
             exit_code,
-            message: message.into(),
+            message: message.to_string(),
             hint: None,
         }
     }
 
     /// A general failure (exit code 1).
-    pub fn failed(message: impl Into<String>) -> Self {
+    pub fn failed(message: impl std::fmt::Display) -> Self {
         Self::new(EXIT_FAILED, message)
     }
 
     /// Invalid arguments or input; nothing was changed (exit code 2).
-    pub fn usage(message: impl Into<String>) -> Self {
+    pub fn usage(message: impl std::fmt::Display) -> Self {
         Self::new(EXIT_USAGE, message)
     }
 
     /// Rejected by a safety rule, or not confirmed (exit code 3).
-    pub fn rejected(message: impl Into<String>) -> Self {
+    pub fn rejected(message: impl std::fmt::Display) -> Self {
         Self::new(EXIT_REJECTED, message)
     }
 
     /// The platform is not running or its control plane is unreachable (exit code 4).
-    pub fn unreachable(message: impl Into<String>) -> Self {
+    pub fn unreachable(message: impl std::fmt::Display) -> Self {
         Self::new(EXIT_UNREACHABLE, message)
     }
 

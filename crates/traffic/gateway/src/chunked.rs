@@ -106,7 +106,9 @@ impl ChunkedDecoder {
                 State::SizeLf { value }
             }
             (State::Size { value, .. }, b';') => State::Extension { value },
-            (State::Extension { value }, b) if b == b'\t' || (b' '..=b'~').contains(&b) => {
+            (State::Extension { value }, byte)
+                if byte == b'\t' || (b' '..=b'~').contains(&byte) =>
+            {
                 self.ignore()?;
                 State::Extension { value }
             }
@@ -120,7 +122,9 @@ impl ChunkedDecoder {
             (State::TrailerStart, b'\r') => State::EndLf,
             (State::EndLf, b'\n') => State::End,
             (State::Trailer, b'\r') => State::TrailerLf,
-            (State::TrailerStart | State::Trailer, b) if b == b'\t' || (b >= b' ' && b != 0x7f) => {
+            (State::TrailerStart | State::Trailer, byte)
+                if byte == b'\t' || (byte >= b' ' && byte != 0x7f) =>
+            {
                 self.ignore()?;
                 State::Trailer
             }

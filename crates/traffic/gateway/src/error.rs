@@ -6,13 +6,12 @@ use std::path::PathBuf;
 
 /// A failure that prevents the gateway from running.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Error {
     /// Binding a listener failed.
     #[error("cannot listen on {address}; is another gateway running?")]
     Listen {
-        /// The address.
         address: SocketAddr,
-        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -21,16 +20,13 @@ pub enum Error {
     Thread {
         /// The thread's name.
         name: String,
-        /// The cause.
         #[source]
         source: io::Error,
     },
     /// The access log cannot be opened.
     #[error("cannot open the access log {path}")]
     AccessLog {
-        /// The file.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: io::Error,
     },

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 use dujiang_api::{Code, Problem};
-use dujiang_routing::Rejection;
+use dujiang_routing::RoutingRejection;
 use http::StatusCode;
 
 /// `Retry-After` for requests that were not executed.
 const RETRY_AFTER_S: u32 = 1;
 
-pub(crate) fn from_rejection(rejection: Rejection) -> Problem {
+pub(crate) fn from_rejection(rejection: RoutingRejection) -> Problem {
     let problem = Problem::new(rejection.code, rejection.detail);
     if problem.is_not_executed() {
         retryable(problem)

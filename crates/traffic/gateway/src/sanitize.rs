@@ -9,7 +9,7 @@ use dujiang_api::protocol::{
     HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL,
 };
 use dujiang_routing::canary::{BAGGAGE_KEY, Customer};
-use dujiang_routing::{HeaderText, Rejection};
+use dujiang_routing::{HeaderText, RoutingRejection};
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Method, Version, request};
 
@@ -50,8 +50,8 @@ pub(crate) fn nominated(value: &[u8]) -> impl Iterator<Item = HeaderName> + '_ {
         })
 }
 
-fn invalid<T>(detail: &'static str) -> Result<T, Rejection> {
-    Err(Rejection {
+fn invalid<T>(detail: &'static str) -> Result<T, RoutingRejection> {
+    Err(RoutingRejection {
         code: Code::RequestInvalid,
         detail,
     })
@@ -68,9 +68,9 @@ pub(crate) struct ValidRequest<'r> {
 
 impl<'r> ValidRequest<'r> {
     /// Rejects requests that servers could interpret differently.
-    pub(crate) fn new(parts: &'r request::Parts) -> Result<Self, Rejection> {
+    pub(crate) fn new(parts: &'r request::Parts) -> Result<Self, RoutingRejection> {
         if matches!(parts.method, Method::CONNECT | Method::TRACE) {
-            return Err(Rejection {
+            return Err(RoutingRejection {
                 code: Code::MethodNotAllowed,
                 detail: "CONNECT and TRACE are not served.",
             });
@@ -262,7 +262,7 @@ pub(crate) fn line(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 }
 
 /// Requires exactly one valid Host header, matching an absolute request target.
-fn check_host(parts: &request::Parts) -> Result<(), Rejection> {
+fn check_host(parts: &request::Parts) -> Result<(), RoutingRejection> {
     let mut hosts = parts.headers.get_all(header::HOST).into_iter();
     let host = match (hosts.next(), hosts.next()) {
         (Some(host), None) => host.as_bytes(),
@@ -284,7 +284,7 @@ fn check_host(parts: &request::Parts) -> Result<(), Rejection> {
 }
 
 /// Allows only a single `chunked` coding; re-framing the body would lose any other.
-fn check_coding(headers: &HeaderMap) -> Result<(), Rejection> {
+fn check_coding(headers: &HeaderMap) -> Result<(), RoutingRejection> {
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).into_iter();
     match (codings.next(), codings.next()) {
         (None, _) => Ok(()),

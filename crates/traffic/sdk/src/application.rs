@@ -16,7 +16,7 @@ use crate::units::Unit;
 /// A request for the owner of an alias.
 #[derive(Debug, Clone)]
 pub struct AliasQuery {
-    /// The alias.
+    /// The alternative key to resolve.
     pub alias: String,
     /// The `Idempotency-Key` of the request that is being routed.
     pub key: Option<String>,

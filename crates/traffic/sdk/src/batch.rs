@@ -93,7 +93,7 @@ pub struct FencedConnection<'a> {
 }
 
 impl<'a> FencedConnection<'a> {
-    /// The unit.
+    /// The unit whose database it is connected to.
     pub fn unit(self) -> &'a Unit {
         self.unit
     }
@@ -380,7 +380,7 @@ impl<B: Batch> Lane<B> {
                     return tickets
                         .into_iter()
                         .zip(responses)
-                        .for_each(|(t, response)| t.respond(response));
+                        .for_each(|(ticket, response)| ticket.respond(response));
                 }
                 Err(Failure::Conflict(error)) if retries < RETRIES_MAX => {
                     retries += 1;

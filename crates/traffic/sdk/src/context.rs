@@ -236,7 +236,7 @@ impl<S: Sync> FromRequestParts<S> for UnitContext {
 }
 
 impl UnitContext {
-    /// The unit.
+    /// The unit that this work is confined to.
     pub fn unit(&self) -> &Unit {
         &self.unit
     }

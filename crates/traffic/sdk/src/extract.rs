@@ -25,7 +25,7 @@ pub const KEY_LEN_MAX: usize = 128;
 pub struct Write<T, const BYTES_MAX: usize = BODY_BYTES_MAX> {
     /// Key and hash.
     pub key: RequestKey,
-    /// The body.
+    /// Decoded from JSON.
     pub body: T,
 }
 
@@ -60,7 +60,7 @@ fn canonical(body: &impl Serialize) -> serde_json::Result<String> {
 pub struct KeyedWrite<T, const BYTES_MAX: usize = BODY_BYTES_MAX> {
     /// The `Idempotency-Key`.
     pub key: String,
-    /// The body.
+    /// Decoded from JSON.
     pub body: T,
 }
 

@@ -140,7 +140,7 @@ impl IdempotencyRecords {
 /// A stored response with its key.
 #[derive(Debug, Clone, Copy)]
 pub struct IdempotencyRecord<'a> {
-    /// The key.
+    /// The client's idempotency key.
     pub key: &'a str,
     hash: &'a [u8],
     status: i32,

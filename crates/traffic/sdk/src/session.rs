@@ -123,7 +123,7 @@ impl Session {
             statements
                 .iter()
                 .zip(calls)
-                .map(|(s, call)| self.client.query(s, &call.params)),
+                .map(|(statement, call)| self.client.query(statement, &call.params)),
         )
         .await
     }

@@ -25,13 +25,12 @@ pub struct Options {
 
 /// Failure to start an instance.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum StartError {
     /// The secret cannot be read.
     #[error("cannot read the secret's file {path}")]
     Secret {
-        /// The file.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: std::io::Error,
     },
@@ -44,9 +43,7 @@ pub enum StartError {
     /// The address cannot be bound.
     #[error("cannot listen on {address}")]
     Listen {
-        /// The address.
         address: SocketAddr,
-        /// The cause.
         #[source]
         source: std::io::Error,
     },

@@ -93,20 +93,18 @@ impl Unit {
 
 /// Failure to load the units file.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum UnitsError {
     /// The file is unreadable.
     #[error("cannot read {path}")]
     Read {
-        /// The file.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: std::io::Error,
     },
     /// The content is invalid.
     #[error("{path} is not a units file")]
     Malformed {
-        /// The file.
         path: PathBuf,
         /// The parse error.
         #[source]

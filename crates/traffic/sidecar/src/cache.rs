@@ -53,8 +53,8 @@ async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
             host,
             routes
                 .iter()
-                .filter(|(_, it)| it.is_local)
-                .map(|(unit, it)| (unit, it.epoch)),
+                .filter(|(_, route)| route.is_local)
+                .map(|(unit, route)| (unit, route.epoch)),
         )
     };
 

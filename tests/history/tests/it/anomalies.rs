@@ -139,7 +139,7 @@ fn detects_direct_anomalies() {
 fn classifies_cycles_by_weakest_level() {
     let last = |seen: &[u64], other: &[u64]| concurrent("r", vec![read(1, seen), read(2, other)]);
     // Two writers in opposite orders.
-    let both = |name, n| concurrent(name, vec![append(1, n), append(2, n)]);
+    let both = |name, value| concurrent(name, vec![append(1, value), append(2, value)]);
     assert_eq!(
         anomalies(&[both("a", 1), both("b", 2), last(&[1, 2], &[2, 1])]),
         [DirtyWrite]
@@ -151,7 +151,7 @@ fn classifies_cycles_by_weakest_level() {
     assert_eq!(anomalies(&[a, b]), [CircularInformation]);
 
     // Both read the list empty and appended.
-    let rmw = |name, n| concurrent(name, vec![read(1, &[]), append(1, n)]);
+    let rmw = |name, value| concurrent(name, vec![read(1, &[]), append(1, value)]);
     assert_eq!(
         anomalies(&[rmw("a", 1), rmw("b", 2), last(&[1, 2], &[])]),
         [LostUpdate]

@@ -12,9 +12,9 @@ const CLIENTS_PER_UNIT: usize = 3;
 /// One attempt of a write.
 #[derive(Debug, Clone)]
 pub struct Attempt {
-    /// The client.
+    /// The index of the client that sent it.
     pub client: usize,
-    /// The unit.
+    /// The index of the unit.
     pub unit: usize,
     /// The idempotency key.
     pub key: u64,

@@ -34,9 +34,9 @@ impl Gateway {
 /// A unit's entry in the routing table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
-    /// Its home.
+    /// The data center of the primary.
     pub home: DcId,
-    /// Its epoch.
+    /// Increases with each new primary.
     pub epoch: Epoch,
     /// True if its requests are to be held.
     pub hold: bool,

@@ -20,7 +20,7 @@ pub enum Product {
     UnknownTerms(Vec<String>),
 }
 
-/// A deposit.
+/// The terms from which a deposit's interest is recomputed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Deposit {

@@ -196,15 +196,18 @@ impl Limits {
             });
         }
 
-        for (n, rule) in rules.iter().enumerate() {
+        for (index, rule) in rules.iter().enumerate() {
             let same = |other: &&Rule| key(other) == key(rule);
-            let reason = if rules[..n].iter().any(|other| same(&other)) {
+            let reason = if rules[..index].iter().any(|other| same(&other)) {
                 Some("duplicate rule for this transaction type, channel and currency")
             } else {
                 validate_rule(rule)
             };
             if let Some(reason) = reason {
-                return Err(InvalidRule { rule: n, reason });
+                return Err(InvalidRule {
+                    rule: index,
+                    reason,
+                });
             }
         }
 

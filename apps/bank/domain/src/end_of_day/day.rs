@@ -211,7 +211,7 @@ impl UnitDay {
         if phase != Phase::Due(step) {
             return Err(DayError::WrongPhase(phase));
         }
-        if boundaries.len() >= RANGES_MAX || !boundaries.is_sorted_by(|a, b| a < b) {
+        if boundaries.len() >= RANGES_MAX || !boundaries.is_sorted_by(|left, right| left < right) {
             return Err(DayError::InvalidRanges);
         }
 

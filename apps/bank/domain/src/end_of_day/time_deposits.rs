@@ -41,7 +41,7 @@ pub enum Holding {
     },
     /// A notice deposit.
     Notice {
-        /// The deposit.
+        /// Its principal and terms.
         deposit: NoticeDeposit,
         /// The active notice, if any.
         notice: Option<Notice>,

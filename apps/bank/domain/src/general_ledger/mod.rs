@@ -10,6 +10,6 @@ pub mod trial_balance;
 pub mod voucher;
 pub mod year_end;
 
-pub use chart::{Chart, Class, Code, NormalBalance, Purpose, Side};
-pub use mapping::{BookingEntity, Entry, Event, Mapping, ProductClass};
+pub use chart::{Chart, ChartError, Class, Code, NormalBalance, Purpose, Side};
+pub use mapping::{BookingEntity, Entry, Event, Mapping, MappingError, ProductClass};
 pub use trial_balance::{Centre, TrialBalance};

@@ -54,13 +54,13 @@ impl Centre {
 
 /// An entry that cannot be added to a trial balance.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum TrialError {
     /// The code is not postable.
     #[error("entry of member {}, branch {} uses non-postable GL code {code}", entity.member, entity.branch)]
     Code {
         /// Booking entity (member and branch).
         entity: BookingEntity,
-        /// The code.
         code: Code,
     },
     /// The amount is not positive.
@@ -68,7 +68,6 @@ pub enum TrialError {
     Amount {
         /// Booking entity (member and branch).
         entity: BookingEntity,
-        /// The code.
         code: Code,
     },
 }

@@ -9,6 +9,7 @@ pub const ENTRIES_MAX: usize = 100;
 
 /// Voucher validation errors.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum VoucherError {
     /// Too few or too many entries.
     #[error("a voucher must have 2 to {ENTRIES_MAX} entries")]
@@ -31,7 +32,6 @@ pub enum VoucherError {
     /// The code is a control account.
     #[error("{code} ({name}) is the control account for {subledger} and cannot be posted manually")]
     ControlAccount {
-        /// The code.
         code: Code,
         /// Account name.
         name: String,

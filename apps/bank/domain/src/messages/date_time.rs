@@ -53,7 +53,7 @@ impl FromStr for IsoDateTime {
         let date = parse_date(date)?;
         let (whole, fraction) = time
             .split_once('.')
-            .map_or((time, None), |(w, f)| (w, Some(f)));
+            .map_or((time, None), |(whole, fraction)| (whole, Some(fraction)));
 
         if !matches_pattern(whole, "00:00:00")
             || fraction
@@ -137,11 +137,11 @@ fn digits(text: &str) -> bool {
 /// Matches `text` against a pattern in which `0` stands for any digit.
 fn matches_pattern(text: &str, pattern: &str) -> bool {
     text.len() == pattern.len()
-        && text.bytes().zip(pattern.bytes()).all(|(b, s)| {
-            if s == b'0' {
-                b.is_ascii_digit()
+        && text.bytes().zip(pattern.bytes()).all(|(byte, symbol)| {
+            if symbol == b'0' {
+                byte.is_ascii_digit()
             } else {
-                b == s
+                byte == symbol
             }
         })
 }

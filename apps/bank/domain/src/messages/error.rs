@@ -201,8 +201,8 @@ impl From<MessageError> for MessageErrors {
 
 impl fmt::Display for MessageErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (n, violation) in self.listed.iter().enumerate() {
-            write!(f, "{}{violation}", if n == 0 { "" } else { "\n" })?;
+        for (index, violation) in self.listed.iter().enumerate() {
+            write!(f, "{}{violation}", if index == 0 { "" } else { "\n" })?;
         }
         if self.omitted > 0 {
             write!(f, "\nand {} more", self.omitted)

@@ -273,9 +273,9 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
     let mut seen = SeenIds::new(UNIQUE);
     let mut ids = std::collections::HashSet::new();
     let mut all = Totals::NONE;
-    for (n, batch) in body.children_named("PmtInf").enumerate() {
-        let path = format!("{root}/PmtInf[{}]", n + 1);
-        let scope = Scope::Batch(n);
+    for (batch_index, batch) in body.children_named("PmtInf").enumerate() {
+        let path = format!("{root}/PmtInf[{}]", batch_index + 1);
+        let scope = Scope::Batch(batch_index);
         let totals = Totals::of(batch.children_named("CdtTrfTxInf"), &["Amt", "InstdAmt"]);
         totals.check(batch, &path, scope, validation);
         all = all.and(totals);
@@ -323,9 +323,9 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
             validate_agents(batch, &["DbtrAgt"], &path, scope, validation);
         }
 
-        for (t, transfer) in batch.children_named("CdtTrfTxInf").enumerate() {
-            let path = format!("{path}/CdtTrfTxInf[{}]", t + 1);
-            let scope = Scope::Transfer(n, t);
+        for (transfer_index, transfer) in batch.children_named("CdtTrfTxInf").enumerate() {
+            let path = format!("{path}/CdtTrfTxInf[{}]", transfer_index + 1);
+            let scope = Scope::Transfer(batch_index, transfer_index);
             seen.check(transfer, &path, scope, validation);
             validate_agents(
                 transfer,
@@ -363,9 +363,9 @@ fn initiation(
     let header = required(body, "GrpHdr")?;
     let mut instructions = Vec::new();
     let mut rejected = Vec::new();
-    for (n, batch) in body.children_named("PmtInf").enumerate() {
-        match validation.take(Scope::Batch(n)) {
-            None => instructions.push(instruction(batch, n, validation)?),
+    for (batch_index, batch) in body.children_named("PmtInf").enumerate() {
+        match validation.take(Scope::Batch(batch_index)) {
+            None => instructions.push(instruction(batch, batch_index, validation)?),
             Some(errors) => rejected.push(RejectedInstruction {
                 id: optional_text(batch, "PmtInfId"),
                 transfers: batch.children_named("CdtTrfTxInf").count(),
@@ -386,13 +386,13 @@ fn initiation(
 
 fn instruction(
     batch: &Element,
-    n: usize,
+    batch_index: usize,
     validation: &mut Validation,
 ) -> Result<Instruction, MessageError> {
     let mut transfers = Vec::new();
     let mut rejected = Vec::new();
     for (index, element) in batch.children_named("CdtTrfTxInf").enumerate() {
-        match validation.take(Scope::Transfer(n, index)) {
+        match validation.take(Scope::Transfer(batch_index, index)) {
             None => transfers.push(transfer(element)?),
             Some(errors) => rejected.push(RejectedTransfer {
                 index,

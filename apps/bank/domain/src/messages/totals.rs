@@ -36,7 +36,10 @@ impl Totals {
 
     /// Combines two totals.
     pub(crate) fn and(self, other: Self) -> Self {
-        let sum = self.sum.zip(other.sum).and_then(|(a, b)| a.checked_add(b));
+        let sum = self
+            .sum
+            .zip(other.sum)
+            .and_then(|(left, right)| left.checked_add(right));
         Self {
             count: self.count + other.count,
             sum,

@@ -140,11 +140,11 @@ pub(crate) fn currency(text: &str) -> Result<Currency, ValueError> {
 
 /// Validates an IBAN. Errors never include the account number.
 fn iban(text: &str) -> Result<(), ValueError> {
-    let b = text.as_bytes();
-    let well_formed = (5..=34).contains(&b.len())
-        && b[..2].iter().all(u8::is_ascii_uppercase)
-        && b[2..4].iter().all(u8::is_ascii_digit)
-        && b[4..].iter().all(u8::is_ascii_alphanumeric);
+    let bytes = text.as_bytes();
+    let well_formed = (5..=34).contains(&bytes.len())
+        && bytes[..2].iter().all(u8::is_ascii_uppercase)
+        && bytes[2..4].iter().all(u8::is_ascii_digit)
+        && bytes[4..].iter().all(u8::is_ascii_alphanumeric);
     if !well_formed {
         return Err((MessageErrorCode::ValuePattern, "malformed IBAN".into()));
     }
@@ -161,11 +161,11 @@ fn iban(text: &str) -> Result<(), ValueError> {
 }
 
 fn bic(text: &str) -> Result<(), ValueError> {
-    let b = text.as_bytes();
+    let bytes = text.as_bytes();
     let upper = |byte: &u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
-    let well_formed = matches!(b.len(), 8 | 11)
-        && b.iter().all(upper)
-        && b[4..6].iter().all(u8::is_ascii_uppercase);
+    let well_formed = matches!(bytes.len(), 8 | 11)
+        && bytes.iter().all(upper)
+        && bytes[4..6].iter().all(u8::is_ascii_uppercase);
     if well_formed {
         Ok(())
     } else {
@@ -177,10 +177,11 @@ fn bic(text: &str) -> Result<(), ValueError> {
 }
 
 fn lei(text: &str) -> Result<(), ValueError> {
-    let b = text.as_bytes();
+    let bytes = text.as_bytes();
     let upper = |byte: &u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
-    let well_formed =
-        b.len() == 20 && b[..18].iter().all(upper) && b[18..].iter().all(u8::is_ascii_digit);
+    let well_formed = bytes.len() == 20
+        && bytes[..18].iter().all(upper)
+        && bytes[18..].iter().all(u8::is_ascii_digit);
     if well_formed && has_check_digits(&text[18..]) && mod_97(text.bytes()) == 1 {
         Ok(())
     } else {
@@ -200,8 +201,8 @@ fn has_check_digits(digits: &str) -> bool {
 
 /// ISO 7064 MOD 97-10, with A = 10 to Z = 35.
 fn mod_97(bytes: impl Iterator<Item = u8>) -> u32 {
-    bytes.fold(0, |rest, b| {
-        let value = char::from(b)
+    bytes.fold(0, |rest, byte| {
+        let value = char::from(byte)
             .to_digit(36)
             .expect("the form was checked before");
         (rest * if value < 10 { 10 } else { 100 } + value) % 97
@@ -211,11 +212,11 @@ fn mod_97(bytes: impl Iterator<Item = u8>) -> u32 {
 fn is_uuid4(text: &str) -> bool {
     let hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     text.len() == 36
-        && text.bytes().enumerate().all(|(at, b)| match at {
-            8 | 13 | 18 | 23 => b == b'-',
-            14 => b == b'4',
-            19 => matches!(b, b'8' | b'9' | b'a' | b'b'),
-            _ => hex(b),
+        && text.bytes().enumerate().all(|(at, byte)| match at {
+            8 | 13 | 18 | 23 => byte == b'-',
+            14 => byte == b'4',
+            19 => matches!(byte, b'8' | b'9' | b'a' | b'b'),
+            _ => hex(byte),
         })
 }
 

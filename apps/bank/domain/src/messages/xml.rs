@@ -175,8 +175,8 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, MessageErrors> {
 }
 
 /// Characters of XML 1.0 (production `Char`).
-pub(crate) fn is_allowed(c: char) -> bool {
-    matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)
+pub(crate) fn is_allowed(character: char) -> bool {
+    matches!(character, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)
 }
 
 fn xml_error(code: MessageErrorCode, detail: String) -> MessageErrors {
@@ -227,8 +227,8 @@ impl Parser {
                 Event::Text(text) => self.text(&text.xml10_content())?,
                 Event::CData(text) => self.text(&text.xml10_content())?,
                 Event::GeneralRef(reference) => {
-                    let c = resolve(&reference)?;
-                    self.text(c.encode_utf8(&mut [0; 4]))?;
+                    let character = resolve(&reference)?;
+                    self.text(character.encode_utf8(&mut [0; 4]))?;
                 }
                 Event::Decl(declaration) if first => check_declaration(&declaration)?,
                 Event::Decl(_) => {
@@ -314,8 +314,8 @@ impl Parser {
         }
 
         let mut element = Element::new(name);
-        for (n, attribute) in start.attributes().enumerate() {
-            if n >= ATTRIBUTES_MAX {
+        for (index, attribute) in start.attributes().enumerate() {
+            if index >= ATTRIBUTES_MAX {
                 let detail = format!("more than {ATTRIBUTES_MAX} attributes");
                 return Err(xml_error(MessageErrorCode::XmlTooLarge, detail));
             }
@@ -325,13 +325,13 @@ impl Parser {
             let value = attribute
                 .normalized_value(XmlVersion::Implicit1_0)
                 .map_err(malformed)?;
-            if let Some(c) = value
+            if let Some(character) = value
                 .chars()
                 .find(|character| !is_allowed(*character) || *character == '<')
             {
                 return Err(malformed(format!(
                     "character {:#x} in an attribute",
-                    u32::from(c)
+                    u32::from(character)
                 )));
             }
 
@@ -387,13 +387,13 @@ fn check_declaration(declaration: &BytesDecl<'_>) -> Result<(), MessageErrors> {
 
 /// Resolves a predefined entity or a numeric character reference.
 fn resolve(reference: &BytesRef<'_>) -> Result<char, MessageErrors> {
-    if let Some(c) = reference.resolve_char_ref().map_err(malformed)? {
-        return if is_allowed(c) {
-            Ok(c)
+    if let Some(character) = reference.resolve_char_ref().map_err(malformed)? {
+        return if is_allowed(character) {
+            Ok(character)
         } else {
             Err(malformed(format!(
                 "a reference to character {:#x}",
-                u32::from(c)
+                u32::from(character)
             )))
         };
     }

@@ -10,7 +10,13 @@ pub fn number(number: &str) -> String {
     number
         .chars()
         .enumerate()
-        .map(|(at, c)| if at + shown < count { HIDDEN } else { c })
+        .map(|(at, character)| {
+            if at + shown < count {
+                HIDDEN
+            } else {
+                character
+            }
+        })
         .collect()
 }
 
@@ -18,7 +24,7 @@ pub fn number(number: &str) -> String {
 pub fn name(name: &str) -> String {
     name.chars()
         .enumerate()
-        .map(|(at, c)| if at == 0 { c } else { HIDDEN })
+        .map(|(at, character)| if at == 0 { character } else { HIDDEN })
         .collect()
 }
 

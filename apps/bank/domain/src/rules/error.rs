@@ -6,6 +6,7 @@ use crate::money::MoneyError;
 
 /// A failed calculation. The operation has changed no state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum RuleError {
     /// An amount or date overflows.
     #[error("the amount or the date is out of range")]
@@ -32,7 +33,6 @@ pub enum RuleError {
     NoValue {
         /// Name of the value.
         name: String,
-        /// The day.
         on: Date,
     },
     /// No tier covers the deposit's term.
@@ -81,7 +81,6 @@ pub enum RuleError {
     /// The amount is below the product's minimum.
     #[error("amount of {minor} minor units is below the minimum of {min_minor}")]
     BelowMinimum {
-        /// The amount.
         minor: i64,
         /// Minimum allowed.
         min_minor: i64,
@@ -103,9 +102,7 @@ pub enum RuleError {
     InstalmentBelowInterest {
         /// Instalment number.
         number: u16,
-        /// The instalment.
         amount_minor: i64,
-        /// The interest.
         interest_minor: i64,
     },
     /// An amount is zero or negative.

@@ -36,7 +36,7 @@ pub struct Notice {
     pub minor: i64,
 }
 
-/// A notice deposit.
+/// A deposit without a fixed term, withdrawn after notice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NoticeDeposit {

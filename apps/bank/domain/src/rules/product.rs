@@ -88,7 +88,7 @@ pub enum ProductKind {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         tax: Option<RateSource>,
     },
-    /// A notice deposit.
+    /// A deposit without a fixed term, withdrawn after notice.
     NoticeDeposit {
         /// Notice period and minimum amounts.
         notice: NoticeTerms,

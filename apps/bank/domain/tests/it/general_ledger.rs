@@ -443,7 +443,8 @@ proptest! {
     #[test]
     fn mapped_events_always_balance(events in prop::collection::vec(booked(), 0..60), cut in 0..60_usize) {
         let (chart, mapping) = standard();
-        let (deposit, loan) = (class("personal-current"), class("farmer-loan"));
+        let deposit = class("personal-current");
+        let loan = class("farmer-loan");
         let entries: Vec<_> = events
             .iter()
             .flat_map(|(event, place, amount)| mapping.entries(*event, place, &loan, Some(&deposit), *amount).unwrap())
@@ -525,6 +526,7 @@ fn line(code: &str, side: Side, amount: Money) -> Entry {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one table of cases")]
 fn validates_vouchers() {
     use Side::{Credit, Debit};
     let (chart, mapping) = standard();

@@ -36,7 +36,7 @@ pub(super) struct BusinessDay {
 /// Progress of end-of-day processing.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct Closing {
-    /// The day.
+    /// The business day that is being closed.
     #[schema(value_type = String, format = Date)]
     pub(super) day: Date,
     /// Current step: `loans`, `deposits`, `receivables`, `dormancy` or `trial_balance`.

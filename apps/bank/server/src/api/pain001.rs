@@ -93,8 +93,13 @@ pub(super) async fn initiate(
     let (due, future): (Vec<_>, Vec<_>) = to_instructions(&state, &access, &debtors, &file)
         .into_iter()
         .partition(|(day, _)| *day <= due_through);
-    let (written, responses) =
-        submit_each(&access, due.into_iter().map(|(_, it)| it).collect()).await?;
+    let (written, responses) = submit_each(
+        &access,
+        due.into_iter()
+            .map(|(_, instruction)| instruction)
+            .collect(),
+    )
+    .await?;
     let resent: Vec<Uuid> = responses
         .iter()
         .flatten()
@@ -115,7 +120,7 @@ pub(super) async fn initiate(
             if day > due_through {
                 return future
                     .next()
-                    .and_then(|(_, it)| it.err())
+                    .and_then(|(_, instruction)| instruction.err())
                     .map_or_else(|| scheduled(day), |error| payment_status(Err(error)));
             }
 

@@ -289,40 +289,6 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
         ));
     }
 
-    let row = |code: &str, name: Text, currency: Currency, [debits, credits]: [i128; 2]| {
-        let [debits, credits, balance] =
-            [debits, credits, debits - credits].map(|minor| amount(minor, currency).into());
-        vec![
-            code.into(),
-            name,
-            debits,
-            credits,
-            balance,
-            currency.code().into(),
-        ]
-    };
-
-    let day = day.map(|day| format!(" ({day})")).unwrap_or_default();
-    let table = ReportTable {
-        title: Text::new(format!("Trial balance{day}"), format!("试算平衡表{day}")),
-        columns: vec![
-            column("Code", "科目代码", false),
-            column("Account", "科目名称", false),
-            column("Debits", "借方", true),
-            column("Credits", "贷方", true),
-            column("Balance", "余额", true),
-            column("Currency", "币种", false),
-        ],
-        rows: accounts
-            .into_iter()
-            .map(|((currency, code), (name, sums))| row(code, name, currency, sums))
-            .collect(),
-        footer: totals
-            .into_iter()
-            .map(|(currency, sums)| row("", Text::new("Total", "合计"), currency, sums))
-            .collect(),
-    };
-
     let (status, summary) = if balanced {
         (
             ReportStatus::Ok,
@@ -342,7 +308,48 @@ fn trial_balance(units: &UnitResponses<TrialBalanceReport>, day: Option<Date>) -
         status,
         summary,
         notes,
-        tables: vec![table],
+        tables: vec![trial_balance_table(accounts, totals, day)],
+    }
+}
+
+/// Sums are `[debits, credits]` in minor units.
+fn trial_balance_table(
+    accounts: BTreeMap<(Currency, &str), (Text, [i128; 2])>,
+    totals: BTreeMap<Currency, [i128; 2]>,
+    day: Option<Date>,
+) -> ReportTable {
+    let row = |code: &str, name: Text, currency: Currency, [debits, credits]: [i128; 2]| {
+        let [debits, credits, balance] =
+            [debits, credits, debits - credits].map(|minor| amount(minor, currency).into());
+        vec![
+            code.into(),
+            name,
+            debits,
+            credits,
+            balance,
+            currency.code().into(),
+        ]
+    };
+
+    let day = day.map(|day| format!(" ({day})")).unwrap_or_default();
+    ReportTable {
+        title: Text::new(format!("Trial balance{day}"), format!("试算平衡表{day}")),
+        columns: vec![
+            column("Code", "科目代码", false),
+            column("Account", "科目名称", false),
+            column("Debits", "借方", true),
+            column("Credits", "贷方", true),
+            column("Balance", "余额", true),
+            column("Currency", "币种", false),
+        ],
+        rows: accounts
+            .into_iter()
+            .map(|((currency, code), (name, sums))| row(code, name, currency, sums))
+            .collect(),
+        footer: totals
+            .into_iter()
+            .map(|(currency, sums)| row("", Text::new("Total", "合计"), currency, sums))
+            .collect(),
     }
 }
 

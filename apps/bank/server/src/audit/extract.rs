@@ -176,10 +176,8 @@ impl AuditExtract {
             };
             match input.trial.iter_mut().find(is_same) {
                 Some(own) => {
-                    (own.debits_minor, own.credits_minor) = (
-                        own.debits_minor + line.debits_minor,
-                        own.credits_minor + line.credits_minor,
-                    );
+                    own.debits_minor += line.debits_minor;
+                    own.credits_minor += line.credits_minor;
                 }
                 None => input.trial.push(line),
             }

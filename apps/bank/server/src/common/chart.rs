@@ -6,7 +6,8 @@ use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 use dujiang_bank_domain::end_of_day::PostingRules;
 use dujiang_bank_domain::end_of_day::posting::AccountRef;
 use dujiang_bank_domain::general_ledger::{
-    BookingEntity, Centre, Chart, Code, Entry, Event, Mapping, ProductClass, Purpose,
+    BookingEntity, Centre, Chart, ChartError, Code, Entry, Event, Mapping, MappingError,
+    ProductClass, Purpose,
 };
 use dujiang_bank_domain::parties::{BranchId, MemberId};
 use dujiang_bank_domain::{Currency, Money};
@@ -14,14 +15,23 @@ use dujiang_sdk::Failure;
 
 use super::errors::internal_error;
 
-static TABLES: LazyLock<Result<(Chart, Mapping), String>> = LazyLock::new(|| {
-    let chart = Chart::standard().map_err(|error| error.to_string())?;
-    let mapping = Mapping::standard(&chart).map_err(|error| error.to_string())?;
+static TABLES: LazyLock<Result<(Chart, Mapping), TablesError>> = LazyLock::new(|| {
+    let chart = Chart::standard()?;
+    let mapping = Mapping::standard(&chart)?;
     Ok((chart, mapping))
 });
 
 /// The centre of the group, over which members clear. It has no customers.
 pub(crate) const CENTRE: &str = "0000";
+
+/// A defect in the built-in accounting tables.
+#[derive(Debug, thiserror::Error)]
+enum TablesError {
+    #[error(transparent)]
+    Chart(#[from] ChartError),
+    #[error(transparent)]
+    Mapping(#[from] MappingError),
+}
 
 /// The chart of accounts and posting rules, validated on first use.
 pub(crate) fn accounting_rules() -> Result<PostingRules<'static>, Failure> {

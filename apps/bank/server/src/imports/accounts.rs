@@ -9,6 +9,7 @@ use dujiang_sdk::{Failure, Transaction};
 use jiff::civil::Date;
 
 use super::contracts::{self, Contract};
+use super::error::RecordError;
 use super::general_ledger::{members, place};
 use super::position::{Booking, MIGRATION, Position, StoredAccount, post};
 use super::record::{Parsed, Record, Records, accepted, column};
@@ -103,10 +104,10 @@ fn parse<'a>(
     let currency = record.currency()?;
     let line = catalog
         .line(code)
-        .map_err(|_| "product: is not in the catalog; launch it first")?;
+        .map_err(|_| RecordError::UnknownProduct)?;
     let (version, product) = line
         .on_offer(member, "", *today)
-        .map_err(|_| "product: is not on offer to the member")?;
+        .map_err(|_| RecordError::ProductNotOffered)?;
 
     let is_suitable = match &product.kind {
         ProductKind::Current { interest } => records.kind == "account" && interest.compounds,
@@ -116,10 +117,9 @@ fn parse<'a>(
     };
 
     if !is_suitable || product.currency != currency {
-        return Err(format!(
-            "product: is not a product for a record of type {} in this currency",
-            records.kind
-        ));
+        return Err(RecordError::UnsuitableProduct {
+            kind: records.kind.to_owned(),
+        });
     }
 
     record.text("balance")?;
@@ -133,9 +133,7 @@ fn parse<'a>(
     if !matches!(state, "active" | "dormant" | "closed")
         || state == "closed" && position != Position::default()
     {
-        return Err(
-            "state: must be active or dormant, or closed without balance and interest".to_owned(),
-        );
+        return Err(RecordError::InvalidAccountState);
     }
 
     let limit_minor = if records.kind == "loan" {
@@ -144,7 +142,7 @@ fn parse<'a>(
         -record.minor("overdraft_limit")?
     };
     if limit_minor > 0 || position.balance < limit_minor {
-        return Err("balance: is below the overdraft limit, or has the wrong sign".to_owned());
+        return Err(RecordError::BelowLimit);
     }
 
     let mut contract = None;
@@ -174,7 +172,7 @@ fn parse<'a>(
             product: code.to_owned(),
             currency,
         },
-        version: i32::try_from(version).map_err(|error| error.to_string())?,
+        version: i32::try_from(version).map_err(RecordError::rule)?,
         limit_minor,
         state,
         position,
@@ -193,13 +191,10 @@ fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>)
 
     if let Some(old) = stored.get(&account.name) {
         if old.row.try_get("legacy_number").ok() != Some(account.legacy_number) {
-            return Err(
-                "number: collides with another account; repeat the import under another name"
-                    .to_owned(),
-            );
+            return Err(RecordError::NumberCollision);
         }
         if old.booking != account.booking || is_closed(old) && account.state != "closed" {
-            return Err("number: its member, branch, product or currency changed, or it was reopened; start a new import".to_owned());
+            return Err(RecordError::AccountChanged);
         }
     }
 
@@ -221,10 +216,7 @@ fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>)
         return Ok(());
     }
 
-    Err(
-        "linked_account: must be an open current account of the same customer, member and currency"
-            .to_owned(),
-    )
+    Err(RecordError::UnsuitableLinkedAccount)
 }
 
 pub(super) async fn load(
@@ -262,7 +254,7 @@ pub(super) async fn load(
         .collect::<Result<HashSet<&str>, _>>()?;
     let rows = accepted(rows, result, |account| {
         if missing.contains(account.customer) {
-            return Err("customer: was not imported".to_owned());
+            return Err(RecordError::UnknownCustomer);
         }
         check(&account, &stored).map(|()| account)
     });
@@ -295,8 +287,8 @@ pub(super) async fn load(
 
         let closed: Vec<&str> = existing
             .iter()
-            .filter(|(_, it)| it.state == "closed")
-            .map(|(_, it)| it.name.as_str())
+            .filter(|(_, account)| account.state == "closed")
+            .map(|(_, account)| account.name.as_str())
             .collect();
         tx.query(END_CONTRACTS, &[&closed, &reference.today])
             .await?;
@@ -312,10 +304,11 @@ pub(super) async fn load(
         .await?;
     }
 
-    let with_contract = new.iter().chain(&existing).filter_map(|(_, it)| {
-        it.contract
+    let with_contract = new.iter().chain(&existing).filter_map(|(_, account)| {
+        account
+            .contract
             .as_ref()
-            .map(|(linked, terms)| (it.number, *linked, terms))
+            .map(|(linked, terms)| (account.number, *linked, terms))
     });
     contracts::write(tx, reference.today, &with_contract.collect::<Vec<_>>()).await
 }

@@ -14,6 +14,7 @@ use jiff::civil::Date;
 use serde_json::json;
 use tokio_postgres::Row;
 
+use super::error::RecordError;
 use super::record::{Parsed, Record, fields};
 use crate::catalog::products::Catalog;
 use crate::common::errors::internal_error;
@@ -52,12 +53,14 @@ fn rate(record: Record<'_>) -> Parsed<Rate> {
         .parse::<Rate>()
         .ok()
         .filter(|rate| !rate.is_negative());
-    Ok(rate.ok_or("rate: must be an annual percentage, such as 1.75")?)
+    rate.ok_or(RecordError::InvalidRate)
 }
 
 fn past_date(record: Record<'_>, name: &str, today: Date) -> Parsed<Date> {
     let date = Some(record.parse::<Date>(name, "a date")?).filter(|date| *date <= today);
-    date.ok_or_else(|| format!("{name}: must not be after the business day"))
+    date.ok_or_else(|| RecordError::FutureDate {
+        name: name.to_owned(),
+    })
 }
 
 /// The interest that end-of-day processing has booked for a deposit by the start of `day`.
@@ -65,7 +68,7 @@ pub(super) fn accrued(deposit: &FixedDeposit, day: Date) -> Parsed<i64> {
     deposit
         .accrued(day)
         .and_then(dujiang_bank_domain::rules::interest::Interest::rounded)
-        .map_err(|error| error.to_string())
+        .map_err(RecordError::rule)
 }
 
 impl Contract {
@@ -75,10 +78,7 @@ impl Contract {
         balance: Money,
         (catalog, today): (&Catalog, Date),
     ) -> Parsed<Self> {
-        let holidays = catalog
-            .tables
-            .holidays(today)
-            .map_err(|error| error.to_string())?;
+        let holidays = catalog.tables.holidays(today).map_err(RecordError::rule)?;
         match kind {
             ProductKind::FixedTerm {
                 count,
@@ -98,12 +98,9 @@ impl Contract {
 
                 let deposit = deposit
                     .adjust_maturity(*business_days, holidays)
-                    .map_err(|error| error.to_string())?;
+                    .map_err(RecordError::rule)?;
                 if !deposit.maturity().is_ok_and(|maturity| maturity > today) {
-                    return Err(
-                        "term_start: the term has ended; renew or pay out the deposit first"
-                            .to_owned(),
-                    );
+                    return Err(RecordError::TermEnded);
                 }
 
                 Ok(Self::Deposit {
@@ -122,39 +119,32 @@ impl Contract {
                     start,
                     None,
                 );
-                let mut state =
-                    LoanState::term_loan(today, &rows.map_err(|error| error.to_string())?);
+                let mut state = LoanState::term_loan(today, &rows.map_err(RecordError::rule)?);
 
                 if state
                     .dues
                     .first()
                     .is_none_or(|first| first.instalment.due < today)
                 {
-                    return Err(
-                        "period_start: an instalment is overdue, and loans in arrears cannot be imported"
-                            .to_owned(),
-                    );
+                    return Err(RecordError::InArrears);
                 }
 
                 state
                     .adjust_due_dates(&agreement, holidays)
-                    .map_err(|error| error.to_string())?;
+                    .map_err(RecordError::rule)?;
                 state.booked.interest_minor = -record.minor("accrued_interest")?;
                 Ok(Self::Loan(Box::new((agreement, state))))
             }
-            _ => Err(
-                "balance: must be positive for a time deposit, and negative for a loan".to_owned(),
-            ),
+            _ => Err(RecordError::WrongSign),
         }
     }
 }
 
 fn loan_agreement(record: Record<'_>, product: &TermLoan, start: Date) -> Parsed<LoanAgreement> {
-    let method = enum_from_text(record.text("method")?)
-        .map_err(|_| "method: must be equal_instalments, equal_principal or bullet")?;
+    let method = enum_from_text(record.text("method")?).map_err(|_| RecordError::InvalidMethod)?;
     let periods = Some(record.parse::<u16>("instalments", "a number")?)
         .filter(|periods| *periods <= 600)
-        .ok_or("instalments: at most 600")?;
+        .ok_or(RecordError::TooManyInstalments)?;
     Ok(LoanAgreement {
         terms: LoanTerms {
             method,

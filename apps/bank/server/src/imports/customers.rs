@@ -3,6 +3,7 @@
 use dujiang_api::import::{BatchResult, Fields};
 use dujiang_sdk::{Failure, Transaction};
 
+use super::error::RecordError;
 use super::record::{Record, Records, accepted, column, fields};
 
 /// A customer of several credit unions arrives in several imports. Any other holder of the number is another person, and an
@@ -21,6 +22,22 @@ const NAMES: &str = "
     SELECT (SELECT name FROM customers WHERE customer = wanted AND import_id IS NOT NULL)
     FROM unnest($1::text[]) WITH ORDINALITY AS keys (wanted, place) ORDER BY place";
 
+struct Customer<'a> {
+    number: &'a str,
+    name: &'a str,
+}
+
+async fn query(
+    tx: &Transaction,
+    sql: &'static str,
+    import: &str,
+    rows: &[(usize, Customer<'_>)],
+) -> Result<Vec<tokio_postgres::Row>, Failure> {
+    let numbers = column(rows, |row| row.number);
+    let names = column(rows, |row| row.name);
+    tx.query(sql, &[&numbers, &names, &import]).await
+}
+
 pub(super) async fn load(
     tx: &Transaction,
     records: &Records<'_>,
@@ -28,41 +45,27 @@ pub(super) async fn load(
 ) -> Result<(), Failure> {
     let rows = accepted(records.indexed(), result, |record| {
         record.allow(&[&["customer", "name"]])?;
-        Ok((record.customer()?, record.text("name")?))
+        Ok(Customer {
+            number: record.customer()?,
+            name: record.text("name")?,
+        })
     });
-    let conflicts = tx
-        .query(
-            CONFLICTS,
-            &[
-                &column(&rows, |row| row.0),
-                &column(&rows, |row| row.1),
-                &records.import,
-            ],
-        )
-        .await?;
+    let conflicts = query(tx, CONFLICTS, records.import, &rows).await?;
 
     let conflicts = conflicts
         .iter()
         .map(|row| row.try_get(0))
         .collect::<Result<Vec<&str>, _>>()?;
     let rows = accepted(rows, result, |row| {
-        if conflicts.contains(&row.0) {
-            Err("customer: the number belongs to an existing customer".to_owned())
+        if conflicts.contains(&row.number) {
+            Err(RecordError::CustomerTaken)
         } else {
             Ok(row)
         }
     });
 
     if !records.dry_run {
-        tx.query(
-            UPSERT,
-            &[
-                &column(&rows, |row| row.0),
-                &column(&rows, |row| row.1),
-                &records.import,
-            ],
-        )
-        .await?;
+        query(tx, UPSERT, records.import, &rows).await?;
     }
 
     Ok(())

@@ -7,6 +7,7 @@ use dujiang_sdk::{
 };
 use tokio_postgres::Row;
 
+use super::error::RecordError;
 use super::record::{Record, Records, accepted, column, fields};
 use crate::common::rows::enum_from_text;
 
@@ -112,7 +113,7 @@ pub(super) async fn lookup_numbers(
             .map(String::from);
         let stored: Option<String> = row.try_get("account")?;
         Ok(stored
-            .filter(|stored| Ok(stored) == expected.as_ref())
+            .filter(|stored| Some(stored) == expected.as_ref().ok())
             .map(|_| record.clone()))
     });
 
@@ -128,7 +129,10 @@ pub(super) async fn load_requests(
         record.allow(&[&["number", "key"]])?;
         Ok((
             record.number("number")?,
-            check_key(record.text("key")?).map_err(|problem| format!("key: {}", problem.detail))?,
+            check_key(record.text("key")?).map_err(|problem| RecordError::InvalidIdentifier {
+                name: "key".to_owned(),
+                detail: problem.detail,
+            })?,
         ))
     });
 

@@ -9,6 +9,7 @@ use dujiang_bank_domain::general_ledger::Code;
 use dujiang_bank_domain::{Currency, Money};
 use dujiang_sdk::{Failure, Transaction};
 
+use super::error::RecordError;
 use super::position::{MIGRATION, post, posting};
 use super::record::{Parsed, Record, Records, accepted, column, decimal, fields};
 use crate::common::chart::{CENTRE, accounting_rules, booking_entity, parse_gl_key};
@@ -53,13 +54,13 @@ pub(super) fn place<'a>(
     let member = record.text("member")?;
     let branch = record.text("branch")?;
     if !members.contains(member) || member == CENTRE {
-        return Err("member: is not a credit union of the group".to_owned());
+        return Err(RecordError::UnknownMember);
     }
 
     let is_valid = booking_entity(member, branch).is_ok() && branch != CENTRE;
-    is_valid.then_some((member, branch)).ok_or_else(|| {
-        format!("branch: must have 1 to 32 of a-z, 0-9 and '-', and must not be {CENTRE}")
-    })
+    is_valid
+        .then_some((member, branch))
+        .ok_or(RecordError::InvalidBranch)
 }
 
 async fn balances(
@@ -107,7 +108,7 @@ pub(super) async fn load(
             .filter(|code| chart.is_postable(*code));
         let account = code
             .and_then(|code| chart.get(code))
-            .ok_or("code: is not a posting account of the chart of accounts")?;
+            .ok_or(RecordError::NotPostable)?;
         let amount = Money::new(record.minor("balance")?, record.currency()?);
 
         Ok((

@@ -8,6 +8,7 @@ use jiff::civil::Date;
 use tokio_postgres::Row;
 use uuid::Uuid;
 
+use super::error::RecordError;
 use super::record::{Parsed, Record, Records, accepted, column, decimal, digest, fields};
 use crate::common::clock::now_in_china;
 use crate::common::rows::currency_of;
@@ -61,16 +62,16 @@ fn parse<'a>(import: &str, record: Record<'a>) -> Parsed<ImportedHold<'a>> {
         account: record.account(import, "account")?.to_string(),
         minor: Some(record.minor("amount")?)
             .filter(|minor| *minor > 0)
-            .ok_or("amount: must be positive")?,
+            .ok_or(RecordError::HoldNotPositive)?,
         currency: record.currency()?.code(),
         reference: record.text("reference")?,
         last_day: Some(record.parse::<Date>("last_day", "a date")?)
             .filter(|day| day.year() > 1800)
-            .ok_or("last_day: is too early")?,
+            .ok_or(RecordError::HoldTooEarly)?,
         is_open: match record.text_or("state", "open")? {
             "open" => true,
             "ended" => false,
-            _ => return Err("state: must be open or ended".to_owned()),
+            _ => return Err(RecordError::InvalidHoldState),
         },
     })
 }
@@ -118,21 +119,21 @@ pub(super) async fn load(
     let today = now_in_china().date();
     let rows = accepted(rows, result, |hold| {
         match terms.get(&hold.id) {
-        Some(&(minor, last_day, is_open))
-            if (minor, last_day) != (hold.minor, hold.last_day) || hold.is_open && !is_open =>
-        {
-            Err("reference: a hold can only end; give a changed one a new reference".to_owned())
+            Some(&(minor, last_day, is_open))
+                if (minor, last_day) != (hold.minor, hold.last_day) || hold.is_open && !is_open =>
+            {
+                Err(RecordError::HoldChanged)
+            }
+            None if currencies
+                .get(&hold.account)
+                .is_none_or(|currency| currency != hold.currency) =>
+            {
+                Err(RecordError::UnsuitableHoldAccount)
+            }
+            // It would count towards the control total without freezing anything.
+            None if !hold.is_open || hold.last_day < today => Err(RecordError::HoldNotInForce),
+            _ => Ok(hold),
         }
-        None if currencies.get(&hold.account).is_none_or(|currency| currency != hold.currency) => {
-            Err("account: must be an open current account of the customer in this currency".to_owned())
-        }
-        // It would count towards the control total without freezing anything.
-        None if !hold.is_open || hold.last_day < today => Err(
-            "a new hold must be in force; correct its state or last_day, or omit it and explain the break"
-                .to_owned(),
-        ),
-        _ => Ok(hold),
-    }
     });
 
     let ids = column(&rows, |row| row.id);

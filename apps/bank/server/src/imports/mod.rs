@@ -7,6 +7,7 @@ pub(crate) mod accounts;
 mod contracts;
 pub(crate) mod customers;
 pub(crate) mod directory;
+mod error;
 pub(crate) mod fallback;
 pub(crate) mod general_ledger;
 pub(crate) mod holds;

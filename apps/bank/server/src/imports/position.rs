@@ -159,7 +159,8 @@ impl StoredAccount {
 
         if let Some(Holding::FixedTerm { deposit, renews }) = contract {
             let on = |name| {
-                accrued(&deposit, self.row.try_get::<_, Date>(name)?).map_err(Failure::internal)
+                accrued(&deposit, self.row.try_get::<_, Date>(name)?)
+                    .map_err(|error| Failure::internal(error.to_string()))
             };
             let adjustment = on("opened_on")? - self.position.accrued;
             self.position = Position {

@@ -7,10 +7,11 @@ use dujiang_bank_domain::{AccountNumber, Currency, Money, SERIAL_LIMIT};
 use dujiang_routing::slot_of;
 use sha2::{Digest as _, Sha256};
 
+use super::error::RecordError;
 use crate::common::input::{self, AMOUNT_MINOR_MAX};
 
 /// A value, or the reason for which its record is rejected. A reason names a field and never quotes its value.
-pub(crate) type Parsed<T> = Result<T, String>;
+pub(crate) type Parsed<T> = Result<T, RecordError>;
 
 /// A record of a batch.
 #[derive(Clone, Copy)]
@@ -23,10 +24,10 @@ impl<'a> Record<'a> {
             .keys()
             .find(|name| !names.iter().any(|names| names.contains(&name.as_str())));
         unknown.map_or(Ok(()), |name| {
-            Err(format!(
-                "{name}: unknown field; expected {}",
-                names.concat().join(", ")
-            ))
+            Err(RecordError::UnknownField {
+                name: name.clone(),
+                expected: names.concat().join(", "),
+            })
         })
     }
 
@@ -35,8 +36,12 @@ impl<'a> Record<'a> {
             .0
             .get(name)
             .filter(|value| !value.is_empty())
-            .ok_or_else(|| format!("{name}: is required"))?;
-        input::line(name, value, 200).map_err(|problem| problem.detail)
+            .ok_or_else(|| RecordError::MissingField {
+                name: name.to_owned(),
+            })?;
+        input::line(name, value, 200).map_err(|problem| RecordError::InvalidText {
+            detail: problem.detail,
+        })
     }
 
     pub(super) fn text_or(self, name: &str, default: &'a str) -> Parsed<&'a str> {
@@ -50,7 +55,10 @@ impl<'a> Record<'a> {
     pub(super) fn parse<T: FromStr>(self, name: &str, expected: &str) -> Parsed<T> {
         self.text(name)?
             .parse()
-            .map_err(|_| format!("{name}: must be {expected}"))
+            .map_err(|_| RecordError::InvalidValue {
+                name: name.to_owned(),
+                expected: expected.to_owned(),
+            })
     }
 
     pub(super) fn currency(self) -> Parsed<Currency> {
@@ -63,10 +71,8 @@ impl<'a> Record<'a> {
         let minor = money
             .map(|money| money.minor)
             .filter(|minor| (-AMOUNT_MINOR_MAX..=AMOUNT_MINOR_MAX).contains(minor));
-        minor.ok_or_else(|| {
-            format!(
-                "{name}: must be a decimal within the currency's precision and 10^15 minor units"
-            )
+        minor.ok_or_else(|| RecordError::InvalidAmount {
+            name: name.to_owned(),
         })
     }
 
@@ -74,12 +80,17 @@ impl<'a> Record<'a> {
         let customer = self.text("customer")?;
         input::customer_number(customer)
             .map(|()| customer)
-            .map_err(|problem| format!("customer: {}", problem.detail))
+            .map_err(|problem| RecordError::InvalidIdentifier {
+                name: "customer".to_owned(),
+                detail: problem.detail,
+            })
     }
 
     pub(super) fn number(self, name: &str) -> Parsed<&'a str> {
-        input::legacy_number(self.text(name)?)
-            .map_err(|problem| format!("{name}: {}", problem.detail))
+        input::legacy_number(self.text(name)?).map_err(|problem| RecordError::InvalidIdentifier {
+            name: name.to_owned(),
+            detail: problem.detail,
+        })
     }
 
     /// The bank's number of the customer's legacy account in the field `name`.
@@ -90,8 +101,11 @@ impl<'a> Record<'a> {
         let hash = u128::from_be_bytes(digest(&[import, customer, self.number(name)?]));
         let serial =
             SERIAL_LIMIT / 2 + u64::try_from(hash >> 64).unwrap_or_default() % (SERIAL_LIMIT / 2);
-        AccountNumber::new(slot_of(customer.as_bytes()), serial)
-            .ok_or_else(|| format!("{name}: is out of range"))
+        AccountNumber::new(slot_of(customer.as_bytes()), serial).ok_or_else(|| {
+            RecordError::OutOfRange {
+                name: name.to_owned(),
+            }
+        })
     }
 }
 
@@ -110,7 +124,7 @@ pub(super) fn accepted<R, T>(
     let each = |(index, record)| {
         parse(record)
             .map(|value| (index, value))
-            .map_err(|reason| result.rejected.insert(index, reason))
+            .map_err(|error| result.rejected.insert(index, error.to_string()))
             .ok()
     };
     records.into_iter().filter_map(each).collect()

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use dujiang_api::import::BatchResult;
 use dujiang_sdk::{Failure, Transaction};
 
+use super::error::RecordError;
 use super::record::{Records, accepted, column};
 
 /// Serializes imports, which would otherwise both find a number free. There is no row to lock yet.
@@ -68,10 +69,10 @@ pub(super) async fn load(
     }
     let rows = accepted(rows, result, |row| match owners.get(row.number) {
         None => Ok(row),
-        Some(owner) if owner == records.import => {
-            Err("number: belongs to another account or customer; start a new import".to_owned())
-        }
-        Some(owner) => Err(format!("number: the import {owner} already has it")),
+        Some(owner) if owner == records.import => Err(RecordError::NumberReassigned),
+        Some(owner) => Err(RecordError::NumberTaken {
+            owner: owner.clone(),
+        }),
     });
 
     if !records.dry_run {

@@ -1,7 +1,7 @@
 //! Exports the business journal and verifies its hash chain incrementally.
 
 use dujiang_bank_domain::controls::journal::{
-    Actor, Approval, Checkpoint, Digest, JournalAction, JournalId, Record, Tampering,
+    Actor, Approval, Checkpoint, Digest, DigestError, JournalAction, JournalId, Record, Tampering,
     VerifiedChain, verify,
 };
 use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
@@ -17,6 +17,18 @@ const PAGE_SIZE: i64 = 1_000;
 const READ: &str = "
     SELECT id, number, previous, actor, role, at, action, kind, object, before, after, approved_by, approved_role, approved_at, digest
     FROM journal, journal_id WHERE number > $1 ORDER BY number LIMIT $2";
+
+/// Why text is not a journal checkpoint.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum CheckpointError {
+    #[error("a checkpoint must have the form JOURNAL:NUMBER:DIGEST")]
+    Malformed,
+    #[error("invalid record number {number:?}")]
+    Number { number: String },
+    #[error(transparent)]
+    Digest(#[from] DigestError),
+}
 
 /// A journal record in the export format (JSON Lines).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,18 +149,16 @@ pub async fn journal_lines(unit: &UnitContext, after: u64) -> Result<Vec<Journal
 }
 
 /// Parses a checkpoint: `JOURNAL:NUMBER:DIGEST`.
-pub fn journal_checkpoint(text: &str) -> Result<(String, Checkpoint), String> {
+pub fn journal_checkpoint(text: &str) -> Result<(String, Checkpoint), CheckpointError> {
     let parts: Vec<&str> = text.split(':').collect();
     let [journal, number, digest] = parts.as_slice() else {
-        return Err("a checkpoint must have the form JOURNAL:NUMBER:DIGEST".into());
+        return Err(CheckpointError::Malformed);
     };
 
-    let number = number
-        .parse()
-        .map_err(|_| format!("invalid record number {number:?}"))?;
-    let digest = digest
-        .parse::<Digest>()
-        .map_err(|error| error.to_string())?;
+    let number = number.parse().map_err(|_| CheckpointError::Number {
+        number: (*number).to_owned(),
+    })?;
+    let digest = digest.parse::<Digest>()?;
     Ok(((*journal).to_owned(), Checkpoint { number, digest }))
 }
 

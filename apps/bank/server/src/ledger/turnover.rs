@@ -26,39 +26,31 @@ const NUMBERS: &str = "
         (SELECT coalesce(max(entry), 0) FROM entries) AS last
     FROM business_day";
 
-/// Inserts the debit and credit sums into a query.
-macro_rules! sums {
-    ($before:literal, $after:literal) => {
-        concat!(
-            $before,
-            " coalesce(-sum(amount_minor) FILTER (WHERE amount_minor < 0), 0)::bigint AS debits,
-            coalesce(sum(amount_minor) FILTER (WHERE amount_minor > 0), 0)::bigint AS credits ",
-            $after
-        )
-    };
-}
-
-const BY_GL_KEY: &str = sums!(
-    "SELECT coalesce(gl, default_gl) AS gl, currency,",
-    "FROM entries_between($2, $3) WHERE booking_day = $1::date GROUP BY 1, 2"
-);
-/// Customer entries without a stored GL key.
-const ACCOUNTS: &str = sums!(
-    "WITH moved AS MATERIALIZED (SELECT account, currency,",
-    "FROM entries_between($2, $3) WHERE booking_day = $1::date AND coalesce(gl, default_gl) IS NULL AND account < 'a'
+const BY_GL_KEY: &str = "
+    SELECT coalesce(gl, default_gl) AS gl, currency,
+        coalesce(-sum(amount_minor) FILTER (WHERE amount_minor < 0), 0)::bigint AS debits,
+        coalesce(sum(amount_minor) FILTER (WHERE amount_minor > 0), 0)::bigint AS credits
+    FROM entries_between($2, $3) WHERE booking_day = $1::date GROUP BY 1, 2";
+/// Customer entries without a stored GL key. Customer accounts are numbers and internal accounts
+/// are lowercase words, so `account < 'a'` tells them apart without a join.
+const ACCOUNTS: &str = "
+    WITH moved AS MATERIALIZED (SELECT account, currency,
+        coalesce(-sum(amount_minor) FILTER (WHERE amount_minor < 0), 0)::bigint AS debits,
+        coalesce(sum(amount_minor) FILTER (WHERE amount_minor > 0), 0)::bigint AS credits
+    FROM entries_between($2, $3) WHERE booking_day = $1::date AND coalesce(gl, default_gl) IS NULL AND account < 'a'
         GROUP BY account, currency)
     SELECT member, branch, product, moved.currency, sum(debits)::bigint AS debits, sum(credits)::bigint AS credits
-    FROM moved JOIN accounts USING (account) GROUP BY member, branch, product, moved.currency"
-);
+    FROM moved JOIN accounts USING (account) GROUP BY member, branch, product, moved.currency";
 /// Internal entries without a stored GL key, with the ordering account's branch.
-const INTERNAL: &str = sums!(
-    "SELECT house.account AS word, member, branch, house.currency,",
-    "FROM entries_between($2, $3) AS house
+const INTERNAL: &str = "
+    SELECT house.account AS word, member, branch, house.currency,
+        coalesce(-sum(amount_minor) FILTER (WHERE amount_minor < 0), 0)::bigint AS debits,
+        coalesce(sum(amount_minor) FILTER (WHERE amount_minor > 0), 0)::bigint AS credits
+    FROM entries_between($2, $3) AS house
         CROSS JOIN LATERAL (SELECT account AS ordering_account FROM postings WHERE posting = house.posting OFFSET 0) AS ordered
         LEFT JOIN accounts ON accounts.account = ordering_account
     WHERE house.booking_day = $1::date AND coalesce(gl, default_gl) IS NULL AND house.account >= 'a'
-    GROUP BY house.account, member, branch, house.currency"
-);
+    GROUP BY house.account, member, branch, house.currency";
 /// Cumulative turnover of closed days through `$1`.
 const CLOSED: &str = "
     SELECT gl, currency, debits_minor::bigint AS debits, credits_minor::bigint AS credits

@@ -309,38 +309,38 @@ impl PostingRows {
 
     /// The insert statement, or `None` if there are no rows.
     pub(crate) fn post(&self) -> Option<BoundStatement<'_>> {
-        let p = &self.postings;
-        let e = &self.entries;
+        let postings = &self.postings;
+        let entries = &self.entries;
         let params: [&(dyn ToSql + Sync); 26] = [
-            &p.posting,
-            &p.kind,
-            &p.state,
-            &p.account,
-            &p.to_account,
-            &p.amount_minor,
-            &p.currency,
-            &p.text,
-            &p.key,
-            &p.peer,
-            &p.reverses,
-            &p.booking_day,
-            &p.value_day,
-            &p.first_entry,
-            &p.last_entry,
-            &e.entry,
-            &e.posting,
-            &e.booking_day,
-            &e.account,
-            &e.amount_minor,
-            &e.currency,
-            &e.balance_after,
-            &e.value_day,
-            &e.gl,
-            &e.default_gl,
-            &p.details,
+            &postings.posting,
+            &postings.kind,
+            &postings.state,
+            &postings.account,
+            &postings.to_account,
+            &postings.amount_minor,
+            &postings.currency,
+            &postings.text,
+            &postings.key,
+            &postings.peer,
+            &postings.reverses,
+            &postings.booking_day,
+            &postings.value_day,
+            &postings.first_entry,
+            &postings.last_entry,
+            &entries.entry,
+            &entries.posting,
+            &entries.booking_day,
+            &entries.account,
+            &entries.amount_minor,
+            &entries.currency,
+            &entries.balance_after,
+            &entries.value_day,
+            &entries.gl,
+            &entries.default_gl,
+            &postings.details,
         ];
 
-        (!p.posting.is_empty()).then(|| BoundStatement::new(POST, &params))
+        (!postings.posting.is_empty()).then(|| BoundStatement::new(POST, &params))
     }
 }
 

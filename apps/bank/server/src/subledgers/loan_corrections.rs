@@ -231,14 +231,14 @@ pub(crate) async fn recollect(
         let (kept, later): (Vec<_>, Vec<_>) = repayments(tx, &loan)
             .await?
             .into_iter()
-            .partition(|(_, it)| it.value_on < since);
+            .partition(|(_, movement)| movement.value_on < since);
         let mut balances =
             ValueDatedBalances::read(tx, source, account.balance_minor, since).await?;
 
-        for (_, it) in &later {
+        for (_, movement) in &later {
             balances.add(
-                it.value_on,
-                it.penalty_minor + it.interest_minor + it.principal_minor,
+                movement.value_on,
+                movement.penalty_minor + movement.interest_minor + movement.principal_minor,
             );
         }
 

@@ -411,7 +411,9 @@ pub(crate) async fn write_schedules(
     before: &BTreeMap<AccountNumber, &LoanState>,
     states: &[(AccountNumber, LoanState)],
 ) -> Result<(), Failure> {
-    let (mut removed, mut new, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut removed = Vec::new();
+    let mut new = Vec::new();
+    let mut changed = Vec::new();
     for (account, state) in states {
         let old = before.get(account).map_or(&[][..], |state| &state.dues[..]);
         let pairs = old.iter().zip(&state.dues);

@@ -163,6 +163,7 @@ impl Task {
     }
 
     /// Determines the authority that the task needs.
+    #[expect(clippy::too_many_lines, reason = "one match arm per task")]
     pub(crate) async fn authority(&self, tx: &Transaction) -> Result<Authority, Failure> {
         let no_posting =
             || Failure::rejected(BankCode::PostingNotFound, "the posting was not found");

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::support::{World, amount, fresh_key, invariants, tokens, wait_for};
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn opens_accounts_and_posts() {
     let world = World::new(1).await;
     let customer = world.gateway.customer_of("unit-1");
@@ -278,6 +279,7 @@ async fn concurrent_duplicates_execute_once() {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one table of cases")]
 async fn returns_stable_error_codes() {
     let world = World::new(1).await;
     let a = world.account(0, 100, 0).await;

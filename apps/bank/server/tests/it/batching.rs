@@ -221,13 +221,13 @@ async fn isolates_failures_within_batch() {
         .map(|index| item(&format!("p{index}"), &a, &b, 1 + index))
         .collect();
     let response = bulk(&world, &a, &transfers).await;
-    for (n, (status, code)) in briefs(&response).into_iter().enumerate() {
-        let expected = if n == 12 {
+    for (index, (status, code)) in briefs(&response).into_iter().enumerate() {
+        let expected = if index == 12 {
             (500, "internal")
         } else {
             (201, "")
         };
-        assert_eq!((status, code.as_str()), expected, "{n}");
+        assert_eq!((status, code.as_str()), expected, "{index}");
     }
 
     // An account locked by a long transaction.
@@ -380,15 +380,15 @@ async fn exactly_once_despite_terminated_sessions() {
             accounts[(index + 1 + index / 6 % 4) % 6].as_str(),
         )
     };
-    let all = join_all(orders.iter().map(|(key, n)| {
-        let (from, to) = order(*n);
+    let all = join_all(orders.iter().map(|(key, index)| {
+        let (from, to) = order(*index);
         world.transfer_once(key, from, to, 1)
     }));
 
     let (responses, ()) = tokio::join!(all, killed);
     // Acknowledged outcomes are stable; retries resolve the others.
-    for ((key, n), response) in orders.iter().zip(&responses) {
-        let (from, to) = order(*n);
+    for ((key, index), response) in orders.iter().zip(&responses) {
+        let (from, to) = order(*index);
         assert!(
             [201, 429, 503, 504].contains(&response.status),
             "{response:?}"

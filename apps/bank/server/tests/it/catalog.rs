@@ -36,6 +36,7 @@ async fn open_day(world: &World, unit: usize) -> Date {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn publishes_product_to_all_units() {
     let world = World::new(2).await;
     // Wait for both schemas.

@@ -27,6 +27,7 @@ pub(crate) async fn open_sibling(world: &World, account: &str, request: Value) -
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn exchanges_at_effective_rate_in_all_units() {
     let mut world = World::new(2).await;
     let yuan = [

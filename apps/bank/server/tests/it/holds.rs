@@ -38,6 +38,7 @@ async fn hold_summary(world: &World, account: &str) -> (i64, i64, i64, usize) {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn hold_ends_exactly_once() {
     let world = World::new(2).await;
     let a = world.account(0, 1_000, 0).await;

@@ -101,6 +101,7 @@ pub(crate) async fn open_day(world: &World) -> Date {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn executes_payment_file_once() {
     let world = World::new(2).await;
     let payer = world.account(0, 1_000, 0).await;

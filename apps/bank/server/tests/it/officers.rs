@@ -182,6 +182,7 @@ pub(crate) async fn staff(world: &World) {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn over_limit_order_requires_approval() {
     let world = World::new(1).await;
     let a = world.account(0, 1_000_000, 0).await;
@@ -653,6 +654,7 @@ async fn enforces_member_onboarding() {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn journal_verify_detects_tampering() {
     let world = World::new(1).await;
     let bank = &world.units[0].bank;

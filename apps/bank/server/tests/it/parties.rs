@@ -57,6 +57,7 @@ async fn open(world: &World, customer: &str) -> ApiResponse {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn validates_and_masks_unique_documents() {
     let mut world = World::new(1).await;
     let wang = create_customer(&world, "王小丫").await;
@@ -339,6 +340,7 @@ async fn concurrent_freeze_survives_first_document() {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn companies_and_wards_require_representatives() {
     let world = World::new(1).await;
     let company = create_customer(&world, "青神县竹编专业合作社").await;

@@ -13,6 +13,7 @@ fn voucher(minor: i64, debit: &str, credit: &str) -> Value {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn posts_and_reverses_vouchers_once() {
     let world = World::new(1).await;
     let customer = world.owner(&world.account(0, 100_000, 0).await).await;

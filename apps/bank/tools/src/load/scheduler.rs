@@ -21,7 +21,7 @@ const IN_FLIGHT_MAX: usize = 4_096;
 /// A request and the gateway that its client tries first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientRequest<R> {
-    /// The request.
+    /// What the client asked for.
     pub request: R,
     /// Index into the gateways, modulo their number.
     pub gateway_index: usize,

@@ -16,6 +16,15 @@ use crate::operations::{Journal, Operation};
 use crate::request::{Receipt, Request};
 use crate::smoke_test::SMOKE_TEST_CUSTOMER;
 
+/// The first field in which a posting differs from its request.
+#[derive(Debug, thiserror::Error)]
+#[error("{field} {actual} instead of {expected}")]
+struct Mismatch {
+    field: &'static str,
+    expected: String,
+    actual: String,
+}
+
 /// A posting with its ledger and ID.
 type LocatedPosting<'a> = (&'a Ledger, Uuid, &'a Posting);
 
@@ -183,12 +192,16 @@ fn is_rejected_recall(all: &[Ledger], receipt: &Receipt) -> bool {
 }
 
 /// Compares a posting with its request.
-fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(), String> {
-    let differs = |message: &str, expected: &str, actual: &str| {
+fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(), Mismatch> {
+    let differs = |field: &'static str, expected: &str, actual: &str| {
         if expected == actual {
             Ok(())
         } else {
-            Err(format!("{message} {actual} instead of {expected}"))
+            Err(Mismatch {
+                field,
+                expected: expected.to_owned(),
+                actual: actual.to_owned(),
+            })
         }
     };
     let amount = |amount: &Money| {

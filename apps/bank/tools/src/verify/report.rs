@@ -164,7 +164,7 @@ impl Report {
 pub struct UnitReport {
     /// Data center of the primary.
     pub dc: DcId,
-    /// Its epoch.
+    /// The epoch of the primary that was read.
     pub epoch: u64,
     /// False until the bank has created its tables.
     pub initialized: bool,

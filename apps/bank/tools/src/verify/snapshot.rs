@@ -27,7 +27,6 @@ pub(super) const NOSTRO: &str = "nostro";
 /// One unit's ledger.
 #[derive(Debug, Clone)]
 pub(super) struct Ledger {
-    /// The unit.
     pub(super) unit: UnitId,
     /// Slots it owns.
     pub(super) slots: Vec<SlotRange>,
@@ -98,7 +97,6 @@ pub(super) struct Hold {
     pub(super) capture: Option<Uuid>,
 }
 
-/// A posting.
 #[derive(Debug, Clone)]
 pub(super) struct Posting {
     /// `deposit`, `transfer`, ...
@@ -123,7 +121,6 @@ pub(super) struct Posting {
     pub(super) entries: Vec<Entry>,
 }
 
-/// An entry.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     /// Sequence number.
@@ -234,6 +231,13 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
             &[],
         )
         .await?;
+    read_books(primary, &mut ledger).await?;
+    read_payment_states(primary, &mut ledger).await?;
+    Ok(ledger)
+}
+
+/// Reads customers, accounts, postings and their entries.
+async fn read_books(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failure> {
     for_each_row(
         primary,
         "customers",
@@ -284,6 +288,11 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
     })
     .await?;
 
+    Ok(())
+}
+
+/// Reads holds, incoming payments, recalls and the outbox.
+async fn read_payment_states(primary: &Primary, ledger: &mut Ledger) -> Result<(), Failure> {
     let query = "SELECT hold, account, amount_minor, currency::text, state::text, idempotency_key, capture FROM holds";
     for_each_row(primary, "holds", query, |row| {
         ledger.holds.insert(row.try_get(0)?, hold(row)?);
@@ -328,7 +337,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
     )
     .await?;
 
-    Ok(ledger)
+    Ok(())
 }
 
 fn posting(row: &Row) -> Result<Posting, tokio_postgres::Error> {

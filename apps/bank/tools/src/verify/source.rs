@@ -24,7 +24,7 @@ const POLLS_PER_MESSAGE: u32 = 10;
 /// A unit and the connection settings of its replicas.
 #[derive(Debug, Clone)]
 pub struct UnitSource {
-    /// The unit.
+    /// The unit whose database is read.
     pub unit: UnitId,
     /// Slots it owns.
     pub slots: Vec<SlotRange>,

@@ -2,6 +2,16 @@
 
 use std::str::FromStr;
 
+/// A defect in a list of `KIND=WEIGHT` pairs.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum MixError {
+    #[error("{part:?} must be KIND=WEIGHT with one of {kinds}")]
+    InvalidEntry { part: String, kinds: String },
+    #[error("at least one weight must be positive")]
+    AllZero,
+}
+
 /// Weights by kind of operation. Loans and currency exchange are excluded, because they need products and rates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mix([u16; KINDS.len()]);
@@ -57,10 +67,10 @@ impl Default for Mix {
 }
 
 impl FromStr for Mix {
-    type Err = String;
+    type Err = MixError;
 
     /// Parses `KIND=WEIGHT,...`. Omitted kinds have weight 0.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, MixError> {
         let names = KINDS.map(|(_, name, _)| name);
         let mut mix = Self([0; KINDS.len()]);
         for part in text.split(',') {
@@ -70,18 +80,16 @@ impl FromStr for Mix {
                     .position(|name| *name == kind)
                     .zip(weight.parse().ok())
             });
-            let (index, weight) = entry.ok_or_else(|| {
-                format!(
-                    "{part:?} must be KIND=WEIGHT with one of {}",
-                    names.join(", ")
-                )
+            let (index, weight) = entry.ok_or_else(|| MixError::InvalidEntry {
+                part: part.to_owned(),
+                kinds: names.join(", "),
             })?;
 
             mix.0[index] = weight;
         }
 
         if mix.total() == 0 {
-            Err("at least one weight must be positive".to_owned())
+            Err(MixError::AllZero)
         } else {
             Ok(mix)
         }

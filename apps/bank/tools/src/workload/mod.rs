@@ -4,6 +4,6 @@ mod generator;
 mod mix;
 mod setup;
 
-pub use mix::Mix;
+pub use mix::{Mix, MixError};
 pub(crate) use setup::open_account;
 pub use setup::start;

@@ -193,6 +193,7 @@ impl Fixture {
             .unwrap()
     }
 
+    #[expect(clippy::too_many_lines, reason = "one fixture")]
     pub(crate) fn journal(&self) -> Journal {
         let transfer = |to: &str, minor| Request::Transfer {
             from: self.a.clone(),

@@ -107,7 +107,7 @@ fn raise_file_limit(pid: i32) {
 pub struct Spec {
     /// For logs and reports.
     pub name: String,
-    /// The program.
+    /// The path of the executable.
     pub program: PathBuf,
     /// Arguments. They are visible to all users and must not contain secrets.
     pub args: Vec<String>,
@@ -173,7 +173,7 @@ pub struct ProcessError {
     pub name: String,
     /// The attempted operation.
     pub operation: String,
-    /// The cause.
+    /// The operating system's error.
     #[source]
     pub source: io::Error,
 }

@@ -229,7 +229,9 @@ fn batches(response: &WatchResponse, after: Revision, base: RevisionOffset) -> R
     }
 
     for batch in &mut batches {
-        batch.events.sort_by(|a, b| a.key().cmp(b.key()));
+        batch
+            .events
+            .sort_by(|left, right| left.key().cmp(right.key()));
     }
 
     Ok(batches)

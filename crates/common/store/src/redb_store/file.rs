@@ -27,7 +27,6 @@ const UNLOCK_POLL: Duration = Duration::from_millis(20);
 /// Size of redb's page cache, several times that of a platform's records.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 
-/// An open file.
 pub(super) struct OpenFile {
     pub(super) database: Database,
     pub(super) revision: Revision,

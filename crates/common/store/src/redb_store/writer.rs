@@ -58,7 +58,6 @@ struct Commit {
     ended: Vec<LeaseId>,
 }
 
-/// The writer.
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
     pub(super) commands: mpsc::Receiver<Command>,

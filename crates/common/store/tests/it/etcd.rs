@@ -32,9 +32,9 @@ async fn skips_dead_member() {
         .unwrap();
 
     // Writes are retried too, because a request without a connection was never sent.
-    for i in 0..100 {
+    for index in 0..100 {
         let outcome = store
-            .transact(Txn::new().put(format!("k{i}"), "v"))
+            .transact(Txn::new().put(format!("k{index}"), "v"))
             .await
             .unwrap();
         assert_eq!(

@@ -43,8 +43,8 @@ async fn bounds_history() {
     let mut revisions = vec![start];
 
     for round in 0..rounds {
-        let txn = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| {
-            txn.put(format!("k{i}"), round.to_string())
+        let txn = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, index| {
+            txn.put(format!("k{index}"), round.to_string())
         });
         revisions.push(commit(&store, txn).await);
     }

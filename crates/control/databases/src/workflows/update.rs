@@ -310,8 +310,10 @@ fn next_action(
                 error.map(|error| format!(": {error}")).unwrap_or_default()
             ));
         }
-        return check_standby_restart(&state, dc)
-            .map_or_else(wait, |()| Ok(RollingAction::Restart(dc.clone())));
+        return check_standby_restart(&state, dc).map_or_else(
+            |error| wait(error.to_string()),
+            |()| Ok(RollingAction::Restart(dc.clone())),
+        );
     }
 
     if !is_pending(home) {

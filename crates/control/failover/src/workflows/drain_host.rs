@@ -64,7 +64,11 @@ impl Workflow for DrainHostWorkflow {
             .collect();
         for unit in &units {
             check_redundancy(unit, &dc)
-                .and_then(|()| scheduler.place(unit, &dc))
+                .and_then(|()| {
+                    scheduler
+                        .place(unit, &dc)
+                        .map_err(|error| error.to_string())
+                })
                 .map_err(|reason| {
                     rejected(format!("{} cannot leave {host}: {reason}", unit.path()))
                 })?;

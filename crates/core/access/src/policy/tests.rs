@@ -76,6 +76,11 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::MachinesExec
         | Action::WorkloadsRestore
         | Action::StoreBackup => role == Role::Administrator,
+        Action::MembersRead => matches!(
+            role,
+            Role::Administrator | Role::TenantAdmin | Role::Auditor
+        ),
+        Action::MembersWrite => matches!(role, Role::Administrator | Role::TenantAdmin),
         Action::TokensRead
         | Action::UsersRead
         | Action::AccessTokensRead

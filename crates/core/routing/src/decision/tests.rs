@@ -232,9 +232,10 @@ proptest! {
         table.units = cuts
             .chunks_exact(2)
             .enumerate()
-            .map(|(n, pair)| {
-                let (first, last) = (pair[0].min(pair[1]), pair[0].max(pair[1]));
-                let mut unit = unit(&format!("u{n}"), "a", Mode::Forward, "0-0");
+            .map(|(index, pair)| {
+                let first = pair[0].min(pair[1]);
+                let last = pair[0].max(pair[1]);
+                let mut unit = unit(&format!("u{index}"), "a", Mode::Forward, "0-0");
                 unit.slots = vec![SlotRange { first: Slot::new(first).unwrap(), last: Slot::new(last).unwrap() }];
                 unit
             })

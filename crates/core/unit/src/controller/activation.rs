@@ -8,19 +8,33 @@ use jiff::Timestamp;
 use super::restored::UNKNOWN_EPOCH;
 use crate::view::View;
 
+/// Why a restored copy must not replace the unit's data now.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ActivationError {
+    #[error("the unit's epoch is unknown until its replicas have reported")]
+    UnknownEpoch,
+    #[error("the agent in {dc} is not reporting")]
+    NotReporting { dc: DcId },
+    #[error(
+        "the replicas in {unreachable} are unreachable and may still be serving; restore the connection or force a promotion first"
+    )]
+    MayBeServing { unreachable: String },
+}
+
 /// Checks that the replaced database cannot keep acknowledging commits out of the controller's reach. That would take its
 /// primary and, if it is synchronous, one standby.
 ///
 /// # Errors
 /// The reason and its remedy.
-pub fn check_activation(view: &View, dc: &DcId) -> Result<(), String> {
+pub fn check_activation(view: &View, dc: &DcId) -> Result<(), ActivationError> {
     let spec = &view.unit.spec;
     let status = &view.unit.status;
     if status.epoch == UNKNOWN_EPOCH {
-        return Err("the unit's epoch is unknown until its replicas have reported".to_owned());
+        return Err(ActivationError::UnknownEpoch);
     }
     if view.fresh(dc).is_none() {
-        return Err(format!("the agent in {dc} is not reporting"));
+        return Err(ActivationError::NotReporting { dc: dc.clone() });
     }
 
     let missing: Vec<_> = spec
@@ -39,10 +53,9 @@ pub fn check_activation(view: &View, dc: &DcId) -> Result<(), String> {
         && missing.contains(&&status.home)
         && (missing.len() > 1 || !needs_standby)
     {
-        return Err(format!(
-            "the replicas in {} are unreachable and may still be serving; restore the connection or force a promotion first",
-            join(missing)
-        ));
+        return Err(ActivationError::MayBeServing {
+            unreachable: join(missing),
+        });
     }
 
     Ok(())

@@ -13,15 +13,25 @@ use super::promotion::{Proof, claims_to_prove, promote};
 use super::restored::UNKNOWN_EPOCH;
 use super::unverified;
 use crate::election::{Detached, Unproven, complete, winner};
-use crate::safety::{Rejection, Rule, flapping, may_take_over, reject};
+use crate::safety::{Rule, RuleViolation, flapping, may_take_over, reject};
 use crate::view::{ControllerState, View, surely_not_primary};
 
 const NO_CANDIDATE: &str = "no other replica is reachable";
 /// Replication lag that is only WAL in transit, which still arrives if the primary is lost.
 const IN_TRANSIT_BYTES_MAX: u64 = 64 << 10;
 
+/// Why no replica can be promoted with proof that nothing is lost.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum CandidateError {
+    #[error(transparent)]
+    Unproven(#[from] Unproven),
+    #[error("{NO_CANDIDATE}")]
+    Unreachable,
+}
+
 /// Checks that `to` may be force-promoted. `Ok` explains why automatic failover is impossible.
-pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> {
+pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, RuleViolation> {
     let spec = &view.unit.spec;
     let status = &view.unit.status;
     let home = &status.home;
@@ -86,12 +96,12 @@ pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> 
             Rule::NothingLost,
             format!("there is nothing to force: the unit fails over to {other} automatically"),
         ),
-        Err(missing) => Ok(missing),
+        Err(missing) => Ok(missing.to_string()),
     }
 }
 
 /// The check for a restored record. Its home may be stale, so any reporting replica with data qualifies.
-fn check_force_after_restore(view: &View, to: &DcId) -> Result<String, Rejection> {
+fn check_force_after_restore(view: &View, to: &DcId) -> Result<String, RuleViolation> {
     let rejected = |rule, reason: String| Err(reject(rule, reason));
     if view.unit.status.forced.is_some() {
         return rejected(
@@ -138,15 +148,15 @@ pub fn force(unit: &Unit, to: &DcId, operation: OperationId) -> UnitStatus {
 
 /// The standby that provably holds every acknowledged commit, or why there is none. This is a forecast from
 /// current reports; the election uses the positions of detached replicas.
-pub fn proven_candidate(view: &View) -> Result<DcId, String> {
-    let complete = complete_now(view).map_err(|missing| missing.to_string())?;
-    longest(view, complete.into_iter()).ok_or_else(|| NO_CANDIDATE.to_owned())
+pub fn proven_candidate(view: &View) -> Result<DcId, CandidateError> {
+    let complete = complete_now(view)?;
+    longest(view, complete.into_iter()).ok_or(CandidateError::Unreachable)
 }
 
 /// The automatic failover target if the home's data center were lost now, or the rule that blocks failover.
 /// Flap protection applies only to strict units, because it does not otherwise block the loss of a whole data
 /// center.
-pub fn automatic_target(view: &View) -> Result<DcId, Rejection> {
+pub fn automatic_target(view: &View) -> Result<DcId, RuleViolation> {
     let complete =
         complete_now(view).map_err(|missing| reject(Rule::NothingLost, missing.to_string()))?;
     let blocker = complete.iter().find_map(|dc| may_take_over(view, dc).err());
@@ -345,7 +355,7 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
         .as_ref()
         .filter(|dc| detached.contains_key(*dc) && reachable.contains(*dc))
         .cloned();
-    let unfit: Vec<Rejection> = reachable
+    let unfit: Vec<RuleViolation> = reachable
         .iter()
         .filter_map(|dc| may_take_over(view, dc).err())
         .collect();

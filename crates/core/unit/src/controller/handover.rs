@@ -14,6 +14,18 @@ use crate::view::View;
 /// The unit's controller cancels a longer handover, so that a stalled or paused workflow cannot block writes.
 pub const HANDOVER_TIMEOUT: SignedDuration = SignedDuration::from_secs(6);
 
+/// Why slots cannot pass from one unit to another.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum HandoverError {
+    #[error("the primary of {name} has changed, which ends logical replication")]
+    PrimaryChanged { name: String },
+    #[error("the replication of {name} with {peer} was interrupted")]
+    Interrupted { name: String, peer: String },
+    #[error("{name} is not fenced, or does not own the slots")]
+    NotFenced { name: String },
+}
+
 fn ownership(status: &mut UnitStatus) -> &mut Ownership {
     status.ownership.get_or_insert_default()
 }
@@ -38,7 +50,7 @@ pub fn unlink(status: &mut UnitStatus) {
 ///
 /// # Errors
 /// The interruption.
-pub fn check_link(source: &Unit, target: &Unit) -> Result<(), String> {
+pub fn check_link(source: &Unit, target: &Unit) -> Result<(), HandoverError> {
     for (unit, peer) in [(source, target), (target, source)] {
         let name = unit.id();
         let status = &unit.status;
@@ -49,15 +61,15 @@ pub fn check_link(source: &Unit, target: &Unit) -> Result<(), String> {
         {
             Some(epoch) if epoch == status.epoch && status.phase == Phase::Serving => {}
             Some(_) => {
-                return Err(format!(
-                    "the primary of {name} has changed, which ends logical replication"
-                ));
+                return Err(HandoverError::PrimaryChanged {
+                    name: name.to_owned(),
+                });
             }
             None => {
-                return Err(format!(
-                    "the replication of {name} with {} was interrupted",
-                    peer.name()
-                ));
+                return Err(HandoverError::Interrupted {
+                    name: name.to_owned(),
+                    peer: peer.name().to_owned(),
+                });
             }
         }
     }
@@ -100,15 +112,14 @@ pub fn commit(
     target: &mut Unit,
     slots: &[SlotRange],
     now: Timestamp,
-) -> Result<(), String> {
+) -> Result<(), HandoverError> {
     check_link(source, target)?;
     let mut kept = expand(&source.spec.slots);
     let moved = expand(slots);
     if !source.status.is_fenced() || moved.iter().any(|slot| kept.binary_search(slot).is_err()) {
-        return Err(format!(
-            "{} is not fenced, or does not own the slots",
-            source.name()
-        ));
+        return Err(HandoverError::NotFenced {
+            name: source.name().to_owned(),
+        });
     }
 
     kept.retain(|slot| moved.binary_search(slot).is_err());

@@ -6,7 +6,7 @@ use dujiang_api::report::{DataState, ReplicaReport};
 use dujiang_api::unit::Phase;
 
 use crate::rebuild::{irreplaceable, pending};
-use crate::safety::{Rejection, Rule, reject};
+use crate::safety::{Rule, RuleViolation, reject};
 use crate::view::{View, streaming_of};
 
 /// Why the standby in `to` could not be promoted promptly although it receives WAL.
@@ -47,7 +47,7 @@ pub(super) fn is_unusable(report: &ReplicaReport) -> bool {
 /// # Errors
 /// The replica is the primary, may hold the only copy of a commit, or is the last standby that acknowledges commits; its
 /// state or the primary's is unknown; or another operation is in progress.
-pub fn request_rebuild(view: &View, dc: &DcId) -> Result<RebuildRequest, Rejection> {
+pub fn request_rebuild(view: &View, dc: &DcId) -> Result<RebuildRequest, RuleViolation> {
     let unit = view.unit;
     let status = &view.unit.status;
     let Some(report) = view.fresh(dc) else {

@@ -19,14 +19,16 @@ mod unverified;
 use dujiang_api::unit::{Phase, UnitStatus};
 
 pub use crate::view::{ControllerState, Observation, View};
-pub use activation::{activate, check_activation};
+pub use activation::{ActivationError, activate, check_activation};
 pub use change::{Change, Decision, Effect};
-pub use failover::{automatic_target, check_force_promote, force, proven_candidate};
+pub use failover::{
+    CandidateError, automatic_target, check_force_promote, force, proven_candidate,
+};
 pub use health::request_rebuild;
 pub(crate) use health::unfit_target;
 pub use moves::{move_rejection, undrained_gateways};
 pub use restored::{UNKNOWN_EPOCH, mark_stale};
-pub use standby_restart::check_standby_restart;
+pub use standby_restart::{RestartError, check_standby_restart};
 pub use suspension::{check_suspend_sync, suspend_sync};
 
 use crate::durability::set_replication_condition;

@@ -9,11 +9,11 @@ use super::change::{Change, Decision, Effect, change, keep};
 use super::failover::fail_over;
 use super::health::unfit_target;
 use super::promotion::{Proof, promote};
-use crate::safety::{self, Rejection, Rule, reject};
+use crate::safety::{self, Rule, RuleViolation, reject};
 use crate::view::{ControllerState, View};
 
 /// The safety rule that rejects a move to `to` now, if any.
-pub fn move_rejection(view: &View, to: &DcId) -> Option<Rejection> {
+pub fn move_rejection(view: &View, to: &DcId) -> Option<RuleViolation> {
     not_ready(view, to)
         .map(|reason| reject(Rule::TargetReady, reason))
         .or_else(|| safety::rejection(view, to))
@@ -40,11 +40,17 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
     };
 
     match standbys.get(to) {
-        Some(s) if s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max => {}
-        Some(s) if !s.streaming => {
+        Some(standby)
+            if standby.streaming && standby.lag_bytes <= view.timing.join_lag_bytes_max => {}
+        Some(standby) if !standby.streaming => {
             return Some(format!("the replica in {to} is still catching up"));
         }
-        Some(s) => return Some(format!("the replica in {to} lags by {} bytes", s.lag_bytes)),
+        Some(standby) => {
+            return Some(format!(
+                "the replica in {to} lags by {} bytes",
+                standby.lag_bytes
+            ));
+        }
         None => {
             return Some(format!(
                 "the replica in {to} is not connected to its primary"

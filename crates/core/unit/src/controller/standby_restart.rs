@@ -5,19 +5,32 @@ use dujiang_api::unit::Phase;
 
 use crate::view::{View, streaming_of};
 
+/// Why restarting a standby now could block commits.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RestartError {
+    #[error("{home} is not serving")]
+    NotServing { home: DcId },
+    #[error("the standby in {other} is not streaming")]
+    NotStreaming { other: DcId },
+    #[error("the standby in {other} has not joined the sync set")]
+    NotInSyncSet { other: DcId },
+}
+
 /// Checks that the standby in `dc` can be restarted: it is not streaming anyway, or every other standby is streaming and
 /// has joined the sync set. If no other standby can acknowledge commits, they wait for the restart.
 ///
 /// # Errors
 /// The condition to wait for.
-pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), String> {
+pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), RestartError> {
     let spec = &view.unit.spec;
     let status = &view.unit.status;
     let standbys = view
         .home_standbys()
         .filter(|_| status.phase == Phase::Serving && status.home != *dc);
-    let streaming =
-        streaming_of(standbys.ok_or_else(|| format!("{} is not serving", status.home))?);
+    let streaming = streaming_of(standbys.ok_or_else(|| RestartError::NotServing {
+        home: status.home.clone(),
+    })?);
     if !streaming.contains(dc) {
         return Ok(());
     }
@@ -28,7 +41,9 @@ pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), String> {
         .filter(|other| *other != dc && **other != status.home)
     {
         if !streaming.contains(other) {
-            return Err(format!("the standby in {other} is not streaming"));
+            return Err(RestartError::NotStreaming {
+                other: other.clone(),
+            });
         }
 
         let is_excluded = status
@@ -36,9 +51,9 @@ pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), String> {
             .iter()
             .any(|claim| claim.set.required_acks > 0 && !claim.set.members.contains(other));
         if is_excluded && view.may_acknowledge(other) {
-            return Err(format!(
-                "the standby in {other} has not joined the sync set"
-            ));
+            return Err(RestartError::NotInSyncSet {
+                other: other.clone(),
+            });
         }
     }
 

@@ -5,11 +5,11 @@
 
 use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, Unit, UnitStatus};
 
-use crate::safety::{Rejection, Rule, reject};
+use crate::safety::{Rule, RuleViolation, reject};
 use crate::view::{View, streaming_of};
 
 /// Checks that synchronous replication may be suspended. `Ok` explains why commits are blocked.
-pub fn check_suspend_sync(view: &View) -> Result<String, Rejection> {
+pub fn check_suspend_sync(view: &View) -> Result<String, RuleViolation> {
     let status = &view.unit.status;
     let home = &status.home;
     let rejected = |rule, reason: String| Err(reject(rule, reason));

@@ -39,10 +39,10 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
     }
 
     let mut members = current.members.clone();
-    let joining = standbys.iter().filter(|(dc, s)| {
+    let joining = standbys.iter().filter(|(dc, standby)| {
         // The primary's report may predate the release of a replica's host.
         let is_placed = view.unit.spec.replicas.contains(*dc) && status.placement.contains_key(*dc);
-        is_placed && s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max
+        is_placed && standby.streaming && standby.lag_bytes <= view.timing.join_lag_bytes_max
     });
     members.extend(
         joining

@@ -110,10 +110,10 @@ async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<
 
     fetch.await.map_err(|error| chain(&error))?;
     let install = move || {
-        if sha256_of_file(&package)? != expected {
+        if sha256_of_file(&package).map_err(|error| error.to_string())? != expected {
             return Err("the package does not match its signed digest".to_owned());
         }
-        unpack(&package, &staging.join("files"))?;
+        unpack(&package, &staging.join("files")).map_err(|error| error.to_string())?;
         std::fs::rename(staging.join("files"), dir)
             .and_then(|()| files::remove_dir(&staging))
             .map_err(|error| error.to_string())

@@ -163,7 +163,7 @@ pub fn list_copies(owner: &Settings) -> Result<Vec<DatabaseCopy>, PostgresError>
         }
     }
 
-    copies.sort_by(|a, b| a.name.cmp(&b.name));
+    copies.sort_by(|left, right| left.name.cmp(&right.name));
     Ok(copies)
 }
 

@@ -56,7 +56,9 @@ impl Repository {
         }
 
         let series = self.series(series).await?;
-        let backup = series.base_backup(target).map_err(PostgresError::State)?;
+        let backup = series
+            .base_backup(target)
+            .map_err(|error| PostgresError::State(error.to_string()))?;
         let version = owner.installation.version().await?;
         if version.split('.').next() != Some(&series.major_version) {
             let major = &series.major_version;

@@ -33,6 +33,17 @@ const CONNECTIONS_MAX: usize = 8;
 /// Interval between rounds of killing the remaining PostgreSQL processes.
 const KILL_ROUND_MS: u64 = 10;
 
+/// Why the guard refuses a lease deadline.
+#[derive(Debug, thiserror::Error)]
+enum RenewalError {
+    #[error("the lease has expired and cannot be renewed")]
+    Expired,
+    #[error("the lease exceeds the maximum duration")]
+    TooLong,
+    #[error("the lease deadline is in the past")]
+    InThePast,
+}
+
 /// Runs PostgreSQL and returns after all its processes have exited.
 ///
 /// Must run on the main thread of a single-threaded process: the parent-death signal is tied to the thread
@@ -277,7 +288,7 @@ impl Guard {
             },
             None => Lease::None,
         };
-        let rejected = rejected.map(str::to_owned);
+        let rejected = rejected.map(|error| error.to_string());
 
         Status {
             postmaster: self.postmaster.as_raw(),
@@ -287,16 +298,16 @@ impl Guard {
         }
     }
 
-    fn extend(&mut self, until_ms: u64, now_ms: u64) -> Result<(), &'static str> {
+    fn extend(&mut self, until_ms: u64, now_ms: u64) -> Result<(), RenewalError> {
         self.tick(now_ms);
         if self.lease_expired {
-            return Err("the lease has expired and cannot be renewed");
+            return Err(RenewalError::Expired);
         }
         if until_ms > now_ms + LEASE_MS_MAX {
-            return Err("the lease exceeds the maximum duration");
+            return Err(RenewalError::TooLong);
         }
         if until_ms <= now_ms && self.until_ms.is_none() {
-            return Err("the lease deadline is in the past");
+            return Err(RenewalError::InThePast);
         }
 
         // Grants can arrive out of order; the latest deadline wins.

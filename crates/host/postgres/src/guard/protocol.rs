@@ -103,7 +103,7 @@ pub struct Status {
     pub postmaster: i32,
     /// True while any process of PostgreSQL is left.
     pub running: bool,
-    /// The lease.
+    /// Whether the server may still act as the primary.
     pub lease: Lease,
     /// Why the command was rejected, if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,13 +140,12 @@ pub struct Exit {
 
 /// A fatal error of the guard.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum GuardError {
     /// The file given as argument is missing or not a [`Spec`].
     #[error("cannot read the guard's configuration {}", path.display())]
     Spec {
-        /// The file.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -161,7 +160,6 @@ pub enum GuardError {
     System {
         /// The attempted operation.
         operation: &'static str,
-        /// The cause.
         #[source]
         source: io::Error,
     },

@@ -300,9 +300,9 @@ async fn invalidated_slot_requires_clone() {
     admin.batch_execute("CREATE TABLE t (n int)").await.unwrap();
 
     // Twice the slot's retention limit, so that the old segments are recycled.
-    for n in 0..2 * u64::from(a.replica.settings().tuning.slot_keep_mb) / SEGMENT_MB {
+    for round in 0..2 * u64::from(a.replica.settings().tuning.slot_keep_mb) / SEGMENT_MB {
         admin
-            .batch_execute(&format!("INSERT INTO t VALUES ({n})"))
+            .batch_execute(&format!("INSERT INTO t VALUES ({round})"))
             .await
             .unwrap();
         admin.batch_execute("SELECT pg_switch_wal()").await.unwrap();

@@ -59,7 +59,9 @@ fn reproduces_the_control_totals() {
         .zip(balances.iter().zip(cents(&export, "/ACCOUNT/BALANCE")))
         .map(|(id, (old, new))| (id, old - new));
     assert_eq!(
-        differences.filter(|(_, it)| *it != 0).collect::<Vec<_>>(),
+        differences
+            .filter(|(_, difference)| *difference != 0)
+            .collect::<Vec<_>>(),
         [(1, 19_400), (50, 49_200)]
     );
 }

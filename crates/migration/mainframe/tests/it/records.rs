@@ -212,7 +212,7 @@ fn descriptor_words_follow_the_declared_convention() {
         .check_size(15_007)
         .unwrap_err();
     assert_eq!(
-        error,
+        error.to_string(),
         "the file's 15007 bytes are not a multiple of the record length 300: 7 remain"
     );
 }

@@ -97,11 +97,11 @@ mod tests {
         let start = Instant::now();
         let mut limiter = ResponseRateLimiter::new(start);
         let same_network = |host: u8| IpAddr::from([192, 0, 2, host]);
-        for n in 0..BURST {
+        for index in 0..BURST {
             assert_eq!(
-                limiter.take(same_network((n % 250) as u8), start),
+                limiter.take(same_network((index % 250) as u8), start),
                 Verdict::Send,
-                "{n}"
+                "{index}"
             );
         }
 
@@ -129,8 +129,8 @@ mod tests {
         let start = Instant::now();
         let mut limiter = ResponseRateLimiter::new(start);
         let mut sent = 0_u32;
-        for n in 0..20_000_u32 {
-            let client_ip = IpAddr::V4((0x0100_0000 + n * 256).into());
+        for index in 0..20_000_u32 {
+            let client_ip = IpAddr::V4((0x0100_0000 + index * 256).into());
             sent += u32::from(limiter.take(client_ip, start) == Verdict::Send);
         }
 

@@ -33,7 +33,7 @@ async fn move_under_load_loses_no_request() {
     let fixture = Fixture::start(moving(1, &[old.address], Mode::Forward, 1)).await;
     let stop = Arc::new(AtomicUsize::new(0));
     let mut clients = JoinSet::new();
-    for n in 0..16 {
+    for index in 0..16 {
         let address = fixture.clients();
         let stop = stop.clone();
         clients.spawn(async move {
@@ -41,7 +41,7 @@ async fn move_under_load_loses_no_request() {
             let mut served = 0_usize;
             while stop.load(Ordering::Relaxed) == 0 {
                 // Half of the clients send no idempotency key, so their requests must not be retried.
-                let key = (n % 2 == 0).then(|| format!("{n}-{served}"));
+                let key = (index % 2 == 0).then(|| format!("{index}-{served}"));
                 let response = client
                     .request(&post("/pay", &customer(true), key.as_deref(), "x"))
                     .await;

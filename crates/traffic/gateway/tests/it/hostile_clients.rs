@@ -432,9 +432,9 @@ async fn bounds_memory_with_slow_clients() {
     let before = resident_bytes();
     let mut slow = Vec::new();
     let padding = "x".repeat(15 << 10);
-    for n in 0..1000 {
+    for index in 0..1000 {
         let mut client = RawClient::connect(fixture.clients()).await;
-        if n % 2 == 0 {
+        if index % 2 == 0 {
             client
                 .send(format!(
                     "GET /x HTTP/1.1\r\nhost: b\r\nx-padding: {padding}"

@@ -115,10 +115,10 @@ async fn supports_keep_alive_and_pipelining() {
         .collect();
     client.send(all).await;
 
-    for n in 0..50 {
+    for index in 0..50 {
         let response = client.response(false).await.unwrap();
         assert!(
-            response.text().ends_with(&format!(" /{n} HTTP/1.1")),
+            response.text().ends_with(&format!(" /{index} HTTP/1.1")),
             "{}",
             response.text()
         );

@@ -82,15 +82,20 @@ async fn stale_connection_does_not_duplicate_write() {
     let mut served = 0;
     let mut unknown = 0;
 
-    for n in 0..100 {
-        let key = format!("k{n}");
+    for index in 0..100 {
+        let key = format!("k{index}");
         let response = client
-            .request(&post("/pay", "c1", (n % 2 == 0).then_some(&key[..]), "x"))
+            .request(&post(
+                "/pay",
+                "c1",
+                (index % 2 == 0).then_some(&key[..]),
+                "x",
+            ))
             .await;
         match (response.status, response.code()) {
             (200, _) => served += 1,
             // The close raced with the request: the outcome is unknown and a retry is unsafe.
-            (504, Some(Code::OutcomeUnknown)) if n % 2 == 1 => unknown += 1,
+            (504, Some(Code::OutcomeUnknown)) if index % 2 == 1 => unknown += 1,
             other => panic!("{other:?}"),
         }
     }

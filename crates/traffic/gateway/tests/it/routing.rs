@@ -376,10 +376,15 @@ async fn reports_in_flight_and_held_requests() {
     let instance = Instance::start(move |_, _| Action::Wait(gate.clone())).await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut clients = Vec::new();
-    for n in 0..4 {
+    for index in 0..4 {
         let mut client = RawClient::connect(fixture.clients()).await;
         client
-            .send(post("/pay", &customer(true), Some(&format!("k{n}")), "x"))
+            .send(post(
+                "/pay",
+                &customer(true),
+                Some(&format!("k{index}")),
+                "x",
+            ))
             .await;
         clients.push(client);
     }

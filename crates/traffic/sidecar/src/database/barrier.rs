@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
+use super::protocol::sqlstate;
 use super::server::{Primary, ServerSession};
 use super::wire::Fatal;
 use crate::context::Context;
@@ -75,7 +76,12 @@ impl Barrier {
             Ok(())
         };
 
-        let timed_out = |_| Fatal::new("57014", "the standbys did not confirm it in time");
+        let timed_out = |_| {
+            Fatal::new(
+                sqlstate::QUERY_CANCELED,
+                "the standbys did not confirm it in time",
+            )
+        };
         tokio::time::timeout(PROOF_TIMEOUT, prove)
             .await
             .map_err(timed_out)?

@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
+use super::protocol::frontend;
 use super::wire::{CANCEL_REQUEST, Message, frame, integer, strings};
 
 const SIGNAL_FUNCTIONS: [&str; 2] = ["pg_cancel_backend", "pg_terminate_backend"];
@@ -108,8 +109,8 @@ impl CancelTargets {
     /// `None` for any other message, and for a named statement, which would outlive the mapping.
     pub(super) fn translate(&self, message: &Message, server: SocketAddr) -> Option<Message> {
         let start = match (message.kind(), message.body().first()) {
-            (b'Q', _) => 0,
-            (b'P', Some(0)) => 1,
+            (frontend::QUERY, _) => 0,
+            (frontend::PARSE, Some(0)) => 1,
             _ => return None,
         };
         let (name, body) = message.body().split_at(start);

@@ -16,11 +16,15 @@ use tokio::time::{Instant, timeout};
 
 use super::barrier::Barrier;
 use super::cancellation::{Backend, CancelTargets, Registration};
+use super::protocol::{
+    ENCRYPTION_REFUSED, STATUS_IDLE, authentication, backend, frontend, sqlstate,
+};
 use super::relay::{ClientSession, End, relay};
 use super::server::{Primary, ServerSession};
 use super::session_state::ObservedState;
 use super::wire::{
-    CANCEL_REQUEST, Fatal, GSS_REQUEST, SSL_REQUEST, frame, integer, invalid, strings,
+    CANCEL_REQUEST, Fatal, GSS_REQUEST, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid,
+    strings,
 };
 use crate::context::{Context, RETRY_DELAY, Routes, accept};
 
@@ -100,7 +104,7 @@ async fn cancelled_while_held(client: &ClientSession, registration: &Registratio
         // Cancelling an idle session has no effect.
         if !client.received.is_empty() || client.stream.peek(&mut [0]).now_or_never().is_some() {
             return Fatal::new(
-                "57014",
+                sqlstate::QUERY_CANCELED,
                 "the statement was cancelled during a move, and has not run; reconnect",
             );
         }
@@ -147,12 +151,17 @@ impl Endpoint {
         };
 
         // AuthenticationOk, ParameterStatus, BackendKeyData and ReadyForQuery.
-        client.sendable.unsplit(frame(Some(b'R'), &[0; 4]));
+        client.sendable.unsplit(frame(
+            Some(backend::AUTHENTICATION),
+            &authentication::OK.to_be_bytes(),
+        ));
         client.sendable.extend_from_slice(&server.parameters);
         client
             .sendable
-            .unsplit(frame(Some(b'K'), &registration.key()));
-        client.sendable.unsplit(frame(Some(b'Z'), b"I"));
+            .unsplit(frame(Some(backend::BACKEND_KEY_DATA), &registration.key()));
+        client
+            .sendable
+            .unsplit(frame(Some(backend::READY_FOR_QUERY), STATUS_IDLE));
 
         loop {
             let end = relay(
@@ -203,7 +212,7 @@ impl Endpoint {
         let packet = loop {
             let packet = read_packet(stream).await?;
             match integer(&packet) {
-                Some(SSL_REQUEST | GSS_REQUEST) => stream.write_all(b"N").await?,
+                Some(SSL_REQUEST | GSS_REQUEST) => stream.write_all(&[ENCRYPTION_REFUSED]).await?,
                 Some(CANCEL_REQUEST) => {
                     return Ok(self
                         .cancel_targets
@@ -212,31 +221,40 @@ impl Endpoint {
                         .map(|()| None)?);
                 }
                 Some(version) if version >> 16 == 3 => break packet,
-                _ => return Err(Fatal::new("0A000", "only protocol version 3 is supported")),
+                _ => {
+                    return Err(Fatal::new(
+                        sqlstate::FEATURE_NOT_SUPPORTED,
+                        "only protocol version 3 is supported",
+                    ));
+                }
             }
         };
 
         if packet[2..4] != [0, 0] {
-            // NegotiateProtocolVersion
+            // The client asked for a later minor version. Offer 3.0, and list no unknown options.
+            let offer = [PROTOCOL_VERSION, 0].map(u32::to_be_bytes).concat();
             stream
-                .write_all(&frame(Some(b'v'), &[0, 3, 0, 0, 0, 0, 0, 0]))
+                .write_all(&frame(Some(backend::NEGOTIATE_PROTOCOL_VERSION), &offer))
                 .await?;
         }
 
-        // AuthenticationCleartextPassword. The connection does not leave the host.
+        // Cleartext is safe, because the connection does not leave the host.
         stream
-            .write_all(&frame(Some(b'R'), &3_u32.to_be_bytes()))
+            .write_all(&frame(
+                Some(backend::AUTHENTICATION),
+                &authentication::CLEARTEXT_PASSWORD.to_be_bytes(),
+            ))
             .await?;
 
         let kind = stream.read_u8().await?;
         let password = read_packet(stream).await?;
-        if kind != b'p'
+        if kind != frontend::PASSWORD_MESSAGE
             || !self.context.key.is_token(&String::from_utf8_lossy(
                 strings(&password).next().unwrap_or_default(),
             ))
         {
             return Err(Fatal::new(
-                "28P01",
+                sqlstate::INVALID_PASSWORD,
                 "password authentication failed; use DATABASE_URL",
             ));
         }
@@ -265,7 +283,7 @@ impl Endpoint {
         let routes = routes.borrow();
         find(&routes).ok_or_else(|| {
             Fatal::new(
-                "3D000",
+                sqlstate::INVALID_CATALOG_NAME,
                 format!(
                     "database {database:?} does not exist; the units of {name} are [{}]",
                     join(routes.keys())
@@ -282,7 +300,7 @@ impl Endpoint {
         let deadline = Instant::now() + HOLD_TIMEOUT;
         let mut routes = self.context.routes.subscribe();
         let mut cause = Fatal::new(
-            "57P03",
+            sqlstate::CANNOT_CONNECT_NOW,
             format!("{database} has no primary; see `dujiang status`"),
         );
 
@@ -339,7 +357,8 @@ mod tests {
 
         #[test]
         fn arbitrary_messages_do_not_panic(messages in prop::collection::vec(("[QPBESHFdcfCZGVs]", any::<Vec<u8>>()), 0..20)) {
-            let (mut tracker, mut state) = (Tracker::default(), ObservedState::default());
+            let mut tracker = Tracker::default();
+            let mut state = ObservedState::default();
             for (kind, body) in messages {
                 let message = Message::take(&mut frame(kind.bytes().next(), &body)).unwrap().unwrap();
                 Startup::parse(&body);

@@ -7,6 +7,7 @@ mod barrier;
 mod cancellation;
 mod endpoint;
 mod outbox;
+mod protocol;
 mod relay;
 mod server;
 mod session_state;

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::barrier::OPTIONS;
+use super::protocol::sqlstate;
 use super::server::{Primary, ServerSession};
 use super::wire::Fatal;
 use crate::context::Context;
@@ -81,7 +82,7 @@ pub(crate) async fn relay_outbox(
             };
             match timeout(ROUND_TIMEOUT, worker.round(session))
                 .await
-                .unwrap_or_else(|_| Err(Fatal::new("57014", "timed out")))
+                .unwrap_or_else(|_| Err(Fatal::new(sqlstate::QUERY_CANCELED, "timed out")))
             {
                 Ok((session, claimed)) => {
                     is_busy |= claimed;

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use super::barrier::Barrier;
 use super::cancellation::CancelTargets;
+use super::protocol::{backend, frontend, sqlstate};
 use super::server::{Primary, ServerSession};
 use super::session_state::ObservedState;
 use super::tracker::Tracker;
@@ -54,7 +55,7 @@ pub(super) async fn relay(
         let mut responses = BytesMut::new();
         let mut implies_commit = false;
         while let Some(message) = Message::take(&mut server.buffer)? {
-            if message.kind() == b'E' && is_fatal(message.body()) {
+            if message.kind() == backend::ERROR_RESPONSE && is_fatal(message.body()) {
                 let cause = Fatal::decode(message.body());
                 return Err(if tracker.is_quiet() && !implies_commit {
                     cause
@@ -94,7 +95,7 @@ pub(super) async fn relay(
             let Some(message) = Message::take(&mut client.received)? else {
                 break;
             };
-            if message.kind() == b'X' && tracker.is_quiet() {
+            if message.kind() == frontend::TERMINATE && tracker.is_quiet() {
                 return Ok(End::Disconnected);
             }
 
@@ -153,7 +154,7 @@ fn is_fatal(error: &[u8]) -> bool {
 /// The loss of the server session. Only if no request was outstanding is it certain that nothing more was committed.
 fn lost(is_quiet: bool, cause: &str) -> Fatal {
     if is_quiet {
-        Fatal::new("57P01", format!("{cause}; reconnect"))
+        Fatal::new(sqlstate::ADMIN_SHUTDOWN, format!("{cause}; reconnect"))
     } else {
         unknown_outcome(cause)
     }
@@ -162,7 +163,7 @@ fn lost(is_quiet: bool, cause: &str) -> Fatal {
 /// `transaction_resolution_unknown`
 fn unknown_outcome(cause: &str) -> Fatal {
     Fatal::new(
-        "08007",
+        sqlstate::TRANSACTION_RESOLUTION_UNKNOWN,
         format!("the outcome of the transaction is unknown: {cause}"),
     )
 }

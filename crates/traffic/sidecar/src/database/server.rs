@@ -9,11 +9,12 @@ use dujiang_api::ownership::multirange;
 use dujiang_api::{Epoch, UnitId};
 use dujiang_pki::Connector;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
-use postgres_protocol::message::frontend;
+use postgres_protocol::message::frontend::{sasl_initial_response, sasl_response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use super::protocol::{ENCRYPTION_ACCEPTED, authentication, backend, frontend, sqlstate};
 use super::wire::{Fatal, Message, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid};
 use crate::context::{Context, Routes};
 
@@ -107,7 +108,7 @@ impl ServerSession {
         stream
             .write_all(&frame(None, &SSL_REQUEST.to_be_bytes()))
             .await?;
-        if stream.read_u8().await? != b'S' {
+        if stream.read_u8().await? != ENCRYPTION_ACCEPTED {
             return Err(io::Error::other("the server does not accept TLS"));
         }
 
@@ -129,19 +130,22 @@ impl ServerSession {
             let message = Message::read(&mut self.stream, &mut self.buffer).await?;
             let mut reply = BytesMut::new();
             match (message.kind(), integer(message.body())) {
-                (b'R', Some(10)) => {
-                    frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut reply)?;
+                (backend::AUTHENTICATION, Some(authentication::SASL)) => {
+                    sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut reply)?;
                 }
-                (b'R', Some(11)) => {
+                (backend::AUTHENTICATION, Some(authentication::SASL_CONTINUE)) => {
                     scram.update(&message.body()[4..])?;
-                    frontend::sasl_response(scram.message(), &mut reply)?;
+                    sasl_response(scram.message(), &mut reply)?;
                 }
-                (b'R', Some(12)) => scram.finish(&message.body()[4..])?,
-                (b'R', Some(0)) | (b'N', _) => {}
-                (b'S', _) => self.parameters.extend_from_slice(&message.0),
-                (b'K', _) => self.key = Bytes::copy_from_slice(message.body()),
-                (b'Z', _) => return Ok(()),
-                (b'E', _) => return Err(Fatal::decode(message.body())),
+                (backend::AUTHENTICATION, Some(authentication::SASL_FINAL)) => {
+                    scram.finish(&message.body()[4..])?
+                }
+                (backend::AUTHENTICATION, Some(authentication::OK))
+                | (backend::NOTICE_RESPONSE, _) => {}
+                (backend::PARAMETER_STATUS, _) => self.parameters.extend_from_slice(&message.0),
+                (backend::BACKEND_KEY_DATA, _) => self.key = Bytes::copy_from_slice(message.body()),
+                (backend::READY_FOR_QUERY, _) => return Ok(()),
+                (backend::ERROR_RESPONSE, _) => return Err(Fatal::decode(message.body())),
                 _ => return Err(invalid("the server sent an unexpected message").into()),
             }
 
@@ -156,8 +160,11 @@ impl ServerSession {
 
     /// Runs a simple query, and returns the rows of all its statements.
     pub(super) async fn query(&mut self, sql: impl AsRef<[u8]>) -> Result<Vec<Vec<Bytes>>, Fatal> {
-        self.exchange(&frame(Some(b'Q'), &[sql.as_ref(), b"\0"].concat()))
-            .await
+        self.exchange(&frame(
+            Some(frontend::QUERY),
+            &[sql.as_ref(), b"\0"].concat(),
+        ))
+        .await
     }
 
     /// Sends messages that end with one `Query` or `Sync`. A warning counts as an error, because it is how PostgreSQL
@@ -168,12 +175,16 @@ impl ServerSession {
         loop {
             let message = Message::read(&mut self.stream, &mut self.buffer).await?;
             match message.kind() {
-                b'D' => rows.push(message.columns()),
-                b'E' => return Err(Fatal::decode(message.body())),
-                b'N' if Fatal::decode(message.body()).sqlstate.starts_with("01") => {
+                backend::DATA_ROW => rows.push(message.columns()),
+                backend::ERROR_RESPONSE => return Err(Fatal::decode(message.body())),
+                backend::NOTICE_RESPONSE
+                    if Fatal::decode(message.body())
+                        .sqlstate
+                        .starts_with(sqlstate::WARNING_CLASS) =>
+                {
                     return Err(Fatal::decode(message.body()));
                 }
-                b'Z' => return Ok(rows),
+                backend::READY_FOR_QUERY => return Ok(rows),
                 _ => {}
             }
         }
@@ -181,6 +192,6 @@ impl ServerSession {
 
     /// Ends the session without waiting for the server.
     pub(super) async fn close(mut self) {
-        let _ = self.send(&frame(Some(b'X'), b"")).await;
+        let _ = self.send(&frame(Some(frontend::TERMINATE), b"")).await;
     }
 }

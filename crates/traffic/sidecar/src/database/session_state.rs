@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut as _, Bytes};
 
+use super::protocol::{backend, frontend, sqlstate};
 use super::server::ServerSession;
 use super::wire::{Fatal, Message, frame, strings};
 
@@ -41,11 +42,11 @@ impl ObservedState {
     pub(super) fn on_request(&mut self, message: &Message) {
         let mut fields = strings(message.body());
         match message.kind() {
-            b'Q' => self.unnamed_statement = None,
-            b'P' if fields.next() == Some(b"") => {
+            frontend::QUERY => self.unnamed_statement = None,
+            frontend::PARSE if fields.next() == Some(b"") => {
                 self.unnamed_statement = Some(Bytes::copy_from_slice(&message.0));
             }
-            b'P' => {}
+            frontend::PARSE => {}
             _ => return,
         }
 
@@ -83,7 +84,7 @@ impl ObservedState {
         // admin_shutdown, after which connection pools reconnect.
         let lost = |what: &str| {
             Fatal::new(
-                "57P01",
+                sqlstate::ADMIN_SHUTDOWN,
                 format!("the database has moved, and {what} cannot be restored; reconnect"),
             )
         };
@@ -137,7 +138,7 @@ impl SavedSession {
                 while Message::read(&mut session.stream, &mut session.buffer)
                     .await?
                     .kind()
-                    != b'Z'
+                    != backend::READY_FOR_QUERY
                 {}
             }
         }
@@ -147,11 +148,11 @@ impl SavedSession {
 }
 
 fn query(sql: &[u8]) -> Vec<u8> {
-    frame(Some(b'Q'), &[sql, b"\0"].concat()).into()
+    frame(Some(frontend::QUERY), &[sql, b"\0"].concat()).into()
 }
 
 fn with_sync(message: &[u8]) -> Vec<u8> {
-    [message, &frame(Some(b'S'), b"")].concat()
+    [message, &frame(Some(frontend::SYNC), b"")].concat()
 }
 
 /// A `Parse` message. `types` holds comma-separated OIDs.
@@ -164,7 +165,7 @@ fn parse(name: &[u8], sql: &[u8], types: &[u8]) -> Vec<u8> {
     body.put_u16(u16::try_from(types.len()).unwrap_or(u16::MAX));
     body.extend(types.into_iter().flat_map(u32::to_be_bytes));
 
-    frame(Some(b'P'), &body).into()
+    frame(Some(frontend::PARSE), &body).into()
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use super::protocol::{STATUS_IDLE, backend, frontend};
+
 /// The protocol state of one session.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -31,21 +33,21 @@ impl Tracker {
 
     /// Whether a message must be forwarded for the session to become idle. Holding all others ends a pipeline.
     pub(super) fn is_needed(&self, kind: u8) -> bool {
-        matches!(kind, b'd' | b'c' | b'f')
-            || self.is_unsynced
+        matches!(
+            kind,
+            frontend::COPY_DATA | frontend::COPY_DONE | frontend::COPY_FAIL
+        ) || self.is_unsynced
             || self.awaiting.is_empty() && self.in_transaction
     }
 
     /// Records a client's message.
     pub(super) fn on_request(&mut self, kind: u8) {
         match kind {
-            // Query, Sync and FunctionCall.
-            b'Q' | b'S' | b'F' => {
+            frontend::QUERY | frontend::SYNC | frontend::FUNCTION_CALL => {
                 self.awaiting.push_back(kind);
                 self.is_unsynced = false;
             }
-            // CopyData, CopyDone, CopyFail and Flush.
-            b'd' | b'c' | b'f' | b'H' => {}
+            frontend::COPY_DATA | frontend::COPY_DONE | frontend::COPY_FAIL | frontend::FLUSH => {}
             _ => self.is_unsynced = true,
         }
     }
@@ -53,8 +55,8 @@ impl Tracker {
     /// Records a server's message. Returns whether the client could conclude from it that something was committed.
     pub(super) fn on_response(&mut self, kind: u8, body: &[u8]) -> bool {
         match kind {
-            // CommandComplete. ROLLBACK TO SAVEPOINT has the tag ROLLBACK too, which only costs a needless check.
-            b'C' => {
+            // ROLLBACK TO SAVEPOINT has the tag ROLLBACK too, which only costs a needless check.
+            backend::COMMAND_COMPLETE => {
                 match body {
                     b"BEGIN\0" | b"START TRANSACTION\0" => self.in_block = true,
                     b"COMMIT\0" | b"ROLLBACK\0" => self.in_block = false,
@@ -64,19 +66,18 @@ impl Tracker {
                 !self.in_block
             }
             // FunctionCallResponse and PortalSuspended complete work without a tag.
-            b'V' | b's' => {
+            backend::FUNCTION_CALL_RESPONSE | backend::PORTAL_SUSPENDED => {
                 self.may_autocommit |= !self.in_block;
                 false
             }
-            // ReadyForQuery.
-            b'Z' => {
+            backend::READY_FOR_QUERY => {
                 self.awaiting.pop_front();
-                self.in_transaction = body != b"I";
+                self.in_transaction = body != STATUS_IDLE;
                 self.in_block = self.in_transaction;
                 std::mem::take(&mut self.may_autocommit)
             }
-            // CopyInResponse. The server ignores a Sync that was sent with the COPY command.
-            b'G' if self.awaiting.front() == Some(&b'S') => {
+            // The server ignores a Sync that was sent with the COPY command.
+            backend::COPY_IN_RESPONSE if self.awaiting.front() == Some(&frontend::SYNC) => {
                 self.awaiting.pop_front();
                 self.is_unsynced = true;
                 false

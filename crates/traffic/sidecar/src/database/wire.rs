@@ -5,9 +5,18 @@ use std::io;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+use super::protocol::{backend, error_field, sqlstate};
+
 /// A message is buffered whole, so this bounds the size of a row or of a statement's parameters.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 8 << 10;
+
+const LENGTH_BYTES: usize = 4;
+/// The type and the length, which counts itself but not the type.
+const HEADER_BYTES: usize = 1 + LENGTH_BYTES;
+const COLUMN_COUNT_BYTES: usize = 2;
+/// The length of a NULL column, -1.
+const NULL_LENGTH: u32 = u32::MAX;
 pub(super) const PROTOCOL_VERSION: u32 = 3 << 16;
 pub(super) const CANCEL_REQUEST: u32 = 80_877_102;
 pub(super) const SSL_REQUEST: u32 = 80_877_103;
@@ -36,15 +45,15 @@ impl Fatal {
                 .map(String::from_utf8_lossy)
         };
         Self::new(
-            &field(b'C').unwrap_or_default(),
-            field(b'M').unwrap_or_default(),
+            &field(error_field::CODE).unwrap_or_default(),
+            field(error_field::MESSAGE).unwrap_or_default(),
         )
     }
 
     pub(super) fn encode(&self) -> BytesMut {
         let Self { sqlstate, message } = self;
         frame(
-            Some(b'E'),
+            Some(backend::ERROR_RESPONSE),
             format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0").as_bytes(),
         )
     }
@@ -52,12 +61,11 @@ impl Fatal {
 
 impl From<io::Error> for Fatal {
     fn from(error: io::Error) -> Self {
-        // protocol_violation, or connection_failure
         Self::new(
             if error.kind() == io::ErrorKind::InvalidData {
-                "08P01"
+                sqlstate::PROTOCOL_VIOLATION
             } else {
-                "08006"
+                sqlstate::CONNECTION_FAILURE
             },
             error.to_string(),
         )
@@ -74,7 +82,7 @@ impl Message {
     }
 
     pub(super) fn body(&self) -> &[u8] {
-        &self.0[5..]
+        &self.0[HEADER_BYTES..]
     }
 
     /// Removes the first message from the buffer, if it is complete.
@@ -83,7 +91,7 @@ impl Message {
             return Ok(None);
         };
 
-        if !(4..=MESSAGE_BYTES_MAX).contains(&(length as usize)) {
+        if !(LENGTH_BYTES..=MESSAGE_BYTES_MAX).contains(&(length as usize)) {
             return Err(invalid(
                 "a message has an invalid length, or exceeds 64 MiB",
             ));
@@ -109,17 +117,17 @@ impl Message {
     /// The columns of a `DataRow`, which must be in text format. NULL is empty.
     pub(super) fn columns(&self) -> Vec<Bytes> {
         let mut columns = Vec::new();
-        let mut at = 7;
+        let mut at = HEADER_BYTES + COLUMN_COUNT_BYTES;
         while let Some(length) = self.0.get(at..).and_then(integer) {
             let end = self.0.len().min(
-                at + 4
-                    + if length == u32::MAX {
+                at + LENGTH_BYTES
+                    + if length == NULL_LENGTH {
                         0
                     } else {
                         length as usize
                     },
             );
-            columns.push(self.0.slice(at + 4..end));
+            columns.push(self.0.slice(at + LENGTH_BYTES..end));
             at = end;
         }
 
@@ -144,7 +152,7 @@ pub(super) fn strings(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// Encodes a message. Startup packets have no type.
 pub(super) fn frame(kind: Option<u8>, body: &[u8]) -> BytesMut {
     let mut message = BytesMut::from_iter(kind);
-    message.put_u32(u32::try_from(body.len() + 4).unwrap_or(u32::MAX));
+    message.put_u32(u32::try_from(body.len() + LENGTH_BYTES).unwrap_or(u32::MAX));
     message.put_slice(body);
     message
 }
@@ -174,7 +182,8 @@ mod tests {
         #[test]
         fn framing_is_independent_of_read_boundaries(bodies: Vec<Vec<u8>>, chunk in 1..40_usize) {
             let stream: Vec<u8> = bodies.iter().flat_map(|body| frame(Some(b'D'), body)).collect();
-            let (mut buffer, mut decoded) = (BytesMut::new(), Vec::new());
+            let mut buffer = BytesMut::new();
+            let mut decoded = Vec::new();
             for bytes in stream.chunks(chunk) {
                 buffer.extend_from_slice(bytes);
                 while let Some(message) = Message::take(&mut buffer).unwrap() {

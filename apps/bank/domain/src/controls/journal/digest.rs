@@ -50,8 +50,8 @@ impl FromStr for Digest {
         let mut bytes = [0; 32];
         for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
             let digit = |at: usize| match pair[at] {
-                d @ b'0'..=b'9' => Ok(d - b'0'),
-                d @ b'a'..=b'f' => Ok(d - b'a' + 10),
+                byte @ b'0'..=b'9' => Ok(byte - b'0'),
+                byte @ b'a'..=b'f' => Ok(byte - b'a' + 10),
                 _ => Err(DigestError),
             };
             *byte = digit(0)? << 4 | digit(1)?;
@@ -121,8 +121,8 @@ mod tests {
             FieldHasher::new("t").optional(Some("")).digest(),
             FieldHasher::new("t").text("").digest(),
         ];
-        for (n, one) in digests.iter().enumerate() {
-            assert!(!digests[..n].contains(one), "{n}");
+        for (index, one) in digests.iter().enumerate() {
+            assert!(!digests[..index].contains(one), "{index}");
         }
     }
 

@@ -15,5 +15,5 @@ mod verify;
 
 pub use action::{Actor, AppendError, Approval, FIELD_CHARS_MAX, JournalAction, STATE_BYTES_MAX};
 pub use chain::{Chain, Checkpoint, JournalId, Record};
-pub use digest::Digest;
+pub use digest::{Digest, DigestError};
 pub use verify::{Tampering, VerifiedChain, verify};

@@ -111,7 +111,7 @@ pub struct Statement {
     pub created: Option<IsoDateTime>,
     /// Statement period, inclusive.
     pub period: Option<(IsoDateTime, IsoDateTime)>,
-    /// The account.
+    /// The account whose entries it lists.
     pub account: Account,
     /// Account owner.
     pub owner: Option<Party>,

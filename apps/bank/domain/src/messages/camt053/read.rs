@@ -23,16 +23,16 @@ pub fn read(bytes: &[u8]) -> Result<Statements, MessageErrors> {
     let body = required(&document.root, "BkToCstmrStmt")?;
     let header = required(body, "GrpHdr")?;
     let mut statements = Vec::new();
-    for (n, element) in body.children_named("Stmt").enumerate() {
+    for (index, element) in body.children_named("Stmt").enumerate() {
         let statement = read_statement(element)?;
-        statement.check_balance(&path_of(n))?;
+        statement.check_balance(&path_of(index))?;
 
         let summary = Summary::of(&statement.entries);
         if element
             .child("TxsSummry")
             .is_some_and(|declared| !summary.matches(declared))
         {
-            let path = format!("{}/TxsSummry", path_of(n));
+            let path = format!("{}/TxsSummry", path_of(index));
             let detail = "the summary does not match the entries".into();
             return Err(MessageError {
                 path,

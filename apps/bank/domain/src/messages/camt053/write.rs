@@ -17,8 +17,8 @@ pub fn write(message: &Statements) -> Result<Vec<u8>, MessageErrors> {
             .text("CreDtTm", message.created)
             .build(),
     );
-    for (n, statement) in message.statements.iter().enumerate() {
-        statement.check_balance(&path_of(n))?;
+    for (index, statement) in message.statements.iter().enumerate() {
+        statement.check_balance(&path_of(index))?;
         body = body.push(write_statement(statement)?);
     }
 

@@ -37,7 +37,7 @@ pub enum AccountId {
     Iban(String),
     /// Proprietary account number of at most 34 characters, as used in China.
     Other {
-        /// The number.
+        /// As the servicing bank writes it.
         number: String,
         /// Identification scheme.
         scheme: Option<CodeChoice>,
@@ -106,7 +106,7 @@ impl fmt::Debug for AccountId {
     }
 }
 
-/// An account.
+/// An account as a payment message identifies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Account {
     /// Account identification.

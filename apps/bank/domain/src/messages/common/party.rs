@@ -214,7 +214,7 @@ pub enum PartyId {
         /// Others, such as the unified social credit code.
         others: Vec<OtherId>,
     },
-    /// A person.
+    /// A natural person.
     Person {
         /// Numbers of identity documents.
         others: Vec<OtherId>,

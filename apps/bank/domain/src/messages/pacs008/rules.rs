@@ -43,9 +43,9 @@ pub(super) fn validate(body: &Element, window: Option<DateWindow>, validation: &
     }
 
     let mut seen = SeenIds::new(UNIQUE);
-    for (n, transfer) in body.children_named("CdtTrfTxInf").enumerate() {
-        let path = format!("{ROOT}/CdtTrfTxInf[{}]", n + 1);
-        let scope = Scope::Transfer(0, n);
+    for (index, transfer) in body.children_named("CdtTrfTxInf").enumerate() {
+        let path = format!("{ROOT}/CdtTrfTxInf[{}]", index + 1);
+        let scope = Scope::Transfer(0, index);
         seen.check(transfer, &path, scope, validation);
         validate_transfer(transfer, header, window, &path, scope, validation);
     }

@@ -77,13 +77,13 @@ impl Status {
     fn of_group(all: impl IntoIterator<Item = Self>) -> Option<Self> {
         all.into_iter()
             .reduce(|group, status| match (group, status) {
-                (a, b) if a == b => a,
+                (left, right) if left == right => left,
                 (Self::PartiallyAccepted | Self::Rejected, _)
                 | (_, Self::PartiallyAccepted | Self::Rejected) => Self::PartiallyAccepted,
-                (a, b) => Self::ALL
+                (left, right) => Self::ALL
                     .into_iter()
-                    .find(|status| *status == a || *status == b)
-                    .unwrap_or(a),
+                    .find(|status| *status == left || *status == right)
+                    .unwrap_or(left),
             })
     }
 }

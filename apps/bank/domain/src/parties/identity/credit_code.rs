@@ -37,8 +37,8 @@ impl CreditCode {
         }
 
         let mut values = [0_u32; CHECK + 1];
-        for (at, c) in text.chars().enumerate() {
-            values[at] = value(c).ok_or(CreditCodeError::Character(at + 1))?;
+        for (at, character) in text.chars().enumerate() {
+            values[at] = value(character).ok_or(CreditCodeError::Character(at + 1))?;
         }
         if !text.as_bytes()[2..8].iter().all(u8::is_ascii_digit) {
             return Err(CreditCodeError::Region);
@@ -67,8 +67,10 @@ impl fmt::Debug for CreditCode {
     }
 }
 
-fn value(c: char) -> Option<u32> {
-    let at = ALPHABET.iter().position(|known| char::from(*known) == c)?;
+fn value(character: char) -> Option<u32> {
+    let at = ALPHABET
+        .iter()
+        .position(|known| char::from(*known) == character)?;
     u32::try_from(at).ok()
 }
 

@@ -13,14 +13,14 @@ use crate::parties::mask;
 /// Maximum length of a free-form document number.
 pub const NUMBER_CHARS_MAX: usize = 30;
 
-/// An identity document.
+/// Proof of a party's identity.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum IdentityDocument {
     /// Identity card or residence permit: the number of GB 11643-1999.
     Resident(ResidentId),
     /// Business licence: the code of GB 32100-2015.
     CreditCode(CreditCode),
-    /// A passport.
+    /// A passport, identified by its issuing country and number.
     Passport {
         /// As printed: 5 to 20 of `A-Z 0-9`.
         number: DocumentNumber,
@@ -89,7 +89,7 @@ impl fmt::Debug for DocumentNumber {
 }
 
 impl IdentityDocument {
-    /// A passport.
+    /// Validates a passport's number and issuing country.
     pub fn passport(number: &str, country: &str) -> Result<Self, IdentityError> {
         let plain = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
         if !(5..=20).contains(&number.len()) || !number.bytes().all(plain) {

@@ -58,14 +58,14 @@ pub enum ResidentIdError {
 impl ResidentId {
     /// Parses a number, case-insensitively. The date of birth must not be after `today`.
     pub fn parse(text: &str, today: Date) -> Result<Self, ResidentIdError> {
-        let b = text.as_bytes();
-        if b.len() == 15 && b.iter().all(u8::is_ascii_digit) {
+        let bytes = text.as_bytes();
+        if bytes.len() == 15 && bytes.iter().all(u8::is_ascii_digit) {
             return Err(ResidentIdError::FirstGeneration);
         }
 
-        let well_formed = b.len() == CHECK + 1
-            && b[..CHECK].iter().all(u8::is_ascii_digit)
-            && matches!(b[CHECK], b'0'..=b'9' | b'X' | b'x');
+        let well_formed = bytes.len() == CHECK + 1
+            && bytes[..CHECK].iter().all(u8::is_ascii_digit)
+            && matches!(bytes[CHECK], b'0'..=b'9' | b'X' | b'x');
         if !well_formed {
             return Err(ResidentIdError::Format);
         }
@@ -229,9 +229,12 @@ mod tests {
             0..40_000_i32,
             0..1000_u32,
         )
-            .prop_map(|(p, region, days, n)| {
+            .prop_map(|(province, region, days, serial)| {
                 let born = date(1900, 1, 1) + jiff::Span::new().days(days);
-                let body = format!("{p}{region:04}{}{n:03}", born.strftime("%Y%m%d"));
+                let body = format!(
+                    "{province}{region:04}{}{serial:03}",
+                    born.strftime("%Y%m%d")
+                );
                 let check = check_character(body.as_bytes());
                 format!("{body}{}", char::from(check))
             })

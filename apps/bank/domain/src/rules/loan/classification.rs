@@ -132,7 +132,11 @@ impl RiskTables {
     pub fn check(&self) -> Result<(), RuleError> {
         let rates = self.provisions.rates();
         let in_range = Rate::ZERO <= rates[0] && rates[4] <= Rate::percent(100);
-        let increasing = self.classes.limits().is_sorted_by(|a, b| a < b) && rates.is_sorted();
+        let increasing = self
+            .classes
+            .limits()
+            .is_sorted_by(|left, right| left < right)
+            && rates.is_sorted();
         if in_range && increasing {
             Ok(())
         } else {

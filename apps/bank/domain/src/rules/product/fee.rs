@@ -49,7 +49,7 @@ pub enum FeeAmount {
     },
 }
 
-/// A fee.
+/// A charge that a product levies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fee {

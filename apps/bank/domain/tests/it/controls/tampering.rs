@@ -12,19 +12,22 @@ fn journal() -> JournalId {
     JournalId::new("unit-1").unwrap()
 }
 
-fn act(n: usize) -> JournalAction {
+fn act(index: usize) -> JournalAction {
     JournalAction {
         actor: Actor {
-            id: format!("teller-{}", n % 3),
+            id: format!("teller-{}", index % 3),
             role: "Teller".into(),
         },
-        at: Timestamp::from_microsecond(1_795_000_000_000_000 + i64::try_from(n).unwrap()).unwrap(),
+        at: Timestamp::from_microsecond(1_795_000_000_000_000 + i64::try_from(index).unwrap())
+            .unwrap(),
         name: "account.block".into(),
         kind: "account".into(),
-        object: format!("62000100000000{n}"),
-        before: n.is_multiple_of(2).then(|| r#"{"state":"active"}"#.into()),
-        after: Some(format!(r#"{{"state":"冻结","n":{n}}}"#)),
-        approval: n.is_multiple_of(5).then(|| Approval {
+        object: format!("62000100000000{index}"),
+        before: index
+            .is_multiple_of(2)
+            .then(|| r#"{"state":"active"}"#.into()),
+        after: Some(format!(r#"{{"state":"冻结","n":{index}}}"#)),
+        approval: index.is_multiple_of(5).then(|| Approval {
             by: Actor {
                 id: "manager".into(),
                 role: "BranchManager".into(),
@@ -219,8 +222,8 @@ proptest! {
         let mut records = records(count);
         let at = at.index(count - 1);
         // The attacker also recomputes the modified record's digest.
-        let forged = build_chain(records[..=at].iter().enumerate().map(|(n, r)| {
-            if n == at { JournalAction { after: Some("forged".into()), ..r.action.clone() } } else { r.action.clone() }
+        let forged = build_chain(records[..=at].iter().enumerate().map(|(index, record)| {
+            if index == at { JournalAction { after: Some("forged".into()), ..record.action.clone() } } else { record.action.clone() }
         }));
         records[at] = forged[at].clone();
         prop_assert_eq!(verify(&journal(), None, &records, &[]), Err(Tampering::Changed { position: number(at) }));
@@ -257,9 +260,11 @@ proptest! {
     #[test]
     fn detects_reordering(count in 2..20_usize, one: Index, other: Index) {
         let mut records = records(count);
-        let (one, other) = (one.index(count), other.index(count));
+        let one = one.index(count);
+        let other = other.index(count);
         prop_assume!(one != other);
-        let (low, high) = (one.min(other), one.max(other));
+        let low = one.min(other);
+        let high = one.max(other);
         records.swap(low, high);
         let expected = Tampering::Reordered { position: number(low), found: number(high) };
         prop_assert_eq!(verify(&journal(), None, &records, &[]), Err(expected));
@@ -269,9 +274,10 @@ proptest! {
     fn checkpoint_detects_rewrite(count in 3..20_usize, at: Index, before: Index, after: Index) {
         let records = records(count);
         let at = 1 + at.index(count - 1);
-        let (good, bad) = (before.index(at), at + after.index(count - at));
-        let forged = build_chain(records.iter().enumerate().map(|(n, r)| {
-            if n == at { JournalAction { after: Some("forged".into()), ..r.action.clone() } } else { r.action.clone() }
+        let good = before.index(at);
+        let bad = at + after.index(count - at);
+        let forged = build_chain(records.iter().enumerate().map(|(index, record)| {
+            if index == at { JournalAction { after: Some("forged".into()), ..record.action.clone() } } else { record.action.clone() }
         }));
         let checkpoints = [checkpoint(&records[bad]), checkpoint(&records[good])];
         let expected = Tampering::Rewritten { after: number(good), position: number(bad) };

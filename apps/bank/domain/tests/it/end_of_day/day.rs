@@ -224,7 +224,8 @@ proptest! {
         let mut closed = Vec::new();
         let mut passed = 0;
         for (ask, range, serial) in asks {
-            let (open, before) = (day.open(), day.closing());
+            let open = day.open();
+            let before = day.closing();
             match ask {
                 0 => { let _ = day.cut_off(day.open()); }
                 1 => { let _ = day.start(Step::Loans, &[account(4), account(8)]); }

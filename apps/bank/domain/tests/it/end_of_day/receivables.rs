@@ -181,7 +181,8 @@ proptest! {
         open in prop::collection::vec(1_i64..1_000, 0..6),
         incoming in prop::collection::vec(0_i64..700, 1..12),
     ) {
-        let (mut left, mut balance) = (open.clone(), 0_i64);
+        let mut left = open.clone();
+        let mut balance = 0_i64;
         for minor in &incoming {
             balance += minor;
             let (paid, postings) = collect(&debtor(&left, balance), 0);

@@ -1,4 +1,6 @@
 //! Integration tests of the `messages` module.
 
 mod round_trips;
+mod samples;
+mod status_reports;
 mod validation;

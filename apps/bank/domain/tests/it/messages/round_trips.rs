@@ -280,10 +280,10 @@ fn initiation() -> BoxedStrategy<pain001::Initiation> {
                 rejected: Vec::new(),
             };
 
-            for (n, batch) in message.instructions.iter_mut().enumerate() {
-                batch.id = format!("批次-{n}");
-                for (t, transfer) in batch.transfers.iter_mut().enumerate() {
-                    transfer.end_to_end_id = format!("笔-{n}-{t}");
+            for (batch_index, batch) in message.instructions.iter_mut().enumerate() {
+                batch.id = format!("批次-{batch_index}");
+                for (transfer_index, transfer) in batch.transfers.iter_mut().enumerate() {
+                    transfer.end_to_end_id = format!("笔-{batch_index}-{transfer_index}");
                     // Transfers must not repeat instruction-level elements.
                     if batch.payment_type.is_some() {
                         transfer.payment_type = None;
@@ -292,7 +292,9 @@ fn initiation() -> BoxedStrategy<pain001::Initiation> {
                         transfer.ultimate_debtor = None;
                     }
 
-                    transfer.uetr = Some(format!("00000000-0000-4000-8000-{n:06}{t:06}"));
+                    transfer.uetr = Some(format!(
+                        "00000000-0000-4000-8000-{batch_index:06}{transfer_index:06}"
+                    ));
                 }
             }
 
@@ -382,8 +384,8 @@ fn interbank_message() -> BoxedStrategy<pacs008::Transfers> {
                     transfers: transfers
                         .into_iter()
                         .enumerate()
-                        .map(|(n, transfer)| pacs008::Transfer {
-                            transaction_id: Some(format!("T{n}")),
+                        .map(|(index, transfer)| pacs008::Transfer {
+                            transaction_id: Some(format!("T{index}")),
                             // Transfers must not repeat header-level elements.
                             payment_type: if payment_type.is_some() {
                                 None

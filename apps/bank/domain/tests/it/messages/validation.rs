@@ -1,89 +1,9 @@
 //! Table-driven validation tests: each case mutates a valid message and expects an error code and path.
 
-use dujiang_bank_domain::messages::status::{
-    self, GroupHeader, OriginalMessage, Outcome, Report, Status,
-};
-use dujiang_bank_domain::messages::{
-    DateWindow, IsoDateTime, MessageErrorCode, MessageErrors, pacs008, pain001, xml,
-};
+use dujiang_bank_domain::messages::{MessageErrorCode, pacs008, pain001, xml};
 use jiff::civil::date;
 
-/// Wages of a village cooperative: two transfers, one within the bank and one to another bank by its CNAPS number.
-const WAGES: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
-<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pain.001.001.09">
-  <CstmrCdtTrfInitn>
-    <GrpHdr>
-      <MsgId>WAGES-2026-11</MsgId><CreDtTm>2026-11-23T08:15:00+08:00</CreDtTm>
-      <NbOfTxs>2</NbOfTxs><CtrlSum>8200.50</CtrlSum>
-      <InitgPty><Nm>青神县竹编专业合作社</Nm></InitgPty>
-    </GrpHdr>
-    <PmtInf>
-      <PmtInfId>WAGES-2026-11-A</PmtInfId><PmtMtd>TRF</PmtMtd><NbOfTxs>2</NbOfTxs><CtrlSum>8200.5</CtrlSum>
-      <PmtTpInf><CtgyPurp><Cd>SALA</Cd></CtgyPurp></PmtTpInf>
-      <ReqdExctnDt><Dt>2026-11-24</Dt></ReqdExctnDt>
-      <Dbtr><Nm>青神县竹编专业合作社</Nm></Dbtr>
-      <DbtrAcct><Id><Othr><Id>6200010000000017</Id></Othr></Id><Ccy>CNY</Ccy></DbtrAcct>
-      <DbtrAgt><FinInstnId><ClrSysMmbId><ClrSysId><Cd>CNAPS</Cd></ClrSysId><MmbId>402651000011</MmbId></ClrSysMmbId></FinInstnId></DbtrAgt>
-      <CdtTrfTxInf>
-        <PmtId><InstrId>1</InstrId><EndToEndId>W-1</EndToEndId></PmtId>
-        <Amt><InstdAmt Ccy="CNY">4200.50</InstdAmt></Amt>
-        <Cdtr><Nm>王小丫</Nm></Cdtr>
-        <CdtrAcct><Id><Othr><Id>6200010000000025</Id></Othr></Id></CdtrAcct>
-        <RmtInf><Ustrd>十一月工资 &amp; 补贴</Ustrd></RmtInf>
-      </CdtTrfTxInf>
-      <CdtTrfTxInf>
-        <PmtId><InstrId>2</InstrId><EndToEndId>W-2</EndToEndId></PmtId>
-        <Amt><InstdAmt Ccy="CNY">4000</InstdAmt></Amt>
-        <CdtrAgt><FinInstnId><BICFI>PCBCCNBJSCX</BICFI></FinInstnId></CdtrAgt>
-        <Cdtr><Nm>𠮷田 and O'Neil</Nm></Cdtr>
-        <CdtrAcct><Id><IBAN>GB29NWBK60161331926819</IBAN></Id></CdtrAcct>
-      </CdtTrfTxInf>
-    </PmtInf>
-  </CstmrCdtTrfInitn>
-</Document>
-"#;
-
-const CLEARED: &str = r#"<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08"><FIToFICstmrCdtTrf>
-  <GrpHdr><MsgId>CLR-77</MsgId><CreDtTm>2026-11-23T10:00:00Z</CreDtTm><NbOfTxs>2</NbOfTxs>
-    <TtlIntrBkSttlmAmt Ccy="CNY">150.00</TtlIntrBkSttlmAmt><IntrBkSttlmDt>2026-11-23</IntrBkSttlmDt>
-    <SttlmInf><SttlmMtd>CLRG</SttlmMtd></SttlmInf></GrpHdr>
-  <CdtTrfTxInf><PmtId><EndToEndId>NOTPROVIDED</EndToEndId><TxId>T1</TxId></PmtId>
-    <IntrBkSttlmAmt Ccy="CNY">100.00</IntrBkSttlmAmt><ChrgBr>SLEV</ChrgBr>
-    <Dbtr><Nm>李雷</Nm></Dbtr><DbtrAcct><Id><Othr><Id>1001</Id></Othr></Id></DbtrAcct>
-    <DbtrAgt><FinInstnId><BICFI>PCBCCNBJ</BICFI></FinInstnId></DbtrAgt>
-    <CdtrAgt><FinInstnId><BICFI>ABOCCNBJ</BICFI></FinInstnId></CdtrAgt>
-    <Cdtr><Nm>韩梅梅</Nm></Cdtr><CdtrAcct><Id><Othr><Id>2001</Id></Othr></Id></CdtrAcct></CdtTrfTxInf>
-  <CdtTrfTxInf><PmtId><EndToEndId>NOTPROVIDED</EndToEndId><TxId>T2</TxId></PmtId>
-    <IntrBkSttlmAmt Ccy="CNY">50.00</IntrBkSttlmAmt><ChrgBr>SHAR</ChrgBr>
-    <Dbtr><Nm>李雷</Nm></Dbtr><DbtrAcct><Id><Othr><Id>1001</Id></Othr></Id></DbtrAcct>
-    <DbtrAgt><FinInstnId><BICFI>PCBCCNBJ</BICFI></FinInstnId></DbtrAgt>
-    <CdtrAgt><FinInstnId><BICFI>ABOCCNBJ</BICFI></FinInstnId></CdtrAgt>
-    <Cdtr><Nm>韩梅梅</Nm></Cdtr><CdtrAcct><Id><Othr><Id>2001</Id></Othr></Id></CdtrAcct></CdtTrfTxInf>
-</FIToFICstmrCdtTrf></Document>"#;
-
-fn terms() -> DateWindow {
-    DateWindow::on(date(2026, 11, 23))
-}
-
-fn wages(from: &str, to: &str) -> Result<pain001::Initiation, MessageErrors> {
-    assert!(WAGES.contains(from), "{from} is not in the document");
-    pain001::read(WAGES.replacen(from, to, 1).as_bytes(), terms())
-}
-
-fn cleared(from: &str, to: &str) -> Result<pacs008::Transfers, MessageErrors> {
-    assert!(CLEARED.contains(from), "{from} is not in the document");
-    pacs008::read(CLEARED.replacen(from, to, 1).as_bytes(), terms())
-}
-
-fn assert_error(errors: &MessageErrors, code: MessageErrorCode, path: &str) {
-    assert!(
-        errors
-            .listed()
-            .iter()
-            .any(|violation| violation.code == code && violation.path.ends_with(path)),
-        "{code} at {path} is not in: {errors}"
-    );
-}
+use super::samples::{CLEARED, WAGES, assert_error, cleared, terms, wages};
 
 #[test]
 fn parses_valid_messages() {
@@ -109,6 +29,7 @@ fn parses_valid_messages() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one table of cases")]
 fn rejects_unsafe_xml() {
     let laughs = "<!DOCTYPE d [<!ENTITY a \"ha\"><!ENTITY b \"&a;&a;&a;\"><!ENTITY c \"&b;&b;&b;\">]>\n<Document";
     let external = "<!DOCTYPE d [<!ENTITY x SYSTEM \"file:///etc/passwd\">]>\n<Document";
@@ -800,90 +721,6 @@ fn rejects_every_invalid_transfer() {
         MessageErrorCode::XmlTooLarge,
         "/Document",
     );
-}
-
-fn stamp() -> GroupHeader {
-    GroupHeader {
-        message_id: "ANSWER-1".into(),
-        created: IsoDateTime::china(date(2026, 11, 23).at(9, 0, 0, 0)),
-    }
-}
-
-#[test]
-fn reports_status_per_transfer() {
-    let message = wages("GB29", "GB30").unwrap();
-    let report = Report::to_customer(stamp(), &message, |_, _| Outcome {
-        reference: Some("posting".into()),
-        ..Outcome::plain(Status::Settled)
-    });
-    let response = status::read_pain002(&report.write_pain002().unwrap()).unwrap();
-    assert_eq!(response, report);
-    assert_eq!(
-        (response.status, response.original.transfers),
-        (Some(Status::PartiallyAccepted), Some(2))
-    );
-    let transfers = &response.instructions[0].transfers;
-    assert_eq!(transfers[0].outcome.status, Status::Settled);
-    assert_eq!(transfers[0].outcome.reference.as_deref(), Some("posting"));
-    assert_eq!(
-        (
-            transfers[1].end_to_end_id.as_deref(),
-            transfers[1].outcome.status
-        ),
-        (Some("W-2"), Status::Rejected)
-    );
-    let reason = &transfers[1].outcome.reasons[0];
-    assert_eq!(
-        reason.code,
-        Some(dujiang_bank_domain::messages::common::CodeChoice::Code(
-            "AC01".into()
-        ))
-    );
-    assert!(
-        reason.lines.concat().contains("account.check_digits"),
-        "{reason:?}"
-    );
-    assert!(
-        !reason.lines.concat().contains("NWBK"),
-        "an account number is not repeated"
-    );
-
-    let message = cleared("<ChrgBr>SLEV</ChrgBr>", "").unwrap();
-    let report = Report::to_bank(stamp(), &message, |_| Outcome::plain(Status::InProcess));
-    let response = status::read_pacs002(&report.write_pacs002().unwrap()).unwrap();
-    assert_eq!(response, report);
-    let actual: Vec<_> = response
-        .transfers
-        .iter()
-        .map(|transfer| (transfer.transaction_id.as_deref(), transfer.outcome.status))
-        .collect();
-    assert_eq!(
-        actual,
-        [
-            (Some("T2"), Status::InProcess),
-            (Some("T1"), Status::Rejected)
-        ]
-    );
-    assert!(report.write_pain002().is_err());
-}
-
-#[test]
-fn reports_message_rejection() {
-    for (document, id) in [
-        (WAGES.replace("8200.50", "1"), "WAGES-2026-11"),
-        ("no message".into(), "NOTPROVIDED"),
-    ] {
-        let errors = pain001::read(document.as_bytes(), terms()).unwrap_err();
-        let original = OriginalMessage::peek(document.as_bytes(), pain001::NAME);
-        assert_eq!(original.message_id, id);
-
-        let report = Report::rejection(stamp(), original, &errors);
-        let response = status::read_pain002(&report.write_pain002().unwrap()).unwrap();
-        assert_eq!(
-            (response.status, response == report),
-            (Some(Status::Rejected), true)
-        );
-    }
 }
 
 #[test]

@@ -178,7 +178,7 @@ fn enforces_party_transitions() {
         for step in steps {
             let expected = allowed
                 .iter()
-                .find(|(s, t, _)| (*s, *t) == (state, step))
+                .find(|(from, transition, _)| (*from, *transition) == (state, step))
                 .map(|(_, _, next)| *next);
             assert_eq!(state.transition(step), expected, "{state:?} {step:?}");
         }

@@ -110,7 +110,7 @@ pub(crate) struct PostedEntry {
 /// A business day that was closed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct DayClosed {
-    /// The day.
+    /// The business day that was closed.
     #[schema(value_type = String, format = Date)]
     day: Date,
 }

@@ -28,7 +28,7 @@ pub(crate) enum DocumentBody {
         /// 18 characters.
         number: String,
     },
-    /// A passport.
+    /// A passport, identified by its issuing country and number.
     Passport {
         /// 5 to 20 of A-Z and 0-9.
         number: String,

@@ -215,7 +215,8 @@ impl Disbursement<'_> {
             },
         ];
 
-        let (loan, text) = (self.loan.to_string(), format!("loan {}", self.loan));
+        let loan = self.loan.to_string();
+        let text = format!("loan {}", self.loan);
         let posting = Uuid::now_v7();
         let head = NewPosting::new(posting, PostingKind::LoanDrawn, &loan, self.amount, &text);
         let to_account = Some(self.into.to_string());

@@ -116,6 +116,21 @@ pub(crate) struct HoldWrites {
     ended: EndedRows,
 }
 
+/// What each request asks the access policy, in the order of the requests.
+fn account_uses<'a>(
+    requests: &[&'a (Principal, HoldCommand)],
+    accounts: &'a LockedAccounts,
+) -> Vec<AccountUse<'a>> {
+    requests
+        .iter()
+        .map(|(principal, command)| AccountUse {
+            principal,
+            account: command.account,
+            owner: accounts.owner(command.account),
+        })
+        .collect()
+}
+
 impl Batch for HoldEngine {
     type Request = (Principal, HoldCommand);
     type Response = Reply;
@@ -168,15 +183,7 @@ impl Batch for HoldEngine {
         accounts.read_restrictions(&tx, writer.day()).await?;
         read_conditions(&tx, &mut accounts, &mut writer, holds.len()).await?;
 
-        let mut uses = Vec::with_capacity(requests.len());
-        for (principal, HoldCommand { account, .. }) in requests {
-            uses.push(AccountUse {
-                principal,
-                account: *account,
-                owner: accounts.owner(*account),
-            });
-        }
-
+        let uses = account_uses(requests, &accounts);
         let mut denied = denials(&tx, Mode::Write, &uses).await?;
         let context = context.first().ok_or_else(no_result)?;
         let recorded = IdempotencyRecords::from_rows(recorded)?;
@@ -231,23 +238,15 @@ impl Batch for HoldEngine {
             );
         }
 
-        let BatchState {
-            accounts,
-            decisions,
-            placed,
-            ended,
-            ..
-        } = state;
-        let ledger = Writes::new(&tx, decisions, &accounts, &mut writer)?;
-
+        let writes = HoldWrites {
+            ledger: Writes::new(&tx, state.decisions, &state.accounts, &mut writer)?,
+            placed: state.placed,
+            ended: state.ended,
+        };
         Ok(BatchPlan {
             tx,
             responses,
-            writes: HoldWrites {
-                ledger,
-                placed,
-                ended,
-            },
+            writes,
         })
     }
 

@@ -61,22 +61,7 @@ impl TransactionBody for ReversePosting<'_> {
         let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
         let payer = parse_account_number(row.try_get("account")?)?;
         if matches!(kind, PostingKind::Repayment | PostingKind::LoanDrawn) {
-            // An officer's order gets here only with a second officer's approval.
-            if self.principal.kind() != PrincipalType::Officer {
-                return Err(forbidden(
-                    "reversing a loan's posting needs an officer's order and its approval",
-                ));
-            }
-
-            let posting =
-                loan_corrections::reverse(tx, payer, (self.posting, kind), (self.text, self.key))
-                    .await?;
-            let receipt = Receipt {
-                posting,
-                kind: PostingKind::Reversal,
-                state: PostingState::Completed,
-            };
-            return StoredResponse::json(receipt.status(), &receipt);
+            return self.reverse_loan_posting(tx, payer, kind).await;
         }
 
         let payee: Option<&str> = row.try_get("to_account")?;
@@ -105,23 +90,7 @@ impl TransactionBody for ReversePosting<'_> {
                 LockedAccounts::lock(tx, &numbers, 2).await?
             }
             (PostingKind::TransferOut | PostingKind::Transfer, Some(payee)) => {
-                // Recall only if the payer can receive the refund.
-                let (mut accounts, _) = LockedAccounts::lock(tx, &[payer], 0).await?;
-                let back = accounts
-                    .get(payer)
-                    .and_then(|account| account.blocked_minor(AccountAction::ReversalIn));
-                back.map_err(Failure::Rejected)?;
-
-                let asked = recalls::request_recall(
-                    tx,
-                    self.principal,
-                    self.posting,
-                    payee,
-                    self.text,
-                    self.key,
-                )
-                .await?;
-                return StoredResponse::json(asked.status(), &asked);
+                return self.recall(tx, payer, payee).await;
             }
             _ => {
                 let detail = format!(
@@ -184,5 +153,51 @@ impl TransactionBody for ReversePosting<'_> {
         }
 
         StoredResponse::json(receipt.status(), &receipt)
+    }
+}
+
+impl ReversePosting<'_> {
+    async fn reverse_loan_posting(
+        &self,
+        tx: &Transaction,
+        payer: AccountNumber,
+        kind: PostingKind,
+    ) -> Result<StoredResponse, Failure> {
+        // An officer's order gets here only with a second officer's approval.
+        if self.principal.kind() != PrincipalType::Officer {
+            return Err(forbidden(
+                "reversing a loan's posting needs an officer's order and its approval",
+            ));
+        }
+
+        let posting =
+            loan_corrections::reverse(tx, payer, (self.posting, kind), (self.text, self.key))
+                .await?;
+        let receipt = Receipt {
+            posting,
+            kind: PostingKind::Reversal,
+            state: PostingState::Completed,
+        };
+        StoredResponse::json(receipt.status(), &receipt)
+    }
+
+    /// Asks the payee's unit to return a transfer.
+    async fn recall(
+        &self,
+        tx: &Transaction,
+        payer: AccountNumber,
+        payee: AccountNumber,
+    ) -> Result<StoredResponse, Failure> {
+        // Recall only if the payer can receive the refund.
+        let (mut accounts, _) = LockedAccounts::lock(tx, &[payer], 0).await?;
+        let back = accounts
+            .get(payer)
+            .and_then(|account| account.blocked_minor(AccountAction::ReversalIn));
+        back.map_err(Failure::Rejected)?;
+
+        let asked =
+            recalls::request_recall(tx, self.principal, self.posting, payee, self.text, self.key)
+                .await?;
+        StoredResponse::json(asked.status(), &asked)
     }
 }

@@ -30,6 +30,7 @@ struct Fixture {
 }
 
 impl Fixture {
+    #[expect(clippy::too_many_lines, reason = "one fixture")]
     async fn new() -> Self {
         let world = World::with_clearing().await;
         let account = world.account(0, 500_000, 0).await;

@@ -140,6 +140,7 @@ async fn denies_by_default_and_reloads_issuer_keys() {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn teller_limit_applies_on_every_endpoint() {
     let world = World::with_clearing().await;
     let a = world.account(0, 1_000_000, 0).await;
@@ -277,6 +278,7 @@ async fn teller_limit_applies_on_every_endpoint() {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn third_party_access_requires_mandate() {
     let world = World::new(1).await;
     let own = world.account(0, 0, 0).await;
@@ -438,6 +440,7 @@ async fn third_party_access_requires_mandate() {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn isolates_members() {
     let world = World::new(1).await;
     let first = world.account(0, 1_000, 0).await;

@@ -18,6 +18,7 @@ fn document(until: &str) -> Value {
 /// a 5 yuan monthly fee. One is frozen by a court.
 #[tokio::test]
 #[ignore = "full: closes months of business days"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn collects_from_kyc_suspended_customer() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

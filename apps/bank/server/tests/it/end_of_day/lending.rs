@@ -59,6 +59,7 @@ fn loan_terms<'b>(input: &'b mut AuditInput, account: &str) -> &'b mut Loan {
 
 #[tokio::test]
 #[ignore = "full: closes months of business days"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn repays_prepays_and_draws() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -232,6 +233,7 @@ async fn repays_prepays_and_draws() {
 /// The loan is priced at a posted rate plus 0.5 % and reprices on 1 January.
 #[tokio::test]
 #[ignore = "full: closes months of business days"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn floating_loan_reprices_at_new_year() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -350,6 +352,7 @@ async fn floating_loan_reprices_at_new_year() {
 /// 10 and 11 February are holidays: the loan is collected on the 12th, the term is paid out on the 9th.
 #[tokio::test]
 #[ignore = "full: closes months of business days"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn applies_effective_holiday_and_risk_tables() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

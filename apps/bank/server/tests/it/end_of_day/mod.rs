@@ -110,6 +110,7 @@ async fn until_open(world: &World, admin: &Client, expected: Date) {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn recovers_from_crashes_and_passes_audit() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -121,7 +122,7 @@ async fn recovers_from_crashes_and_passes_audit() {
     let late = accounts[ACCOUNTS - 5].clone();
     let cash: Vec<_> = (0_i64..)
         .zip(&accounts)
-        .map(|(n, account)| (account.as_str(), 100_000 + n * 7_919, 0))
+        .map(|(index, account)| (account.as_str(), 100_000 + index * 7_919, 0))
         .collect();
     teller.pay(&cash).await;
     cut_off(&world, first).await;
@@ -271,6 +272,7 @@ async fn recovers_from_crashes_and_passes_audit() {
 
 /// One loan is repaid on time, the other in parts after the grace period.
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn collects_loans_and_charges_penalty() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

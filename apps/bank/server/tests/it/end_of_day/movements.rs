@@ -92,6 +92,7 @@ const LIMIT: (u16, &str) = (422, "account.limit_exceeded");
 /// Limits: 3,000 yuan per transaction, 5,000 a day, minimum balance 1,000. Fees: 1 yuan per transfer, 0.50
 /// per withdrawal after the month's first.
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn limits_and_fees_apply_to_all_debits() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

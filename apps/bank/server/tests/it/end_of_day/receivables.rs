@@ -134,6 +134,7 @@ async fn load_input(
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn charges_and_collects_scheduled_fees() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

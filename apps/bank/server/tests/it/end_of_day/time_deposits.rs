@@ -67,6 +67,7 @@ async fn audit_all(admin: &Client, at_notice: &str) {
 
 #[tokio::test]
 #[ignore = "full: closes months of business days"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn time_deposit_lifecycle() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

@@ -5,7 +5,7 @@ use std::fs::File;
 use dujiang_api::import::ImportState;
 use dujiang_mainframe::{Layout, encode};
 use dujiang_migration::{
-    Break, Endpoints, Extract, Mapping, Rejection, Scope, Target, load, reconcile,
+    Break, Endpoints, Extract, Mapping, RejectedRecord, Scope, Target, load, reconcile,
 };
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -134,7 +134,7 @@ impl Migration {
 
 /// Loads, and returns the type and reason of each rejection.
 async fn rejections(extract: &Extract, target: &Target) -> Vec<String> {
-    let mut found = Vec::<Rejection>::new();
+    let mut found = Vec::<RejectedRecord>::new();
     load(extract, target, false, &mut found).await.unwrap();
     found
         .iter()

@@ -68,9 +68,10 @@ pub(crate) async fn rejects_requests_over_limits(fixture: Fixture) {
     let before = store.revision().await.unwrap();
     let long = "k".repeat(KEY_BYTES_MAX + 1);
     let half = vec![0_u8; VALUE_BYTES_MAX];
-    let puts = |count| (0..count).fold(Txn::new(), |txn, i| txn.put(format!("k{i}"), "v"));
-    let checks =
-        (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, i| txn.check(format!("k{i}"), Revision(0)));
+    let puts = |count| (0..count).fold(Txn::new(), |txn, index| txn.put(format!("k{index}"), "v"));
+    let checks = (0..=TXN_OPS_MAX).fold(Txn::new(), |txn, index| {
+        txn.check(format!("k{index}"), Revision(0))
+    });
 
     for (detail, txn) in [
         ("a long key", Txn::new().put(long.clone(), "v")),
@@ -125,8 +126,9 @@ pub(crate) async fn accepts_requests_at_limits(fixture: Fixture) {
     let key = |index: usize| format!("{index:0>KEY_BYTES_MAX$}");
     let remaining = TXN_BYTES_MAX - 2 * TXN_OPS_MAX * KEY_BYTES_MAX;
     let value = vec![7_u8; remaining / TXN_OPS_MAX];
-    let full = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| {
-        txn.check(key(i), Revision(0)).put(key(i), value.clone())
+    let full = (0..TXN_OPS_MAX).fold(Txn::new(), |txn, index| {
+        txn.check(key(index), Revision(0))
+            .put(key(index), value.clone())
     });
     let written = commit(store, full).await;
     assert_eq!(store.list("").await.unwrap().entries.len(), TXN_OPS_MAX);
@@ -181,8 +183,8 @@ pub(crate) async fn listing_is_snapshot(fixture: Fixture) {
     let done = Arc::new(AtomicBool::new(false));
     let write_all = |round: u32| {
         // Two pages of etcd's, all set in one transaction.
-        (0..TXN_OPS_MAX).fold(Txn::new(), |txn, i| {
-            txn.put(format!("k{i:03}"), round.to_string())
+        (0..TXN_OPS_MAX).fold(Txn::new(), |txn, index| {
+            txn.put(format!("k{index:03}"), round.to_string())
         })
     };
     commit(store, write_all(0)).await;

@@ -18,15 +18,21 @@ fn spawn_writers(store: &Arc<dyn Store>) -> Vec<JoinHandle<BTreeMap<Revision, Ve
         let store = Arc::clone(store);
         async move {
             let mut written = BTreeMap::new();
-            for i in 0..WRITES {
+            for index in 0..WRITES {
                 let a = format!("w/{number}/a");
                 let b = format!("w/{number}/b");
-                let txn = Txn::new().put(format!("noise/{number}"), i.to_string());
-                let (txn, events) = match i % 3 {
-                    0 => (txn.put(a.clone(), i.to_string()), vec![format!("{a}={i}")]),
+                let txn = Txn::new().put(format!("noise/{number}"), index.to_string());
+                let (txn, events) = match index % 3 {
+                    0 => (
+                        txn.put(a.clone(), index.to_string()),
+                        vec![format!("{a}={index}")],
+                    ),
                     1 => {
-                        let words = vec![format!("{a}={i}"), format!("{b}={i}")];
-                        (txn.put(b, i.to_string()).put(a, i.to_string()), words)
+                        let words = vec![format!("{a}={index}"), format!("{b}={index}")];
+                        (
+                            txn.put(b, index.to_string()).put(a, index.to_string()),
+                            words,
+                        )
                     }
                     _ => (txn.delete(a.clone()), vec![a]),
                 };
@@ -187,9 +193,9 @@ pub(crate) async fn rejects_future_revision(fixture: Fixture) {
 /// Writes batches of 16 KiB each, far more in all than a watch may hold.
 async fn write_large(store: &Arc<dyn Store>, count: usize) -> Vec<Revision> {
     let mut revisions = Vec::new();
-    for i in 0..count {
-        let value = vec![u8::try_from(i % 256).unwrap(); 16 * 1024];
-        revisions.push(commit(store, Txn::new().put(format!("k{i}"), value)).await);
+    for index in 0..count {
+        let value = vec![u8::try_from(index % 256).unwrap(); 16 * 1024];
+        revisions.push(commit(store, Txn::new().put(format!("k{index}"), value)).await);
     }
     revisions
 }

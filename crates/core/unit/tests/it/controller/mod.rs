@@ -36,7 +36,9 @@ use dujiang_unit::controller::{
     move_rejection,
 };
 use dujiang_unit::rpo::{FULLY_REPLICATED, LagTracker, current_rpo};
-use dujiang_unit::safety::{FLAPPING_WINDOW_S, MOVES_MAX, Rejection, Rule, SafetyContext, Serving};
+use dujiang_unit::safety::{
+    FLAPPING_WINDOW_S, MOVES_MAX, Rule, RuleViolation, SafetyContext, Serving,
+};
 use jiff::Timestamp;
 
 fn dc(name: &str) -> DcId {
@@ -280,11 +282,11 @@ impl Harness {
         decision
     }
 
-    fn rejection(&self, to: &str) -> Option<Rejection> {
+    fn rejection(&self, to: &str) -> Option<RuleViolation> {
         move_rejection(&self.view(), &dc(to))
     }
 
-    fn check_force_promote(&self, to: &str) -> Result<String, Rejection> {
+    fn check_force_promote(&self, to: &str) -> Result<String, RuleViolation> {
         check_force_promote(&self.view(), &dc(to))
     }
 

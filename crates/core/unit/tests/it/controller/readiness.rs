@@ -274,6 +274,7 @@ fn test_promotion_requires_streaming_standby() {
     assert!(
         may_test_promote(&harness.unit, &dc("a"), Some(&healthy))
             .unwrap_err()
+            .to_string()
             .contains("unit's home")
     );
 

@@ -96,8 +96,8 @@ pub(super) struct Job {
     output: Format,
 }
 
-fn failed(Error(message): Error) -> Failure {
-    Failure::failed(message)
+fn failed(error: Error) -> Failure {
+    Failure::failed(error)
 }
 
 impl Import {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use dujiang_client::Client;
 use dujiang_evidence::{Digest, FORMAT, Kind, Outcome, Report, SignatureAlgorithm};
 use dujiang_install::Failure;
-use dujiang_migration::{Break, Error, LoadReport, Observer, Reconciliation, Rejection};
+use dujiang_migration::{Break, Error, LoadReport, Observer, Reconciliation, RejectedRecord};
 use jiff::Timestamp;
 
 use crate::output;
@@ -39,13 +39,16 @@ impl<W> FindingsFile<W> {
         })
     }
 
-    fn failed(&self, error: impl std::fmt::Display) -> Error {
-        Error(format!("cannot write {}: {error}", self.path.display()))
+    fn failed(&self, error: std::io::Error) -> Error {
+        Error::Findings {
+            path: self.path.clone(),
+            error,
+        }
     }
 }
 
-impl Observer<Rejection> for FindingsFile<File> {
-    fn found(&mut self, rejection: Rejection) -> Result<(), Error> {
+impl Observer<RejectedRecord> for FindingsFile<File> {
+    fn found(&mut self, rejection: RejectedRecord) -> Result<(), Error> {
         let line = format!("{}\n", serde_json::json!(rejection));
         std::io::Write::write_all(&mut self.writer, line.as_bytes())
             .map_err(|error| self.failed(error))

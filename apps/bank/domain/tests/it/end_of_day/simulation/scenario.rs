@@ -261,6 +261,7 @@ fn agreement(random: &mut Random) -> LoanAgreement {
 
 impl Scenario {
     /// With `shared`, loans may share a repayment account, so collection order matters.
+    #[expect(clippy::too_many_lines, reason = "one fixture")]
     pub(crate) fn new(seed: u64, shared: bool) -> Self {
         let mut random = Random(seed);
         let begins = date(2026, 1, 1) + i32::try_from(random.below(700)).unwrap().days();
@@ -277,8 +278,8 @@ impl Scenario {
         // Transacting accounts and repayment accounts.
         let mut customers = Vec::new();
         let mut opened = Vec::new();
-        for n in 0..8 {
-            let product = n % 4;
+        for index in 0..8 {
+            let product = index % 4;
             let account_ref = next(&mut random, CLASSES[product]);
             let paid_to = (product == 2).then(|| customers.first().cloned()).flatten();
             customers.push(account_ref.clone());
@@ -291,8 +292,9 @@ impl Scenario {
 
         let mut loans = Vec::new();
         let mut sources: Vec<AccountRef> = Vec::new();
-        for n in 0..4 {
-            let source = if let Some(source) = sources.first().filter(|_| shared && n % 2 == 1) {
+        for index in 0..4 {
+            let source = if let Some(source) = sources.first().filter(|_| shared && index % 2 == 1)
+            {
                 source.clone()
             } else {
                 let account_ref = next(&mut random, CLASSES[0]);
@@ -315,7 +317,7 @@ impl Scenario {
             };
 
             // Borrowers spend the proceeds, so repayments need new deposits. One borrower defaults.
-            let spent = if n == 2 {
+            let spent = if index == 2 {
                 minor
             } else {
                 random.minor(u64::try_from(minor).unwrap())
@@ -334,9 +336,9 @@ impl Scenario {
         let mut days: Vec<Day> = (0..count)
             .map(|_| Day::random(&mut random, &customers, &sources))
             .collect();
-        for (n, booking) in opened.into_iter().enumerate() {
+        for (index, booking) in opened.into_iter().enumerate() {
             // Most accounts open on day 0; some open later, after a cut-off.
-            let late = (4..8).contains(&n) && n % 4 != 2 && random.chance(50);
+            let late = (4..8).contains(&index) && index % 4 != 2 && random.chance(50);
             let day = if late { random.index(20) } else { 0 };
             let target = &mut days[day];
             let bookings = if late {
@@ -373,9 +375,12 @@ impl Scenario {
 
         // Fund two fixed-term and two notice deposits from the first account, then add instructions.
         let mut time = Vec::new();
-        for n in 0..4 {
-            let account_ref = next(&mut random, if n < 2 { "personal-term" } else { "notice" });
-            let months = (n < 2).then(|| if random.chance(50) { 1 } else { 3 });
+        for index in 0..4 {
+            let account_ref = next(
+                &mut random,
+                if index < 2 { "personal-term" } else { "notice" },
+            );
+            let months = (index < 2).then(|| if random.chance(50) { 1 } else { 3 });
             let minor = NOTICE.1 + random.minor(50_000_000);
             let from = customers[0].clone();
             let renews = random.chance(50);

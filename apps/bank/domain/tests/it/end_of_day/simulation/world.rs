@@ -1,18 +1,14 @@
-//! In-memory model of a unit's database and end-of-day workers, with atomic transactions.
+//! In-memory model of a unit's database, with atomic transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_bank_auditor::input::{Kind, PrepaymentRecord};
-use dujiang_bank_domain::end_of_day::day::SliceExtent;
 use dujiang_bank_domain::end_of_day::deposits::{
     self, DepositRow, DepositSlice, DepositState, History, accrue,
 };
-use dujiang_bank_domain::end_of_day::loans::{LoanParameters, LoanRow, LoanState, close_day};
+use dujiang_bank_domain::end_of_day::loans::{LoanRow, LoanState};
 use dujiang_bank_domain::end_of_day::posting::AccountRef;
-use dujiang_bank_domain::end_of_day::time_deposits::Holding;
-use dujiang_bank_domain::end_of_day::{
-    DayError, Line, Phase, Posting, PostingKind, PostingRules, SliceId, Step, UnitDay,
-};
+use dujiang_bank_domain::end_of_day::{Line, Posting, PostingKind, PostingRules, UnitDay};
 use dujiang_bank_domain::general_ledger::{
     BookingEntity, Chart, Code, Entry, Event, Mapping, Purpose, Side, TrialBalance,
 };
@@ -26,7 +22,6 @@ use dujiang_bank_domain::{AccountNumber, Currency, Money};
 use jiff::ToSpan;
 use jiff::civil::Date;
 
-use super::Random;
 use super::orders::{self, TimeAccount};
 use super::scenario::{Booking, Scenario};
 
@@ -60,10 +55,10 @@ pub(crate) struct Deposit {
     pub(crate) opened: Date,
     pub(crate) closed: Option<Date>,
     /// Row version.
-    version: usize,
+    pub(crate) version: usize,
     pub(crate) product: usize,
     paid_to: Option<AccountRef>,
-    state: Option<DepositState>,
+    pub(crate) state: Option<DepositState>,
 }
 
 pub(crate) struct Loan {
@@ -82,26 +77,6 @@ pub(crate) struct StoredEntry {
     pub(crate) value_on: Date,
 }
 
-/// Uncommitted state changes of a slice.
-enum StateChanges {
-    Deposits {
-        states: Vec<(AccountNumber, DepositState)>,
-        read: Vec<(AccountNumber, usize)>,
-        matured: Vec<(AccountNumber, Option<Holding>)>,
-    },
-    Loans {
-        states: Vec<(AccountNumber, LoanState)>,
-        read: Vec<(AccountNumber, usize)>,
-    },
-}
-
-struct PendingSlice {
-    slice: SliceId,
-    reached: SliceExtent,
-    postings: Vec<Posting>,
-    computed: StateChanges,
-}
-
 pub(crate) struct World {
     pub(crate) chart: Chart,
     pub(crate) mapping: Mapping,
@@ -115,13 +90,13 @@ pub(crate) struct World {
     pub(crate) kinds: [ProductKind; 2],
     pub(crate) entries: Vec<StoredEntry>,
     pub(crate) closings: Vec<(Date, u64)>,
-    of_account: BTreeMap<AccountNumber, Vec<usize>>,
-    of_day: BTreeMap<Date, Vec<usize>>,
+    pub(crate) of_account: BTreeMap<AccountNumber, Vec<usize>>,
+    pub(crate) of_day: BTreeMap<Date, Vec<usize>>,
     /// Cumulative trial balance of the closed days.
-    closed: TrialBalance,
-    keys: BTreeSet<String>,
-    day: UnitDay,
-    defect: Option<InjectedBug>,
+    pub(crate) closed: TrialBalance,
+    pub(crate) keys: BTreeSet<String>,
+    pub(crate) day: UnitDay,
+    pub(crate) defect: Option<InjectedBug>,
     bookings: u64,
     /// Counts of stale slices and of slices lost in crashes.
     pub(crate) stale: u64,
@@ -167,7 +142,7 @@ impl World {
     }
 
     /// Posts a customer transaction on the open day.
-    fn book(&mut self, booking: &Booking) {
+    pub(crate) fn book(&mut self, booking: &Booking) {
         let open = self.day.open();
         let ignored = self.defect == Some(InjectedBug::CutOffIgnored);
         let day = self.day.closing().filter(|_| ignored).unwrap_or(open);
@@ -216,30 +191,7 @@ impl World {
                     .max(deposit.opened);
                 self.post_customer(lines.to_vec(), day, value_on);
             }
-            Booking::Transfer { from, to, minor } => {
-                let (Some(one), Some(other)) = (self.open_deposit(*from), self.open_deposit(*to))
-                else {
-                    return;
-                };
-                if from != to {
-                    let [debit, _] = self.event(
-                        Event::Transfer,
-                        &one.account_ref,
-                        Some(&other.account_ref),
-                        *minor,
-                    );
-                    let [_, credit] = self.event(
-                        Event::Transfer,
-                        &one.account_ref,
-                        Some(&other.account_ref),
-                        *minor,
-                    );
-
-                    let lines = self
-                        .transfer_lines((&one.account_ref, debit), (&other.account_ref, credit));
-                    self.post_customer(lines, day, day);
-                }
-            }
+            Booking::Transfer { from, to, minor } => self.transfer(*from, *to, *minor, day),
             Booking::Close { account } => self.close_account(*account, day),
             Booking::Lend {
                 account_ref,
@@ -277,6 +229,22 @@ impl World {
                 self.post_customer(lines, day, day);
             }
             Booking::Order(order) => self.order(order, day),
+        }
+    }
+    fn transfer(&mut self, from: AccountNumber, to: AccountNumber, minor: i64, day: Date) {
+        let (Some(one), Some(other)) = (self.open_deposit(from), self.open_deposit(to)) else {
+            return;
+        };
+        if from != to {
+            let [debit, credit] = self.event(
+                Event::Transfer,
+                &one.account_ref,
+                Some(&other.account_ref),
+                minor,
+            );
+            let lines =
+                self.transfer_lines((&one.account_ref, debit), (&other.account_ref, credit));
+            self.post_customer(lines, day, day);
         }
     }
 
@@ -345,7 +313,7 @@ impl World {
     }
 
     /// Stores a deposit slice's states and postings.
-    fn save(&mut self, slice: DepositSlice) {
+    pub(crate) fn save(&mut self, slice: DepositSlice) {
         for (account, state) in slice.states {
             let stored = serde_json::to_string(&state).unwrap();
             let deposit = self.deposits.get_mut(&account).unwrap();
@@ -355,7 +323,7 @@ impl World {
         self.save_postings(slice.postings);
     }
 
-    fn save_postings(&mut self, postings: Vec<Posting>) {
+    pub(crate) fn save_postings(&mut self, postings: Vec<Posting>) {
         for posting in postings {
             let kind = match posting.key.kind {
                 PostingKind::Interest => Kind::Interest,
@@ -527,7 +495,11 @@ impl World {
         self.event(Event::CashDeposit, account_ref, None, 1)[1].code
     }
 
-    fn balance(&self, account_ref: &AccountRef, counts: impl Fn(&StoredEntry) -> bool) -> i64 {
+    pub(crate) fn balance(
+        &self,
+        account_ref: &AccountRef,
+        counts: impl Fn(&StoredEntry) -> bool,
+    ) -> i64 {
         let own = self.account_entries(account_ref.account, self.principal(account_ref));
         own.filter(|booked| counts(booked))
             .map(|booked| credit(&booked.line.entry))
@@ -536,97 +508,6 @@ impl World {
 
     pub(crate) fn balance_now(&self, account_ref: &AccountRef) -> i64 {
         self.balance(account_ref, |_| true)
-    }
-
-    /// Closes the open day, interleaved with customer transactions.
-    pub(crate) fn close_day(&mut self, meanwhile: &[Booking], random: Option<&mut Random>) {
-        let mut meanwhile = meanwhile.iter();
-        let day = self.day.cut_off(self.day.open()).unwrap();
-        let mut calm = Random(0);
-        let inject_faults = random.is_some();
-        let random = random.unwrap_or(&mut calm);
-        let mut late: Vec<PendingSlice> = Vec::new();
-
-        loop {
-            if inject_faults
-                && random.chance(30)
-                && let Some(booking) = meanwhile.next()
-            {
-                self.book(booking);
-            }
-
-            match self.day.phase() {
-                Phase::Open => break,
-                Phase::Due(step) => {
-                    let boundaries = self.cuts(step, inject_faults.then_some(&mut *random));
-                    self.day.start(step, &boundaries).unwrap();
-                }
-                Phase::Running(_) => {
-                    let range = random.index(self.day.ranges().len());
-                    let Some(slice) = self.day.next_slice(range) else {
-                        continue;
-                    };
-
-                    let limit = if inject_faults {
-                        1 + random.index(3)
-                    } else {
-                        5
-                    };
-                    let work = self.compute(slice, limit);
-
-                    match if inject_faults { random.below(10) } else { 9 } {
-                        // Simulate a crash before commit, or a slow worker that is overtaken.
-                        0..2 => self.lost += 1,
-                        2..4 => late.push(work),
-                        _ => self.write(work),
-                    }
-
-                    if !late.is_empty() && random.chance(40) {
-                        let work = late.swap_remove(random.index(late.len()));
-                        self.write(work);
-                    }
-                }
-                Phase::TrialBalance => {
-                    let of_day = self.of_day.get(&day).map_or(&[][..], Vec::as_slice);
-                    let entries = of_day.iter().map(|at| &self.entries[*at].line.entry);
-                    self.closed
-                        .merge(&TrialBalance::of(&self.chart, entries).unwrap());
-                    assert_eq!(self.day.close(&self.closed), Ok(day));
-
-                    let before = self.closings.last().map_or(0, |closing| closing.1);
-                    let last = of_day.last().map_or(0, |at| self.entries[*at].number);
-                    self.closings.push((day, before.max(last)));
-                }
-            }
-
-            self.restart();
-        }
-
-        for work in late {
-            self.write(work);
-        }
-        for booking in meanwhile {
-            self.book(booking);
-        }
-    }
-
-    /// Simulates a restart by reloading the serialized day state.
-    fn restart(&mut self) {
-        let stored = serde_json::to_string(&self.day).unwrap();
-        self.day = serde_json::from_str(&stored).unwrap();
-    }
-
-    fn cuts(&self, step: Step, random: Option<&mut Random>) -> Vec<AccountNumber> {
-        let Some(random) = random else {
-            return Vec::new();
-        };
-
-        let all: Vec<_> = match step {
-            Step::Loans => self.loans.keys().copied().collect(),
-            Step::Deposits => self.deposits.keys().copied().collect(),
-            Step::Receivables | Step::Dormancy => Vec::new(),
-        };
-        all.into_iter().filter(|_| random.chance(30)).collect()
     }
 
     /// The trial balance at the end of the last closed day.
@@ -639,134 +520,7 @@ impl World {
         self.holidays.at(day.tomorrow().unwrap()).unwrap()
     }
 
-    /// Reads the rows of a slice and computes it.
-    fn compute(&self, slice: SliceId, limit: usize) -> PendingSlice {
-        let within = |account: &AccountNumber| {
-            slice.after.is_none_or(|after| *account > after)
-                && slice.through.is_none_or(|through| *account <= through)
-        };
-        let ledger = PostingRules {
-            chart: &self.chart,
-            mapping: &self.mapping,
-        };
-        let (accounts, postings, computed) = match slice.step {
-            Step::Loans => {
-                let rows: Vec<LoanRow> = self
-                    .loans
-                    .values()
-                    .map(|loan| &loan.row)
-                    .filter(|row| within(&row.account_ref.account))
-                    .take(limit)
-                    .cloned()
-                    .collect();
-                let sources: Vec<&AccountRef> = rows
-                    .iter()
-                    .filter_map(|row| row.repaid_from.as_ref())
-                    .collect();
-
-                let mut available = sources
-                    .iter()
-                    .map(|account_ref| {
-                        (account_ref.account, self.available(account_ref, slice.day))
-                    })
-                    .collect();
-                let read = sources
-                    .iter()
-                    .map(|account_ref| (account_ref.account, self.version(account_ref.account)))
-                    .collect();
-
-                let reference = LoanParameters {
-                    risk: &self.risk,
-                    holidays: self.holidays_after(slice.day),
-                    rates: &self.posted,
-                };
-                let result =
-                    close_day(slice.day, &rows, &mut available, reference, ledger).unwrap();
-                let accounts: Vec<_> = rows.iter().map(|row| row.account_ref.account).collect();
-
-                (
-                    accounts,
-                    result.postings,
-                    StateChanges::Loans {
-                        states: result.states,
-                        read,
-                    },
-                )
-            }
-            Step::Deposits => {
-                let living = self
-                    .deposits
-                    .values()
-                    .filter(|deposit| deposit.closed.is_none());
-                let chosen: Vec<&Deposit> = living
-                    .filter(|deposit| within(&deposit.account_ref.account))
-                    .take(limit)
-                    .collect();
-                let rows: Vec<_> = chosen
-                    .iter()
-                    .map(|deposit| self.row(deposit, slice.day))
-                    .collect();
-
-                let result = accrue(slice.day, &rows, (&self.posted, &self.risk), ledger).unwrap();
-                let accounts: Vec<_> = chosen
-                    .iter()
-                    .map(|deposit| deposit.account_ref.account)
-                    .collect();
-                let read = chosen
-                    .iter()
-                    .map(|deposit| (deposit.account_ref.account, deposit.version))
-                    .collect();
-
-                let through = if accounts.len() == limit {
-                    accounts.last().copied()
-                } else {
-                    slice.through
-                };
-                let time = self.time_slice(slice.day, slice.after, through);
-                let postings = result.postings.into_iter().chain(time.postings).collect();
-                let computed = StateChanges::Deposits {
-                    states: result.states,
-                    read,
-                    matured: time.matured,
-                };
-
-                (accounts, postings, computed)
-            }
-            // No-ops: overdrafts are unlimited, and the run is too short for dormancy.
-            Step::Receivables | Step::Dormancy => (
-                Vec::new(),
-                Vec::new(),
-                StateChanges::Loans {
-                    states: Vec::new(),
-                    read: Vec::new(),
-                },
-            ),
-        };
-
-        let reached = match accounts.last() {
-            Some(last) if accounts.len() == limit => SliceExtent::Account(*last),
-            _ => SliceExtent::End,
-        };
-        PendingSlice {
-            slice,
-            reached,
-            postings,
-            computed,
-        }
-    }
-
-    fn version(&self, account: AccountNumber) -> usize {
-        self.of_account.get(&account).map_or(0, Vec::len)
-    }
-
-    fn available(&self, account_ref: &AccountRef, day: Date) -> i64 {
-        let then = self.balance(account_ref, |booked| {
-            booked.booked_on <= day && booked.value_on <= day
-        });
-        then.min(self.balance_now(account_ref))
-    }
-
-    fn row<'w>(&'w self, deposit: &Deposit, day: Date) -> DepositRow<'w> {
+    pub(crate) fn row<'w>(&'w self, deposit: &Deposit, day: Date) -> DepositRow<'w> {
         let terms = &self.products[deposit.product];
         let counts = |booked: &StoredEntry| booked.booked_on <= day && booked.value_on <= day;
         let balance_minor = match self.defect {
@@ -812,67 +566,6 @@ impl World {
             minor: credit(&booked.line.entry),
         })
         .collect()
-    }
-
-    /// Commits a slice atomically.
-    fn write(&mut self, work: PendingSlice) {
-        // Model row locks optimistically: a concurrent write aborts the transaction.
-        let conflict = match &work.computed {
-            StateChanges::Loans { read, .. } => read
-                .iter()
-                .any(|(account, version)| self.version(*account) != *version),
-            StateChanges::Deposits { read, .. } => read
-                .iter()
-                .any(|(account, version)| self.deposits[account].version != *version),
-        };
-        if conflict && self.defect != Some(InjectedBug::StaleWritten) {
-            self.lost += 1;
-            return;
-        }
-
-        let mut day = self.day.clone();
-        match day.advance(work.slice, work.reached) {
-            Ok(()) => {}
-            Err(DayError::Stale) if self.defect != Some(InjectedBug::StaleWritten) => {
-                self.stale += 1;
-                return;
-            }
-            Err(DayError::Stale) => day = self.day.clone(),
-            Err(error) => panic!("{error}"),
-        }
-
-        self.day = day;
-        if self.defect == Some(InjectedBug::Torn) && self.entries.len().is_multiple_of(17) {
-            return;
-        }
-
-        match work.computed {
-            StateChanges::Deposits {
-                states, matured, ..
-            } => {
-                self.save(DepositSlice {
-                    states,
-                    postings: Vec::new(),
-                });
-                for (account, holding) in matured {
-                    let on = work.slice.day.tomorrow().unwrap();
-                    self.time
-                        .get_mut(&account)
-                        .unwrap()
-                        .holdings
-                        .insert(on, holding);
-                }
-            }
-            StateChanges::Loans { states, .. } => {
-                for (account, state) in states {
-                    let stored = serde_json::to_string(&state).unwrap();
-                    self.loans.get_mut(&account).unwrap().row.state =
-                        serde_json::from_str(&stored).unwrap();
-                }
-            }
-        }
-
-        self.save_postings(work.postings);
     }
 
     /// Returns a canonical ledger dump, independent of commit order and slice boundaries.

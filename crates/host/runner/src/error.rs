@@ -1,0 +1,91 @@
+//! The errors of a pipeline run, which its log and status show.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+
+use dujiang_artifact::ArtifactError;
+
+/// Why a child process did not succeed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ProcessError {
+    #[error("cannot start {program}: {error}")]
+    Start { program: String, error: io::Error },
+    #[error(transparent)]
+    Wait(#[from] io::Error),
+    #[error("it ended with {status}")]
+    Failed { status: ExitStatus },
+    #[error("it was killed after its timeout of {seconds} s")]
+    TimedOut { seconds: u64 },
+}
+
+/// Why a branch cannot be resolved, or a commit checked out.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum GitError {
+    #[error("cannot run git: {error}")]
+    Start { error: io::Error },
+    #[error("{stderr}")]
+    Failed { stderr: String },
+    #[error("git did not respond in time")]
+    TimedOut,
+    #[error("cannot read {url}: {cause}")]
+    Unreadable { url: String, cause: Box<Self> },
+    #[error("{url} has no branch {branch}")]
+    NoBranch { url: String, branch: String },
+    #[error("git {subcommand}: {cause}")]
+    Checkout {
+        subcommand: String,
+        cause: ProcessError,
+    },
+    #[error("the commit has no valid time")]
+    InvalidTime,
+}
+
+/// Why a run, or one of its steps, failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RunError {
+    #[error("invalid job: {error}")]
+    InvalidJob { error: serde_json::Error },
+    #[error("cannot prepare {dir}: {error}")]
+    Prepare { dir: PathBuf, error: io::Error },
+    #[error("cannot empty {dir}: {error}")]
+    Clean { dir: PathBuf, error: io::Error },
+    #[error("cannot record the progress: {error}")]
+    Progress { error: io::Error },
+    #[error("step {name} failed: {cause}")]
+    Step { name: String, cause: Box<Self> },
+    #[error("cannot read {name}: {error}")]
+    Read { name: String, error: io::Error },
+    #[error("{file}: {cause}")]
+    InvalidProject { file: &'static str, cause: String },
+    #[error("{0}")]
+    Sources(String),
+    #[error("{count} tests failed")]
+    TestsFailed { count: u32 },
+    #[error("{name}: {cause}")]
+    TestReport { name: String, cause: io::Error },
+    #[error("{finding}")]
+    Standards { finding: String },
+    #[error("no port is free: {error}")]
+    NoFreePort { error: io::Error },
+    #[error("{program}: {cause}")]
+    Setup {
+        program: String,
+        cause: ProcessError,
+    },
+    #[error("`{program} {arguments}` did not start listening")]
+    NotListening { program: String, arguments: String },
+    #[error(transparent)]
+    Rulebook(#[from] serde_json::Error),
+    #[error(transparent)]
+    Artifact(#[from] ArtifactError),
+    #[error(transparent)]
+    Git(#[from] GitError),
+    #[error(transparent)]
+    Process(#[from] ProcessError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
