@@ -33,7 +33,6 @@ applications:
     sdk: true
     data_centers: [chengdu-1, chengdu-2, guiyang-1]
     instances: 1
-    port: 9000
     args: [--cut-off, "22:00", --clearing, simulated, --bank-code, "402651000017"]  # cut-off in China Standard Time
     routes:  # where a request carries its routing key; the first matching prefix wins
       - prefix: /v1/customers/

@@ -21,7 +21,6 @@ applications:
     sdk: true
     data_centers: [chengdu-1, chengdu-2]
     instances: 1
-    port: 9000
     hooks:
       token:  # for the load generator
         scopes: [accounts:read, payments:write, cash:write]

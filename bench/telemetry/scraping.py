@@ -120,9 +120,9 @@ def start_exporter(number, pem):
 def records():
     """The agent's resource cache: one data center, and an application with ten instances."""
     dc = {"region": "r", "network": f"{NETWORK}.0/24", "gateway": {"port": 8080, "threads": 1}}
-    app = {"command": "x", "data_centers": ["a"], "instances": PROCESSES, "port": PORT, "routes": []}
+    targets = [{"address": f"{APPS}:{PORT + number}", "revision": 1} for number in range(PROCESSES)]
     return {"units": [], "data_centers": [{"apiVersion": "dujiang/v1", "kind": "DataCenter", "metadata": {"name": "a"}, "status": {}, "spec": dc}],
-            "applications": [{"apiVersion": "dujiang/v1", "kind": "Application", "metadata": {"name": "app"}, "status": {}, "spec": app}]}
+            "hosts": [], "applications": [], "scrape_jobs": {"app": {"targets": targets}}}
 
 
 def scrape(pem):

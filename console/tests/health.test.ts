@@ -12,7 +12,7 @@ const application = (name: string, count: number, status: Partial<ApplicationSta
   testResource<Application>(
     'Application',
     name,
-    { command: name, args: [], data_centers: ['chengdu-1', 'chengdu-2'], instances: count, port: 9000, routes: [] },
+    { command: name, args: [], data_centers: ['chengdu-1', 'chengdu-2'], instances: count, routes: [] },
     { canary: null, observed_generation: 1, revisions: [], data_centers: {}, endpoints: [], conditions: [], ...status },
   );
 

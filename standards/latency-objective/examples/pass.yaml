@@ -1,3 +1,3 @@
 kind: Application
 metadata: { name: example }
-spec: { command: shop, data_centers: [dc-1], instances: 1, port: 9000, routes: [], slo: { threshold_ms: 1000 } }
+spec: { command: shop, data_centers: [dc-1], instances: 1, routes: [], slo: { threshold_ms: 1000 } }

@@ -1,3 +1,3 @@
 kind: Application
 metadata: { name: example }
-spec: { command: shop, data_centers: [dc-1, dc-2], instances: 1, port: 9000, routes: [] }
+spec: { command: shop, data_centers: [dc-1, dc-2], instances: 1, routes: [] }

@@ -165,7 +165,8 @@ class Contract(RuntimeTestCase):
         victim, attacker, key = shop(), intruder(), unique("key")
         victim.cache(f"SET {key} private")
         endpoint = urlsplit(victim.describe()["env"]["REDIS_URL"]).netloc.rpartition("@")[2]
-        server = f"{host_address(HOME)}:{cluster.get('application', 'shop')['spec']['port'] + 64}"
+        placement = cluster.get("application", "shop")["status"]["placement"][HOME]
+        server = f"{host_address(HOME)}:{placement['cache_port']}"
         for url in [f"redis://{password}{address}" for address in [endpoint, server] for password in ["", f":{token_of(attacker)}@"]]:
             with self.subTest(url):
                 self.assertIn("error", attacker.invoke("cache", commands=[["GET", key]], url=url))

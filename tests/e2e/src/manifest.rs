@@ -62,7 +62,6 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     args: [--first-day, \"{FIRST_DAY}\", --clearing, simulated, --bank-code, \"402651000017\"]
     data_centers: [{all}]
     instances: 1
-    port: 9000
     routes:
       - {{ prefix: /v1/customers/, key: {{ in: segment, form: hash }}, deduplicates: true }}
       - {{ prefix: /v1/accounts/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true, deduplicates: true }}
@@ -103,7 +102,6 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     args: {args:?}
     data_centers: [{all}]
     instances: 1
-    port: 9100
     routes:
       - {{ prefix: /v1/lists/, key: {{ in: segment, form: hash }}, deduplicates: true }}
 "

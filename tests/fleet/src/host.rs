@@ -1,24 +1,78 @@
-//! A simulated host: an agent and a gateway with the real ones' certificates, watches and report intervals.
+//! The fake host's watches and reports, with the real agent's and gateway's certificates and intervals.
 
 use std::collections::BTreeMap;
+use std::future::ready;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dujiang_api::protocol::{AgentReport, GatewayReportRequest};
-use dujiang_api::report::{GatewayReport, ReplicaState};
-use dujiang_api::unit::Unit;
+use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
+use dujiang_api::readiness::Findings;
+use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
 use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
-use dujiang_client::{Client, Event, EventStream, Method};
+use dujiang_assignment::{Assignment, AssignmentPatch, SNAPSHOT_EVENT, Work};
+use dujiang_client::{Client, Error, Event, Method};
+use dujiang_database::report::DatabaseReport;
+use dujiang_release::build::{BuildProgress, BuildRequest, Repository};
 use dujiang_service::lock;
+use dujiang_tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
+use futures_util::future::BoxFuture;
 use serde::Deserialize;
+use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::control_plane::ControlPlane;
-use crate::model::{Fleet, Result};
+use crate::database::Replica;
+use crate::replica::replica_report;
+use crate::world::{World, WorldState};
 
 const AGENT_INTERVAL: Duration = Duration::from_millis(500);
 const GATEWAY_INTERVAL: Duration = Duration::from_secs(1);
+/// The command of a program that exits at once.
+const CRASHING_COMMAND: &str = "crash";
+
+/// What a fake host is started with.
+#[derive(Debug, Clone)]
+pub struct HostOptions {
+    /// The host.
+    pub name: HostId,
+    /// Its data center.
+    pub dc: DcId,
+    /// A client of one control server, with the agent's certificate.
+    pub agent: Client,
+    /// The same with the gateway's.
+    pub gateway: Client,
+    /// The directory for the outcomes of tasks.
+    pub dir: PathBuf,
+    /// The state that it shares with the other hosts.
+    pub world: World,
+}
+
+/// A running host. Dropping it is a crash of its agent and gateway.
+pub struct FakeHost {
+    state: Arc<HostState>,
+    _tasks: JoinSet<()>,
+}
+
+struct HostState {
+    options: HostOptions,
+    session: String,
+    /// `None` before the first snapshot.
+    assignment: watch::Sender<Option<Arc<Assignment>>>,
+    /// The version of the gateway's routing table.
+    table: watch::Sender<Revision>,
+    /// Keeps the gateway's reports in order, which have no sequence number.
+    gateway_lock: tokio::sync::Mutex<()>,
+    memory: Mutex<Memory>,
+    needs_work_report: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct Memory {
+    sequence: u64,
+    primary_epochs: BTreeMap<UnitId, Option<Epoch>>,
+}
 
 /// The part of a routing table or patch that a gateway acknowledges.
 #[derive(Deserialize)]
@@ -26,137 +80,320 @@ struct Versioned {
     version: Revision,
 }
 
-pub(crate) struct Host {
-    name: HostId,
-    dc: DcId,
-    fleet: Arc<Fleet>,
-    agent: Client,
-    gateway: Client,
-    /// Each local unit, with the last epoch in which its replica was promoted.
-    units: Mutex<BTreeMap<UnitId, (Unit, Option<Epoch>)>>,
-    changed: Notify,
+impl FakeHost {
+    /// Starts the host in the background. It reconnects for as long as it runs.
+    pub fn start(options: HostOptions) -> Self {
+        let state = Arc::new(HostState {
+            options,
+            session: uuid::Uuid::new_v4().to_string(),
+            assignment: watch::Sender::default(),
+            table: watch::Sender::default(),
+            gateway_lock: tokio::sync::Mutex::default(),
+            memory: Mutex::default(),
+            needs_work_report: Arc::default(),
+        });
+
+        let options = &state.options;
+        let runner = TaskRunner::new(state.clone(), options.dir.clone());
+        let reporter = WorkReporter::new(
+            &runner,
+            options.agent.clone(),
+            &options.name,
+            &state.session,
+        );
+
+        let mut tasks = JoinSet::new();
+        tasks.spawn(reporter.run(Arc::clone(&state.needs_work_report)));
+        tasks.spawn(Arc::clone(&state).watch());
+        tasks.spawn(Arc::clone(&state).run_agent(runner));
+        tasks.spawn(Arc::clone(&state).run_gateway());
+
+        Self {
+            state,
+            _tasks: tasks,
+        }
+    }
+
+    /// Everything that the host has been told; `None` before the first snapshot.
+    pub fn assignment(&self) -> Option<Arc<Assignment>> {
+        self.state.assignment()
+    }
+
+    /// The current state of its replicas, which its next work report will have.
+    pub fn databases(&self) -> BTreeMap<UnitId, DatabaseReport> {
+        self.state.databases()
+    }
+
+    /// The version of its gateway's routing table.
+    pub fn routing_version(&self) -> Revision {
+        *self.state.table.borrow()
+    }
+
+    /// Reports now, as a test with a paused clock needs after it has advanced that clock.
+    pub async fn report(&self) {
+        self.state.needs_work_report.notify_one();
+        tokio::join!(self.state.report_agent(), self.state.report_gateway());
+    }
 }
 
-impl Host {
-    /// Opens both watches and receives their first events. The returned future then runs the host.
-    pub(crate) async fn connect(
-        control: &ControlPlane,
-        fleet: &Arc<Fleet>,
-        (name, dc): (HostId, DcId),
-    ) -> Result<impl Future<Output = Result<()>> + use<>> {
-        let client = |role| control.client(&format!("dc/{dc}/host/{name}/{role}"));
-        let agent = client("agent")?;
-        let gateway = client("gateway")?;
-        let mut resources = agent.watch(&format!("/v1/agents/{name}/watch")).await?;
-        let mut tables = gateway.watch("/v1/routing/watch?patches=true").await?;
+impl HostState {
+    fn assignment(&self) -> Option<Arc<Assignment>> {
+        self.assignment.borrow().clone()
+    }
 
-        // The snapshot equals the fleet's list, and decoding it for every host would dominate the run.
-        resources.next().await?;
+    fn is_down(&self) -> bool {
+        self.options.world.state().down.contains(&self.options.name)
+    }
 
-        let version = tables.next().await?.json::<Versioned>()?.version;
-        let units = lock(&fleet.units)
-            .iter()
-            .filter(|(_, unit)| unit.status.placement_on(&name).is_some())
-            .map(|(id, unit)| (id.clone(), (unit.clone(), None)))
-            .collect();
-        let host = Self {
+    async fn watch(self: Arc<Self>) {
+        let HostOptions {
             name,
-            dc,
-            fleet: fleet.clone(),
             agent,
             gateway,
-            units: Mutex::new(units),
-            changed: Notify::new(),
-        };
+            ..
+        } = &self.options;
+        let path = format!("/v1/agents/{name}/watch");
+        let acknowledge =
+            |table: Versioned| self.table.send_modify(|version| *version = table.version);
 
-        Ok(async move {
-            let version = watch::Sender::new(version);
-            tokio::select! {
-                result = follow(resources, |event| host.apply(event)) => result,
-                result = follow(tables, |event| Ok(version.send(event.json::<Versioned>()?.version)?)) => result,
-                result = host.send_agent_reports() => result,
-                result = host.send_gateway_reports(version.subscribe()) => result,
+        tokio::join!(
+            agent.watch_forever(&path, |event| ready(self.receive(&event))),
+            gateway.watch_forever("/v1/routing/watch?patches=true", |event| ready(
+                event.json().map(acknowledge)
+            )),
+        );
+    }
+
+    fn receive(&self, event: &Event) -> Result<(), Error> {
+        let patch: AssignmentPatch = event.json()?;
+        for (id, unit) in &patch.units {
+            let units = &mut self.options.world.state().units;
+            if let Some(unit) = unit
+                && units
+                    .get(id)
+                    .is_none_or(|known| known.metadata.revision < unit.metadata.revision)
+            {
+                units.insert(id.clone(), Arc::clone(unit));
             }
-        })
-    }
-
-    fn apply(&self, event: &Event) -> Result<()> {
-        let unit: Unit = event.json()?;
-        let id = UnitId::new(unit.name())?;
-        self.fleet.observe(&id, &unit);
-        lock(&self.units)
-            .get_mut(&id)
-            .ok_or("the host received another host's unit")?
-            .0 = unit;
-        self.changed.notify_one();
-
-        Ok(())
-    }
-
-    async fn send_agent_reports(&self) -> Result<()> {
-        let path = format!("/v1/agents/{}/report", self.name);
-        let mut sequence = 0;
-        while self.fleet.is_alive(&self.dc) {
-            sequence += 1;
-            let request = self
-                .agent
-                .request(Method::POST, &path)
-                .body(&self.report(sequence));
-            let (response, _) = tokio::join!(
-                request.send(),
-                timeout(AGENT_INTERVAL, self.changed.notified())
-            );
-            response?.bytes().await?;
         }
 
+        self.assignment.send_modify(|assignment| {
+            assignment.take_if(|_| event.name == SNAPSHOT_EVENT);
+            Arc::make_mut(assignment.get_or_insert_default()).apply(patch);
+        });
         Ok(())
     }
 
-    fn report(&self, sequence: u64) -> AgentReport {
+    async fn run_agent(self: Arc<Self>, mut runner: TaskRunner) {
+        let mut changes = self.assignment.subscribe();
+        loop {
+            if let Some(assignment) = self.assignment().filter(|_| !self.is_down()) {
+                runner.apply(&assignment.tasks).await;
+            }
+
+            let ((), _) = tokio::join!(
+                self.report_agent(),
+                timeout(AGENT_INTERVAL, changes.changed())
+            );
+        }
+    }
+
+    async fn run_gateway(self: Arc<Self>) {
+        let mut changes = self.table.subscribe();
+        loop {
+            self.report_gateway().await;
+            let _ = timeout(GATEWAY_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    async fn report_agent(&self) {
+        let Some(report) = self.agent_report().filter(|_| !self.is_down()) else {
+            return;
+        };
+
+        let path = format!("/v1/agents/{}/report", self.options.name);
+        let request = self
+            .options
+            .agent
+            .request(Method::POST, &path)
+            .body(&report);
+        if request
+            .json()
+            .await
+            .is_ok_and(|reply: AgentReply| reply.needs_work_report)
+        {
+            self.needs_work_report.notify_one();
+        }
+    }
+
+    async fn report_gateway(&self) {
+        let _in_order = self.gateway_lock.lock().await;
+        if self.is_down() {
+            return;
+        }
+
+        let table = *self.table.borrow();
+        let canaries = self.options.world.state().canaries.clone();
+        let report = GatewayReport {
+            table,
+            canaries,
+            ..GatewayReport::default()
+        };
+        let path = format!("/v1/gateways/{}/report", self.options.name);
+
+        // The next report makes up for a lost one.
+        let request = self
+            .options
+            .gateway
+            .request(Method::POST, &path)
+            .body(&GatewayReportRequest { report });
+        let _ = request.send().await;
+    }
+
+    fn agent_report(&self) -> Option<AgentReport> {
+        let mut memory = lock(&self.memory);
+        let assignment = self.assignment()?;
+        let world = self.options.world.state();
+
         let mut units = BTreeMap::new();
         let mut renew = BTreeMap::new();
-        for (id, (unit, primary_epoch)) in &mut *lock(&self.units) {
-            let report = self.fleet.report(&self.dc, unit, primary_epoch);
+        for (id, unit) in &assignment.units {
+            let is_alive = |dc: &DcId| {
+                unit.status
+                    .host_in(dc)
+                    .is_some_and(|host| !world.down.contains(host))
+            };
+            let primary_epoch = memory.primary_epochs.entry(id.clone()).or_default();
+            let report = replica_report(unit, &self.options.dc, primary_epoch, &is_alive);
+
             if let ReplicaState::Primary { epoch, .. } = report.state {
                 renew.insert(id.clone(), epoch);
             }
             units.insert(id.clone(), report);
         }
 
-        AgentReport {
-            dc: self.dc.clone(),
-            session: "simulated".to_owned(),
-            sequence,
+        memory.sequence += 1;
+        Some(AgentReport {
+            dc: self.options.dc.clone(),
+            session: self.session.clone(),
+            sequence: memory.sequence,
             units,
-            instances: BTreeMap::new(),
+            instances: self.instances(&assignment)?,
             renew,
             replica_stats: BTreeMap::new(),
             host: None,
             versions: BTreeMap::new(),
-            preflight: None,
-        }
+        })
     }
 
-    async fn send_gateway_reports(&self, mut version: watch::Receiver<Revision>) -> Result<()> {
-        let path = format!("/v1/gateways/{}/report", self.name);
-        loop {
-            let report = GatewayReport {
-                table: *version.borrow_and_update(),
-                ..GatewayReport::default()
-            };
-            self.gateway
-                .request(Method::POST, &path)
-                .body(&GatewayReportRequest { report })
-                .send()
-                .await?;
+    fn instances(&self, assignment: &Assignment) -> Option<BTreeMap<String, InstanceReport>> {
+        let name = &self.options.name;
+        let host = assignment.hosts.get(name)?;
 
-            let _ = timeout(GATEWAY_INTERVAL, version.changed()).await;
+        let mut reports = BTreeMap::new();
+        for (id, application) in assignment.applications_on(name) {
+            let status = &application.status;
+            let sets = status.instances_in(&self.options.dc);
+
+            for set in sets.idle.into_iter().chain([sets.serving]) {
+                let crashes = status
+                    .template(set.revision)
+                    .is_some_and(|template| template.command == CRASHING_COMMAND);
+                for number in set.numbers(application.spec.instances) {
+                    let Some(port) = status.placement[name].port(number) else {
+                        continue;
+                    };
+                    let report = InstanceReport {
+                        address: host.spec.socket(port),
+                        ready: !crashes,
+                        pid: None,
+                        starts: 1,
+                        note: String::new(),
+                        revision: set.revision,
+                        waiting: false,
+                        failure: crashes.then(|| "exited with status 1".to_owned()),
+                        log_tail: None,
+                    };
+                    reports.insert(format!("{id}-{number}"), report);
+                }
+            }
+        }
+
+        Some(reports)
+    }
+
+    fn replica<'a>(
+        &'a self,
+        id: &'a UnitId,
+        assignment: &'a Assignment,
+        world: &'a mut WorldState,
+    ) -> Option<Replica<'a>> {
+        Some(Replica {
+            host: &self.options.name,
+            dc: &self.options.dc,
+            id,
+            unit: assignment.units.get(id)?,
+            assignment,
+            world,
+        })
+    }
+
+    async fn run_task(&self, work: &Work, task: &TaskHandle) -> Result<Value, TaskError> {
+        let HostOptions {
+            name, agent, world, ..
+        } = &self.options;
+        let input = format!("/v1/agents/{name}/tasks/{}/input", task.id());
+        world.state().executed.push((name.clone(), work.clone()));
+
+        match work {
+            Work::Database { unit, command } => {
+                let assignment = self.assignment().unwrap_or_default();
+                let mut world = world.state();
+                let replica = self.replica(unit, &assignment, &mut world);
+                replica.ok_or("the replica is not open")?.execute(command)
+            }
+            Work::Preflight(_) => Ok(json!(Findings {
+                certificates: Vec::new(),
+                test_promotion: None
+            })),
+            Work::Fault(_) => Ok(Value::Null),
+            Work::ResolveBranch { .. } => {
+                agent.get::<Repository>(&input).await?;
+                Ok(json!(world.state().commit))
+            }
+            Work::Build { .. } => {
+                agent.get::<BuildRequest>(&input).await?;
+                Ok(json!(BuildProgress {
+                    is_packaged: true,
+                    ..BuildProgress::default()
+                }))
+            }
         }
     }
 }
 
-async fn follow(mut events: EventStream, handle: impl Fn(&Event) -> Result<()>) -> Result<()> {
-    loop {
-        handle(&events.next().await?)?;
+impl Executor for HostState {
+    fn execute<'a>(
+        &'a self,
+        work: &'a Work,
+        task: &'a TaskHandle,
+    ) -> BoxFuture<'a, Result<Value, TaskError>> {
+        Box::pin(self.run_task(work, task))
+    }
+
+    fn databases(&self) -> BTreeMap<UnitId, DatabaseReport> {
+        let assignment = self.assignment().unwrap_or_default();
+        let mut world = self.options.world.state();
+
+        assignment
+            .units
+            .keys()
+            .filter_map(|id| {
+                Some((
+                    id.clone(),
+                    self.replica(id, &assignment, &mut world)?.report(),
+                ))
+            })
+            .collect()
     }
 }

@@ -113,7 +113,7 @@ impl World {
             is_leader: true,
             leases,
             revision: self.control.store.revision,
-            preflight: None,
+            needs_work_report: false,
         };
         let session = report.session.parse().unwrap_or(0);
         let message = Message::Reply {

@@ -242,7 +242,6 @@ impl World {
             replica_stats: BTreeMap::new(),
             host: None,
             versions: BTreeMap::new(),
-            preflight: None,
         };
 
         self.send(

@@ -92,6 +92,14 @@ impl Keyring {
         }
     }
 
+    /// The content of a host's keyring; `None` for one that derives its keys.
+    pub fn listed(&self) -> Option<&HostKeys> {
+        match &self.passwords {
+            Passwords::Listed(keys, _) => Some(keys),
+            Passwords::Derived(_) => None,
+        }
+    }
+
     /// The generation of the listed password of a role; 0 if it was never rotated or is not listed.
     pub fn generation(&self, unit: &UnitId, role: &str) -> u32 {
         let Passwords::Listed(keys, _) = &self.passwords else {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::diff::Diff;
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{Code, Document, DynKind, Kind, Object};
@@ -288,6 +289,8 @@ impl AdmissionStep for Defaulting {
             return Ok(());
         };
 
+        let completed = with_data_centers(app, request, input);
+        let input = completed.as_ref().unwrap_or(input);
         let mut new = request
             .kind
             .decode(request.name, input, request.old.as_ref(), now)
@@ -306,6 +309,29 @@ impl AdmissionStep for Defaulting {
         request.new = Some(new);
         Ok(())
     }
+}
+
+/// Completes an application that names no data center, because tenants cannot list them.
+fn with_data_centers(app: &App, request: &AdmissionRequest<'_>, input: &Value) -> Option<Value> {
+    const FIELD: &str = "data_centers";
+
+    let named = input.get("spec")?.as_object()?.get(FIELD);
+    let is_empty = named.is_none_or(|named| named.as_array().is_some_and(Vec::is_empty));
+    if request.kind.info.plural != ApplicationSpec::PLURAL || !is_empty {
+        return None;
+    }
+
+    let mut completed = input.clone();
+    completed["spec"][FIELD] = match request.old.as_ref().and_then(|old| old.spec.get(FIELD)) {
+        Some(stored) => stored.clone(),
+        None => app
+            .cache()
+            .datacenters
+            .keys()
+            .map(ToString::to_string)
+            .collect(),
+    };
+    Some(completed)
 }
 
 /// Authorizes the resource as it will be stored, so that a write cannot move it out of the caller's scope.

@@ -480,18 +480,23 @@ impl<S: Send + Sync> FromRequest<S> for UnauthorizedBody {
 fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), String> {
     use dujiang_pki::Role as Machine;
     let role = match action {
-        Action::HealthRead
-        | Action::DiscoveryRead
-        | Action::MetricsRead
-        | Action::StatusRead
-        | Action::RoutingRead
+        Action::HealthRead | Action::DiscoveryRead if peer.role() != Machine::Joiner => {
+            return Ok(());
+        }
+        Action::MetricsRead | Action::RoutingRead if peer.role() == Machine::Control => {
+            return Ok(());
+        }
+        // A host learns of resources only through its assignment.
+        Action::StatusRead
         | Action::ResourcesRead
         | Action::ReadinessRead
         | Action::EvidenceRead
             if peer.role() != Machine::Joiner =>
         {
-            return Ok(());
+            Machine::Control
         }
+        Action::MetricsRead => Machine::Telemetry,
+        Action::RoutingRead => Machine::Gateway,
         Action::AgentsReport | Action::CertificatesIssue => Machine::Agent,
         Action::GatewaysReport => Machine::Gateway,
         Action::HostsJoin => Machine::Joiner,
@@ -537,21 +542,21 @@ mod tests {
                 .filter(|path| authorize_machine(&name(path), action, dc).is_ok())
                 .collect()
         };
-        let readable = [
-            Action::HealthRead,
-            Action::DiscoveryRead,
-            Action::MetricsRead,
-            Action::StatusRead,
-            Action::RoutingRead,
-            Action::ResourcesRead,
-            Action::ReadinessRead,
-            Action::EvidenceRead,
-        ];
 
         for action in Action::ALL.iter().copied() {
             let callers = allowed(action, "a");
             match action {
-                _ if readable.contains(&action) => {
+                Action::StatusRead
+                | Action::ResourcesRead
+                | Action::ReadinessRead
+                | Action::EvidenceRead
+                | Action::MetricsRead => {
+                    assert_eq!(callers, ["dc/a/control", "control"], "{action}")
+                }
+                Action::RoutingRead => {
+                    assert_eq!(callers, ["dc/a/gateway", "dc/a/control", "control"])
+                }
+                Action::HealthRead | Action::DiscoveryRead => {
                     assert_eq!(callers, all[..all.len() - 1], "{action}")
                 }
                 Action::HostsJoin => assert_eq!(callers, ["dc/a/joiner/t-1"]),

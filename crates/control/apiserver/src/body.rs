@@ -73,11 +73,16 @@ impl<S: Send + Sync> FromRequest<S> for RawJson {
 
 /// Reads a complete body within the size and time limits.
 pub async fn read(body: Body) -> ApiResult<Bytes> {
-    match tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+    read_up_to(body, BODY_BYTES_MAX).await
+}
+
+/// Like [`read`], with another size limit.
+pub async fn read_up_to(body: Body, bytes_max: usize) -> ApiResult<Bytes> {
+    match tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, bytes_max).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(ApiError::new(
             Code::RequestTooLarge,
-            format!("the body exceeds {BODY_BYTES_MAX} bytes"),
+            format!("the body exceeds {bytes_max} bytes"),
         )),
         Ok(Err(_)) => Err(ApiError::new(
             Code::RequestIncomplete,

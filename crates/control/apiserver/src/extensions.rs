@@ -12,7 +12,7 @@ use crate::operations::{self, Workflows};
 use crate::revocation::HostRevocation;
 use crate::router::Routes;
 use crate::state::App;
-use crate::{agent_feed, handlers, status, store_size, tasks};
+use crate::{handlers, status, store_size, tasks};
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
 type Constructor = Box<dyn Fn(&App) -> Arc<dyn Controller> + Send>;
@@ -48,8 +48,6 @@ impl Default for Extensions {
         extensions.state(handlers::DiscoveryCache::default());
         extensions.state(handlers::ReportCache::default());
         extensions.state(handlers::RoutingEvents::default());
-        extensions.state(agent_feed::AgentFeed::default());
-        extensions.task("agent feed", agent_feed::run);
 
         let everywhere = |name| Settings::new(name).on_every_server();
         extensions.controller(everywhere("policy-reload"), tasks::reload_policies);

@@ -1,5 +1,7 @@
 //! Fixtures for unit tests: three data centers, one application and one unit.
 
+use dujiang_api::instances::InstancePlacement;
+use dujiang_api::platform::Application;
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::unit::Unit;
 use dujiang_api::{DcId, HostId, Kind, Object, Resource, Revision};
@@ -48,11 +50,18 @@ pub(crate) fn cache() -> ResourceCache {
     }
 
     let all = ["a", "b", "c"];
-    let spec =
-        json!({"command": "shop", "data_centers": all, "instances": 2, "port": 9000, "routes": []});
-    cache
-        .applications
-        .insert("shop".parse().unwrap(), resource("shop", spec));
+    let spec = json!({"command": "shop", "data_centers": all, "instances": 2, "routes": []});
+    let mut shop: Application = resource("shop", spec);
+    for name in all {
+        let placement = InstancePlacement {
+            dc: dc(name),
+            has_replica: true,
+            cache_port: 9004,
+            ports: vec![9000, 9002, 9001, 9003],
+        };
+        shop.status.placement.insert(host(name), placement);
+    }
+    cache.applications.insert("shop".parse().unwrap(), shop);
 
     let spec = json!({"application": "shop", "home": "a", "replicas": all, "slots": ["0-99"],
         "durability": "synchronous", "port": 5401});

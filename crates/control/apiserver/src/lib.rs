@@ -5,7 +5,6 @@
 //! store, so a server can be killed at any point.
 
 pub mod admission;
-mod agent_feed;
 pub mod approval;
 mod audit;
 mod authn;
@@ -35,7 +34,6 @@ mod openapi;
 pub mod operations;
 pub mod policies;
 pub mod precondition;
-pub mod preflight;
 pub mod proxy;
 pub mod request;
 mod revocation;
@@ -46,7 +44,7 @@ mod server;
 pub mod state;
 mod status;
 mod store_size;
-mod stream;
+pub mod stream;
 mod tasks;
 pub mod transitions;
 pub mod unit_state;
@@ -58,7 +56,7 @@ pub use error::Error;
 pub use extensions::Extensions;
 pub use handlers::issue_application_token;
 pub use policies::check_policies;
-pub use server::{Options, Server, serve};
+pub use server::{Options, Server, UnfencedStore, serve};
 pub use state::{App, Cluster, ServerState, Trust};
 
 /// Key prefixes that a restore must drop, because used or revoked credentials would work again.

@@ -21,6 +21,8 @@ const ENDED_SESSIONS_MAX: usize = 8;
 pub struct Observed {
     /// Agents by host.
     pub agents: BTreeMap<HostId, AgentObservation>,
+    /// The agent session of each host's latest work report.
+    pub work_sessions: BTreeMap<HostId, String>,
     /// Gateways by host.
     pub gateways: BTreeMap<HostId, GatewayObservation>,
     /// When any agent of a data center last reported.
@@ -156,6 +158,8 @@ impl Observed {
     pub fn retain(&mut self, cache: &ResourceCache) {
         self.progress
             .retain(|unit, _| cache.units.contains_key(unit));
+        self.work_sessions
+            .retain(|host, _| cache.hosts.contains_key(host));
         self.agents.retain(|host, _| cache.hosts.contains_key(host));
         self.gateways
             .retain(|host, _| cache.hosts.contains_key(host));

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, Method};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderMap, HeaderName};
+use axum::response::Response;
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::protocol::LEADER_HINT;
 use dujiang_api::{Code, Problem};
@@ -171,20 +171,15 @@ pub async fn query(app: &App, promql: &str) -> Option<Vec<f64>> {
         .collect()
 }
 
-/// Sends a request to a host's agent. Any failure, including an error status, is returned as its cause.
-pub async fn to_agent(
+/// Downloads a file from a host's agent. Any failure, including an error status, is returned as its cause.
+pub async fn from_agent(
     app: &App,
     host: &HostSpec,
-    method: Method,
     path: &str,
-    body: Option<&serde_json::Value>,
 ) -> Result<reqwest::Response, String> {
     let request = app
         .agents
-        .request(method, format!("https://{}{path}", host.agent_address()));
-    let request = body
-        .into_iter()
-        .fold(request, reqwest::RequestBuilder::json);
+        .get(format!("https://{}{path}", host.agent_address()));
     let response = request
         .send()
         .await

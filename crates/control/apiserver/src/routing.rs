@@ -86,10 +86,11 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
 fn application_route(cache: &ResourceCache, application: &Application) -> ApplicationRoute {
     let name = application.id();
     let spec = &application.spec;
-    let hosts = cache
-        .hosts
-        .iter()
-        .filter(|(_, host)| spec.data_centers.contains(&host.spec.dc));
+    let hosts = application
+        .status
+        .placement
+        .keys()
+        .filter_map(|host| cache.hosts.get_key_value(host));
     let apis = cache
         .apis
         .values()

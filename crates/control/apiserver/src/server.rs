@@ -29,6 +29,10 @@ const API_LIMITS: Limits = Limits {
     ..Limits::DEFAULT
 };
 
+/// The store without the leader's fence, transactions and auditing. Every server has it as an extension.
+#[derive(Debug, Clone)]
+pub struct UnfencedStore(pub Arc<dyn Store>);
+
 /// Configuration of [`serve`].
 #[derive(Debug)]
 pub struct Options {
@@ -126,6 +130,7 @@ impl Server {
         state.insert(routes.endpoints);
         state.insert(Chain::new(admission));
         state.insert(workflows);
+        state.insert(UnfencedStore(Arc::clone(&store)));
         let statistics = Statistics::default();
         state.insert(statistics.clone());
 

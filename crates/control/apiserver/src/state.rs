@@ -38,7 +38,6 @@ use crate::leader::{Leader, ms_between};
 use crate::metrics::Metrics;
 use crate::observed::Observed;
 use crate::policies::PolicyLoader;
-use crate::preflight::PreflightQueue;
 use crate::routing::{next_table, routing_table};
 
 /// Maximum number of concurrent event streams.
@@ -130,7 +129,6 @@ pub struct ServerState {
     started: Instant,
     observed: Mutex<Observed>,
     units: Mutex<BTreeMap<UnitId, Arc<UnitCell>>>,
-    preflight: Mutex<PreflightQueue>,
     extensions: Extensions,
 }
 
@@ -193,7 +191,6 @@ impl ServerState {
             limits: Limits::default(),
             observed: Mutex::default(),
             units: Mutex::default(),
-            preflight: Mutex::default(),
             kinds,
             workers: Handle::current(),
             trust,
@@ -347,11 +344,6 @@ impl ServerState {
     /// The latest reports.
     pub fn observed(&self) -> MutexGuard<'_, Observed> {
         lock(&self.observed)
-    }
-
-    /// The pending preflight checks.
-    pub fn preflight(&self) -> MutexGuard<'_, PreflightQueue> {
-        lock(&self.preflight)
     }
 
     /// A unit's in-memory state. Call it only for existing units, to bound memory.

@@ -28,7 +28,7 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The sending end of a stream.
-pub(crate) struct Sender {
+pub struct Sender {
     events: mpsc::Sender<Bytes>,
     disconnect: Disconnect,
     app: App,
@@ -37,7 +37,7 @@ pub(crate) struct Sender {
 
 /// The stream has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Closed;
+pub struct Closed;
 
 /// Encodes an event once for any number of streams. `json` must be a single line.
 pub(crate) fn encode(name: &str, id: Option<Revision>, json: &str) -> Bytes {
@@ -47,7 +47,7 @@ pub(crate) fn encode(name: &str, id: Option<Revision>, json: &str) -> Bytes {
 
 impl Sender {
     /// Sends a JSON event, with a revision as its ID.
-    pub(crate) async fn send_json(
+    pub async fn send_json(
         &self,
         name: &str,
         id: Option<Revision>,
@@ -79,7 +79,7 @@ impl Sender {
     }
 
     /// Resolves when the client disconnects, the server shuts down or the store becomes unreachable.
-    pub(crate) async fn closed(&self) {
+    pub async fn closed(&self) {
         let mut closing = self.app.closing.subscribe();
         tokio::select! {
             () = self.events.closed() => {}
@@ -103,7 +103,7 @@ async fn store_disconnected(app: &App) {
 }
 
 /// Responds with an event stream that `produce` feeds.
-pub(crate) fn respond<P, F>(
+pub fn respond<P, F>(
     app: &App,
     caller: &Caller,
     disconnect: Disconnect,

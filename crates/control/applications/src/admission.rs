@@ -202,7 +202,8 @@ mod tests {
     #[test]
     fn users_change_only_isolated_programs_and_their_own_routes() {
         let spec = |changes: Value| -> ApplicationSpec {
-            let mut spec = json!({"command": "a", "data_centers": [], "instances": 1, "port": 9000, "routes": []});
+            let mut spec =
+                json!({"command": "a", "data_centers": [], "instances": 1, "routes": []});
             spec.as_object_mut()
                 .unwrap()
                 .extend(changes.as_object().unwrap().clone());

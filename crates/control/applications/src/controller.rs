@@ -189,16 +189,14 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
     .await
 }
 
-/// The reporting hosts by data center, each with the application's instances.
+/// The application's reporting hosts by data center, each with its instances.
 fn observe(app: &Cluster, application: &Application) -> BTreeMap<DcId, Vec<HostState>> {
     let table = app.routing_version();
     let observed = app.observed();
     let mut hosts = BTreeMap::<_, Vec<_>>::new();
-    for (name, agent) in observed
-        .agents
-        .iter()
-        .filter(|(_, it)| app.age_ms(it.at) <= app.timing().fresh_ms)
-    {
+    for (name, agent) in observed.agents.iter().filter(|(name, seen)| {
+        application.runs_on(name) && app.age_ms(seen.at) <= app.timing().fresh_ms
+    }) {
         let gateway = observed
             .gateways
             .get(name)

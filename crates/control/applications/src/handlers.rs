@@ -57,7 +57,7 @@ async fn bind(
     let hosts = cache
         .hosts
         .iter()
-        .filter(|(id, host)| spec.data_centers.contains(&host.spec.dc) && app.is_reporting(id));
+        .filter(|(id, _)| stored.runs_on(id) && app.is_reporting(id));
     let nearest = hosts.min_by_key(|(id, _)| Some(*id) != home);
     let (id, host) = nearest
         .ok_or_else(|| ApiError::new(Code::Rejected, format!("no host of {name} is reporting")))?;
@@ -98,7 +98,9 @@ async fn bind(
                 .collect(),
             gateway: host.spec.gateway_admin_address(),
             mesh: host.spec.mesh_address(),
-            cache: spec.cache.map(|_| host.spec.socket(spec.cache_port())),
+            cache: spec
+                .cache
+                .map(|_| host.spec.socket(stored.status.placement[id].cache_port)),
             jobs: Vec::new(),
         },
     }))

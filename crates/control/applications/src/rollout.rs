@@ -106,7 +106,10 @@ pub(crate) fn advance(
             absent.map(|dc| {
                 (
                     ConditionStatus::Unknown,
-                    format!("no host in {dc} is reporting"),
+                    status
+                        .placement_error
+                        .clone()
+                        .unwrap_or_else(|| format!("no host in {dc} runs its instances yet")),
                 )
             })
         })
@@ -357,7 +360,8 @@ mod tests {
 
     impl Platform {
         fn new() -> Self {
-            let spec = json!({"command": "v1", "data_centers": ["a", "b"], "instances": 2, "port": 9000, "routes": []});
+            let spec =
+                json!({"command": "v1", "data_centers": ["a", "b"], "instances": 2, "routes": []});
             let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
             let now = Timestamp::UNIX_EPOCH;
             let application = Application::new("shop", spec.clone(), spec.initial_status(now));

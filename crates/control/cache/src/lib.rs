@@ -24,7 +24,7 @@ pub use record::{Change, Record};
 pub use shared_map::SharedMap;
 pub use snapshot::{
     APPLIED_MIGRATIONS_PREFIX, Documents, Objects, RESTORE_KEY, REVOKED_HOSTS, ResourceCache,
-    SEEDED_STANDARDS_KEY, USERS_PREFIX,
+    SEEDED_STANDARDS_KEY, TASKS_PREFIX, USERS_PREFIX,
 };
 pub use store::TransactionalStore;
 pub use subscription::Subscription;

@@ -29,6 +29,8 @@ use crate::shared_map::SharedMap;
 pub const RESTORE_KEY: &str = "restored";
 /// Key prefix, without its slash, of the records of removed hosts.
 pub const REVOKED_HOSTS: &str = "revoked-hosts";
+/// Key prefix of the tasks of hosts.
+pub const TASKS_PREFIX: &str = "tasks/";
 /// Key prefix of users.
 pub const USERS_PREFIX: &str = "users/";
 /// Key of the list of built-in standards that have been stored.
@@ -43,6 +45,7 @@ const RECORD_PREFIXES: &[&str] = &[
     RESTORE_KEY,
     REVOKED_HOSTS,
     SEEDED_STANDARDS_KEY,
+    TASKS_PREFIX,
     USERS_PREFIX,
 ];
 

@@ -1,35 +1,30 @@
-//! Requests to the agents of a unit's replicas: their reports, and jobs.
+//! The hosts of a unit's replicas: what they report, and the commands that they run as tasks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::time::Duration;
 
-use axum::http::Method;
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::operation::Operation;
 use dujiang_api::unit::Unit;
 use dujiang_api::{Code, DcId, HostId, UnitId};
+use dujiang_apiserver::Cluster;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::proxy;
 use dujiang_apiserver::state::App;
-use dujiang_database::command::{Command, JobRequest, JobState};
-use dujiang_database::report::{DatabaseReport, DatabaseView};
+use dujiang_assignment::{TaskState, Work};
+use dujiang_database::command::Command;
+use dujiang_database::report::DatabaseView;
 use dujiang_database::schema::SchemaState;
+use dujiang_hosts::{tasks, work_report};
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
-use serde_json::json;
-use tokio::time::timeout;
 
-/// Reports come from an agent's memory.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
-pub(crate) const CONCURRENT_REQUESTS: usize = 32;
-/// For a command that a request or one attempt at a step waits for.
-const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+const CONCURRENT_REQUESTS: usize = 32;
 
-/// The state of a job after one poll.
+/// The state of a command after one poll.
 pub(crate) enum Poll<T> {
     Done(T),
     Running,
-    /// The job continues or restarts once the agent is back.
+    /// The command continues or restarts once the agent and its replica are back.
     Unreachable(String),
 }
 
@@ -37,152 +32,109 @@ pub(crate) fn rejected(detail: impl Display) -> ApiError {
     ApiError::new(Code::Rejected, detail.to_string())
 }
 
-/// Starts or polls a job at the replica in `dc`. Fails with the job's error.
-pub(crate) async fn poll<T: DeserializeOwned>(
-    app: &App,
-    unit: &Unit,
-    dc: &DcId,
-    request: &JobRequest,
-) -> ApiResult<Poll<T>> {
-    let name = unit.id();
+/// The host of the replica in `dc`, and the task that runs a command there.
+fn task_for<'a>(unit: &'a Unit, dc: &DcId, command: Command) -> ApiResult<(&'a HostId, Work)> {
     let host = unit
         .status
         .host_in(dc)
-        .and_then(|host| app.cache().hosts.get(host).cloned());
-    let host = host.ok_or_else(|| rejected(format!("{name} has no replica in {dc}")))?;
-    let path = format!("/v1/units/{name}/jobs");
-    let body = json!(request);
-    let state = match proxy::to_agent(app, &host.spec, Method::POST, &path, Some(&body)).await {
-        Ok(response) => response.json().await.map_err(|error| error.to_string()),
-        Err(cause) => Err(cause),
-    };
+        .ok_or_else(|| rejected(format!("{} has no replica in {dc}", unit.name())))?;
+    let unit = UnitId::new(unit.id()).map_err(ApiError::internal)?;
 
+    Ok((host, Work::Database { unit, command }))
+}
+
+fn interpret<T: DeserializeOwned>(unit: &Unit, dc: &DcId, state: TaskState) -> ApiResult<Poll<T>> {
+    let name = unit.name();
     match state {
-        Ok(JobState::Succeeded(result)) => serde_json::from_value(result)
+        TaskState::Succeeded(result) => serde_json::from_value(result)
             .map(Poll::Done)
             .map_err(ApiError::internal),
-        Ok(JobState::Running) => Ok(Poll::Running),
-        Ok(JobState::Failed(cause)) => Err(rejected(format!("{name} in {dc}: {cause}"))),
-        Err(cause) => Ok(Poll::Unreachable(format!("{name} in {dc}: {cause}"))),
+        TaskState::Running(_) => Ok(Poll::Running),
+        TaskState::Blocked(cause) => Ok(Poll::Unreachable(format!("{name} in {dc}: {cause}"))),
+        TaskState::Failed(cause) => Err(rejected(format!("{name} in {dc}: {cause}"))),
     }
 }
 
-/// Runs a short command to its end.
+/// Starts or polls an operation's command at the replica in `dc`; see [`tasks::poll`]. Fails with the command's error.
+pub(crate) async fn poll<T: DeserializeOwned>(
+    app: &App,
+    operation: &Operation,
+    label: &str,
+    (unit, dc): (&Unit, &DcId),
+    command: Command,
+) -> ApiResult<Poll<T>> {
+    let (host, work) = task_for(unit, dc, command)?;
+    interpret(
+        unit,
+        dc,
+        Box::pin(tasks::poll(app, operation, label, host, work)).await?,
+    )
+}
+
+/// Sends a short command that is safe to repeat, and waits for it; see [`tasks::call`]. Fails with the command's error.
+pub(crate) async fn try_call<T: DeserializeOwned>(
+    app: &App,
+    unit: &Unit,
+    dc: &DcId,
+    command: Command,
+) -> ApiResult<Poll<T>> {
+    let (host, work) = task_for(unit, dc, command)?;
+    interpret(
+        unit,
+        dc,
+        Box::pin(tasks::call(app, &unit.key(), host, work)).await?,
+    )
+}
+
+/// Like [`try_call`], but it also fails if the command has no outcome.
 pub(crate) async fn call<T: DeserializeOwned>(
     app: &App,
     unit: &Unit,
     dc: &DcId,
     command: Command,
 ) -> ApiResult<T> {
-    let request = JobRequest {
-        id: uuid::Uuid::new_v4().to_string(),
-        command,
-    };
-    let outcome = async {
-        loop {
-            match poll(app, unit, dc, &request).await? {
-                Poll::Done(result) => return Ok(result),
-                Poll::Running => {}
-                Poll::Unreachable(cause) => return Err(rejected(cause)),
-            }
-        }
-    };
-
-    let late = |_| {
-        rejected(format!(
-            "{} in {dc} did not respond within {CALL_TIMEOUT:?}",
+    match try_call(app, unit, dc, command).await? {
+        Poll::Done(result) => Ok(result),
+        Poll::Running => Err(rejected(format!(
+            "{} in {dc} did not respond in time",
             unit.name()
-        ))
-    };
-    timeout(CALL_TIMEOUT, outcome).await.map_err(late)?
+        ))),
+        Poll::Unreachable(cause) => Err(rejected(cause)),
+    }
 }
 
-/// The databases of these units, as far as their agents respond.
-pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitId, DatabaseView>> {
-    let repositories = app.resources.list::<BackupRepositorySpec>().await?;
-    let hosts: BTreeSet<HostId> = units
-        .iter()
-        .flat_map(|unit| {
-            unit.status
-                .placement
-                .values()
-                .map(|placement| placement.host.clone())
-        })
-        .collect();
+/// A unit's database according to the latest reports. The replicas of hosts that do not report are missing.
+pub(crate) fn view(cluster: &Cluster, unit: &Unit) -> DatabaseView {
+    let id = UnitId::new(unit.id()).ok();
+    let replicas = unit.status.placement.iter().filter_map(|(dc, placement)| {
+        let report = work_report(cluster, &placement.host)?;
+        Some((dc.clone(), report.databases.get(id.as_ref()?)?.clone()))
+    });
 
-    let requests: Vec<_> = hosts
-        .into_iter()
-        .map(|host| read_reports(app, host))
-        .collect();
-    let responses = stream::iter(requests)
-        .buffer_unordered(CONCURRENT_REQUESTS)
-        .collect::<Vec<_>>()
-        .await;
-    let reports: BTreeMap<_, _> = responses.into_iter().flatten().collect();
+    let repository = unit.spec.repository();
+    let has_repository = cluster
+        .cache()
+        .get::<BackupRepositorySpec>(repository)
+        .is_some();
 
-    let view = |unit: &Unit| {
-        let id = UnitId::new(unit.id()).ok()?;
-        let placements = unit.status.placement.iter();
-        let replicas = placements
-            .filter_map(|(dc, it)| Some((dc.clone(), reports.get(&it.host)?.get(&id)?.clone())));
-        let view = DatabaseView {
-            application: unit.spec.application.clone(),
-            home: unit.status.home.clone(),
-            slots: unit.spec.slots.clone(),
-            peer: unit.status.link().map(|link| link.peer.clone()),
-            repository: repositories
-                .iter()
-                .map(|repository| repository.name().to_owned())
-                .find(|name| name == unit.spec.repository()),
-            replicas: replicas.collect(),
-        };
-
-        Some((id, view))
-    };
-
-    Ok(units.iter().filter_map(view).collect())
-}
-
-/// The database of one unit.
-pub(crate) async fn view(app: &App, unit: &Unit) -> ApiResult<DatabaseView> {
-    let view = views(app, std::slice::from_ref(unit))
-        .await?
-        .into_values()
-        .next();
-    view.ok_or_else(|| ApiError::not_found("Unit", unit.id()))
+    DatabaseView {
+        application: unit.spec.application.clone(),
+        home: unit.status.home.clone(),
+        slots: unit.spec.slots.clone(),
+        peer: unit.status.link().map(|link| link.peer.clone()),
+        repository: has_repository.then(|| repository.to_owned()),
+        replicas: replicas.collect(),
+    }
 }
 
 /// The PostgreSQL version that the unit's primary runs.
-pub(crate) async fn running_version(app: &App, unit: &Unit) -> ApiResult<String> {
-    let mut view = view(app, unit).await?;
+pub(crate) fn running_version(app: &App, unit: &Unit) -> ApiResult<String> {
+    let mut view = view(app, unit);
     let version = view
         .replicas
         .remove(&view.home)
         .and_then(|report| report.version);
     version.ok_or_else(|| rejected(format!("the primary of {} does not respond", unit.name())))
-}
-
-async fn read_reports(
-    app: &App,
-    name: HostId,
-) -> Option<(HostId, BTreeMap<UnitId, DatabaseReport>)> {
-    let host = app
-        .cache()
-        .hosts
-        .get(&name)
-        .filter(|_| app.is_reporting(&name))?
-        .spec
-        .clone();
-    let read = async {
-        proxy::to_agent(app, &host, Method::GET, "/v1/databases", None)
-            .await
-            .ok()?
-            .json()
-            .await
-            .ok()
-    };
-
-    Some((name, timeout(REPORT_TIMEOUT, read).await.ok()??))
 }
 
 /// The data center for work that should not load the primary: that of a reachable standby, or else the home.

@@ -42,15 +42,18 @@ pub(crate) fn routes(routes: &mut Routes) {
 async fn list_databases(
     State(app): State<App>,
     Extension(visibility): Extension<Visibility>,
-) -> ApiResult<Json<BTreeMap<UnitId, DatabaseView>>> {
-    let units: Vec<_> = app
-        .cache()
+) -> Json<BTreeMap<UnitId, DatabaseView>> {
+    let cache = app.cache();
+    let visible = cache
         .units
-        .values()
-        .filter(|unit| visibility.includes(unit.scope()))
-        .cloned()
-        .collect();
-    agents::views(&app, &units).await.map(Json)
+        .iter()
+        .filter(|(_, unit)| visibility.includes(unit.scope()));
+
+    Json(
+        visible
+            .map(|(id, unit)| (id.clone(), agents::view(&app, unit)))
+            .collect(),
+    )
 }
 
 /// Reads the unit's backups from its repository, including those of earlier databases.
@@ -61,7 +64,7 @@ async fn list_backups(
     Path(name): Path<String>,
 ) -> ApiResult<Json<Vec<Series>>> {
     let unit = app.require::<UnitSpec>(&name).await?;
-    let dc = agents::worker(&unit, &agents::view(&app, &unit).await?)?;
+    let dc = agents::worker(&unit, &agents::view(&app, &unit))?;
     agents::call(&app, &unit, &dc, Command::ListSeries)
         .await
         .map(Json)
@@ -90,7 +93,7 @@ async fn open_copy(
     body::Json(OpenCopyRequest { dc }): body::Json<OpenCopyRequest>,
 ) -> ApiResult<Json<CopyEndpoint>> {
     let unit = app.require::<UnitSpec>(&name).await?;
-    let view = agents::view(&app, &unit).await?;
+    let view = agents::view(&app, &unit);
     let dc = dc.as_ref().or_else(|| Some(view.find_copy(&copy)?.0));
     let dc = dc.ok_or_else(|| ApiError::not_found("Copy", &copy))?;
     agents::call(&app, &unit, dc, Command::OpenCopy { copy })

@@ -1,7 +1,7 @@
 //! The database service of the control plane: backups, restores, parameters, upgrades, migrations and splits, for one
 //! unit or a fleet.
 //!
-//! Agents do the work as jobs, which the workflows poll. Scheduled backups and WAL archiving do not depend on this service.
+//! Agents do the work as tasks, which the workflows poll. Scheduled backups and WAL archiving do not depend on this service.
 
 mod admission;
 mod agents;
@@ -23,5 +23,7 @@ pub fn register(extensions: &mut Extensions) {
         .push(Box::new(admission::AppliedMigrations));
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
-    extensions.controller(Settings::new("test-restores"), scheduler::TestRestores::new);
+    extensions.controller(Settings::new("test-restores"), |_| {
+        scheduler::TestRestores::default()
+    });
 }

@@ -13,7 +13,6 @@ use dujiang_apiserver::Cluster;
 use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::controller_operation;
-use dujiang_apiserver::state::App;
 use dujiang_database::operation::VerifyBackup;
 use dujiang_database::report::DatabaseView;
 use dujiang_service::lock;
@@ -25,19 +24,10 @@ const INTERVAL: Duration = Duration::from_secs(300);
 /// Time before a unit's failed test restore is repeated.
 const RETRY: Duration = Duration::from_secs(6 * 3600);
 
+#[derive(Default)]
 pub(crate) struct TestRestores {
-    app: App,
     /// When each unit's recent test restore was started.
     attempts: Mutex<BTreeMap<UnitId, Instant>>,
-}
-
-impl TestRestores {
-    pub(crate) fn new(app: &App) -> Self {
-        Self {
-            app: app.clone(),
-            attempts: Mutex::default(),
-        }
-    }
 }
 
 #[async_trait]
@@ -80,10 +70,10 @@ impl Controller for TestRestores {
             )
         };
 
-        let units: Vec<_> = cache.units.values().cloned().collect();
-        let views = agents::views(&self.app, &units)
-            .await?
-            .into_iter()
+        let views = cache
+            .units
+            .iter()
+            .map(|(id, unit)| (id.clone(), agents::view(cluster, unit)))
             .filter(|(id, _)| !lock(&self.attempts).contains_key(id));
         let earliest = views
             .filter_map(|(id, view)| Some((due_at(&view)?, id)))

@@ -272,7 +272,7 @@ pub(crate) async fn create(
 
     let findings = check_standards(app, &metadata, options, None).await?.len();
     // The server parses YAML and SBOMs only after the sandbox has done so within its limits.
-    let components = blocking(move || metadata.project().and(metadata.components())).await?;
+    let components = blocking(move || Ok(metadata.project().and(metadata.components())?)).await?;
 
     let store = store(app);
     let remote = remote(app).await?;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use axum::http::Method;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_apiserver::App;
@@ -262,22 +261,11 @@ fn last_reason(operation: &Operation) -> &str {
         .map_or("", |event| &event.reason)
 }
 
-/// Reports a run's outcome to the Git server, and stops its runner if it was cancelled.
+/// Reports a run's outcome to the Git server.
 async fn conclude_run(app: App, run: Operation) {
-    let BuildProgress { host, commit, .. } = result_of(&run);
+    let BuildProgress { commit, .. } = result_of(&run);
     let pipeline = &run.spec.target.name;
     let is_failed = run.status.state.is_unsuccessful();
-    if is_failed && !host.is_empty() {
-        // An unreachable host's runner ends with its steps' timeouts.
-        let _ = source::send(
-            &app,
-            &host,
-            Method::DELETE,
-            &format!("{pipeline}/{}", run.name()),
-            None,
-        )
-        .await;
-    }
 
     source::report_status(
         &app,

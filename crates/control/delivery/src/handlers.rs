@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, Request, State};
-use axum::http::{Method, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
+use axum::response::Response;
 use data_encoding::HEXLOWER_PERMISSIVE;
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationSpec};
@@ -156,7 +156,10 @@ async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(
 /// Downloads a release's package, after verifying its signature.
 #[utoipa::path(get, path = "/v1/releases/{name}/content", tag = "delivery", params(("name" = String, Path,)),
     responses((status = 200, body = String, content_type = "application/octet-stream")))]
-async fn download_release(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Response> {
+pub(crate) async fn download_release(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<Response> {
     let package = artifacts::open(&app, &app.require::<ReleaseSpec>(&name).await?.spec).await?;
     let file = tokio::fs::File::open(package)
         .await
@@ -209,21 +212,8 @@ async fn get_run_log(
         }));
     }
 
-    let log = source::call(
-        &app,
-        &host,
-        Method::GET,
-        &format!("{name}/{id}/log/{offset}"),
-        None,
-    )
-    .await;
-
-    log.map(Json).map_err(|cause| {
-        ApiError::new(
-            Code::EngineFailed,
-            format!("cannot read the log on {host}: {cause}"),
-        )
-    })
+    let response = source::download(&app, &host, &format!("{name}/{id}/log/{offset}")).await?;
+    response.json().await.map(Json).map_err(ApiError::internal)
 }
 
 /// What to do with a run or a rollout.

@@ -6,6 +6,7 @@ mod admission;
 mod artifacts;
 mod controller;
 mod handlers;
+mod host_inputs;
 mod privileges;
 mod source;
 mod support;
@@ -27,6 +28,7 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
         Box::pin(artifacts::running_releases(app, visibility))
     });
     handlers::routes(&mut extensions.routes);
+    host_inputs::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
     extensions.state(Arc::new(store));
     extensions.controller(Settings::new("promotions"), |_| controller::Promotions);

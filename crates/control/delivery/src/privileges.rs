@@ -122,7 +122,7 @@ mod tests {
                 json!({"name": "first", "application": "shop"}),
                 stage.as_object().unwrap(),
             );
-            let mut spec = with_fields(initial_spec(9_000, &[]), project.as_object().unwrap());
+            let mut spec = with_fields(initial_spec(), project.as_object().unwrap());
             spec["command"] = json!("run.sh");
             let grants = Grants {
                 stage: &from_value(stage).unwrap(),

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::http::{Method, header};
-use dujiang_api::error::chain;
-use dujiang_api::host::Host;
+use axum::http::header;
+use dujiang_api::host::{Host, HostRole, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::protocol::Secret;
 use dujiang_api::scope::name_of;
@@ -13,15 +12,16 @@ use dujiang_api::{Code, HostId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_apiserver::{App, proxy};
+use dujiang_assignment::{TaskState, Work};
 use dujiang_cache::transaction;
+use dujiang_hosts::tasks;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::{anonymous_http_client, plain_http_client};
 use dujiang_release::build::Repository;
 use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSecretSpec, PipelineSpec};
 use dujiang_store::Txn;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::support::{has_isolation, pipeline_key, rejected};
 
@@ -62,19 +62,17 @@ pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repo
     })
 }
 
-/// A reporting host for a pipeline's runs, and the same one each time, which has its cache. Hosts with the label
-/// `zone=dev-test` are the only ones used if there are any.
+/// A reporting host for a pipeline's runs, and the same one each time, which has its cache. A build runs unreviewed code, so it
+/// belongs to the dev/test zone. Hosts that name the role or the zone are the only ones used if there are any.
 pub(crate) fn build_host(app: &App, pipeline: &str) -> ApiResult<HostId> {
     let cache = app.cache();
-    let is_reserved = |host: &Host| {
-        host.metadata
-            .labels
-            .get("zone")
-            .is_some_and(|zone| zone == DEV_TEST)
-    };
+    let accepts = |host: &Host| host.spec.accepts(HostRole::Builds, DEV_TEST);
+    let is_reserved =
+        |host: &Host| accepts(host) && !(host.spec.roles.is_empty() && host.spec.zones.is_empty());
     let has_reserved = cache.hosts.values().any(is_reserved);
     let hosts = cache.hosts.iter().filter(|(id, host)| {
-        is_reserved(host) == has_reserved
+        accepts(host)
+            && is_reserved(host) == has_reserved
             && host.status.phase.accepts_clients()
             && app.is_reporting(id)
     });
@@ -90,56 +88,33 @@ pub(crate) fn build_host(app: &App, pipeline: &str) -> ApiResult<HostId> {
         .ok_or_else(|| ApiError::new(Code::UnitUnavailable, "no host for builds is reporting"))
 }
 
-/// Sends a request about builds to an agent.
-pub(crate) async fn send(
-    app: &App,
-    host: &str,
-    method: Method,
-    path: &str,
-    body: Option<&Value>,
-) -> Result<reqwest::Response, String> {
-    let spec = host
-        .parse()
-        .ok()
-        .and_then(|id: HostId| Some(app.cache().hosts.get(&id)?.spec.clone()));
-    proxy::to_agent(
-        app,
-        &spec.ok_or_else(|| format!("{host} was removed"))?,
-        method,
-        &format!("/v1/builds/{path}"),
-        body,
-    )
-    .await
-}
+/// Downloads a run's log or package from its host.
+pub(crate) async fn download(app: &App, host: &str, path: &str) -> ApiResult<reqwest::Response> {
+    let spec = app.require::<HostSpec>(host).await?.spec;
+    let response = proxy::from_agent(app, &spec, &format!("/v1/builds/{path}")).await;
 
-/// Like [`send`], with a JSON response.
-pub(crate) async fn call<T: DeserializeOwned>(
-    app: &App,
-    host: &str,
-    method: Method,
-    path: &str,
-    body: Option<&Value>,
-) -> Result<T, String> {
-    send(app, host, method, path, body)
-        .await?
-        .json()
-        .await
-        .map_err(|error| chain(&error))
+    response.map_err(|cause| {
+        ApiError::new(
+            Code::EngineFailed,
+            format!("cannot read the run's files on {host}: {cause}"),
+        )
+    })
 }
 
 /// The commit at the head of the pipeline's branch.
 pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String> {
-    let repository = json!(repository(app, pipeline).await?);
+    repository(app, pipeline).await?;
+
     let host = build_host(app, pipeline.id())?;
-    call(
-        app,
-        host.as_str(),
-        Method::POST,
-        pipeline.id(),
-        Some(&repository),
-    )
-    .await
-    .map_err(rejected)
+    let work = Work::ResolveBranch {
+        pipeline: pipeline.id().parse().map_err(ApiError::internal)?,
+    };
+
+    match tasks::call(app, &pipeline.key(), &host, work).await? {
+        TaskState::Succeeded(commit) => serde_json::from_value(commit).map_err(ApiError::internal),
+        TaskState::Blocked(cause) | TaskState::Failed(cause) => Err(rejected(cause)),
+        TaskState::Running(_) => Err(rejected("the Git server did not respond in time")),
+    }
 }
 
 /// Fails if the pipeline has too many unfinished runs.

@@ -1,24 +1,26 @@
 //! Injects a drill's fault through the agents, for a drill that does not run on the platform's own machine.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use axum::extract::{Path, State};
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use dujiang_access::Action;
 use dujiang_api::drill::{Drill, DrillTarget, HostFault};
-use dujiang_api::host::Host;
 use dujiang_api::operation::{OperationSpec, OperationState};
-use dujiang_api::{Code, UnitId};
+use dujiang_api::{Code, HostId, UnitId};
 use dujiang_apiserver::caller::OperatorCertificate;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::proxy;
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
+use dujiang_assignment::{TaskState, Work};
 use dujiang_cache::transaction;
-use futures_util::future::join_all;
-use serde_json::json;
+use dujiang_hosts::tasks;
 use utoipa_axum::routes;
 
 /// Label of a drill whose fault was injected. An approval covers one fault.
 const INJECTED: &str = "fault-injected";
+const INJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::OperationsCreate, routes!(inject));
@@ -33,7 +35,7 @@ async fn inject(
     Path(name): Path<String>,
 ) -> ApiResult<StatusCode> {
     let rejected = |detail: String| ApiError::new(Code::Rejected, detail);
-    let (fault, hosts) = transaction(|| async {
+    let (operation, fault, hosts) = transaction(|| async {
         let mut operation = app.require::<OperationSpec>(&name).await?;
         let is_running =
             operation.status.state == OperationState::Running && operation.status.abort.is_none();
@@ -57,44 +59,55 @@ async fn inject(
 
         let (fault, hosts) = targets(&app, &name, &drill)
             .ok_or_else(|| rejected(format!("{} has no host", drill.object)))?;
-        app.save(operation).await?;
-        ApiResult::Ok((fault, hosts))
+        ApiResult::Ok((app.save(operation).await?, fault, hosts))
     })
     .await?;
 
-    let fault = json!(fault);
-    let requests = hosts
-        .iter()
-        .map(|host| proxy::to_agent(&app, &host.spec, Method::POST, "/v1/faults", Some(&fault)));
-    for (host, result) in hosts
-        .iter()
-        .zip(join_all(requests.collect::<Vec<_>>()).await)
-    {
-        result.map_err(|cause| {
-            rejected(format!(
-                "cannot inject the fault on {}: {cause}",
-                host.name()
-            ))
-        })?;
+    let task = tasks::assign(
+        &app,
+        &operation,
+        INJECTED,
+        hosts.clone(),
+        Work::Fault(fault),
+    )
+    .await?;
+    let task = task.ok_or_else(|| {
+        rejected(format!(
+            "{name} has changed, so nothing was injected; start another drill"
+        ))
+    })?;
+
+    for host in &hosts {
+        let cause = match tasks::wait(&app, host, &task, INJECTION_TIMEOUT).await {
+            TaskState::Succeeded(_) => continue,
+            TaskState::Blocked(cause) | TaskState::Failed(cause) => cause,
+            TaskState::Running(_) => "the agent has not confirmed it".to_owned(),
+        };
+
+        // A host that returns later must not suffer the fault unobserved.
+        tasks::withdraw(&app, &operation).await?;
+        return Err(rejected(format!(
+            "cannot inject the fault on {host}: {cause}"
+        )));
     }
 
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, Vec<Host>)> {
+fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, BTreeSet<HostId>)> {
     let cache = app.cache();
     if drill.kind == DrillTarget::Unit {
         let unit = UnitId::new(&drill.object).ok()?;
         let status = &cache.units.get(&unit)?.status;
-        let host = cache.hosts.get(status.host_in(&status.home)?)?.clone();
-        return Some((HostFault::KillPostmaster { unit }, vec![host]));
+        let host = status.host_in(&status.home)?.clone();
+        return Some((HostFault::KillPostmaster { unit }, [host].into()));
     }
 
     let running = cache
         .hosts
         .iter()
         .filter(|(name, host)| host.spec.dc.as_str() == drill.object && app.is_reporting(name));
-    let hosts: Vec<Host> = running.map(|(_, host)| host.clone()).collect();
+    let hosts: BTreeSet<HostId> = running.map(|(name, _)| name.clone()).collect();
     let fault = HostFault::PowerOff {
         operation: operation.to_owned(),
         seconds: drill.seconds,

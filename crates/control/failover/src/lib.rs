@@ -16,9 +16,11 @@ use dujiang_apiserver::Extensions;
 use dujiang_apiserver::controller::Settings;
 pub use evidence::archive::Signing;
 
-/// The API server's built-in extensions plus this service.
+/// The API server's built-in extensions plus this service and the host assignments that it acts through.
 pub fn extensions(signing: Signing) -> Extensions {
     let mut extensions = Extensions::default();
+    dujiang_hosts::register(&mut extensions);
+
     workflows::register(&mut extensions.workflows);
     faults::routes(&mut extensions.routes);
     readiness::routes(&mut extensions.routes);

@@ -17,6 +17,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
 use dujiang_cache::transaction;
+use dujiang_hosts::placement::zone_of;
 use dujiang_service::lock;
 use dujiang_unit::controller::UNKNOWN_EPOCH;
 use dujiang_unit::placement::Scheduler;
@@ -154,7 +155,7 @@ fn place(app: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
     let before = unit.status.clone();
     let mut reasons = Vec::new();
     for dc in unplaced(unit).cloned().collect::<Vec<_>>() {
-        match scheduler.place(unit, &dc) {
+        match scheduler.place(unit, &dc, zone_of(&app.cache(), unit.scope())) {
             Ok(placement) => drop(unit.status.placement.insert(dc, placement)),
             Err(reason) => reasons.push(reason.to_string()),
         }

@@ -1,6 +1,6 @@
 //! HTTP handlers for failover readiness and for the preflight checks that agents run.
 
-use std::time::Instant;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -11,14 +11,19 @@ use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AuthzAttributes, Code, Kind as _};
 use dujiang_apiserver::authz::UnauthorizedBody;
 use dujiang_apiserver::caller::Operator;
-use dujiang_apiserver::error::{ApiError, ApiResult, not_leader};
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_assignment::{Task, TaskState, Work};
+use dujiang_hosts::tasks;
 use dujiang_unit::readiness::failover_readiness;
 use jiff::Timestamp;
+use serde_json::Value;
 use utoipa_axum::routes;
-use uuid::Uuid;
+
+/// How long a check waits for an unreachable agent.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::ReadinessRead, routes!(get_readiness));
@@ -58,7 +63,7 @@ async fn create_preflight_check(
     State(app): State<App>,
     Operator(requested_by): Operator,
     body: UnauthorizedBody,
-) -> ApiResult<(StatusCode, Json<Option<PreflightStatus>>)> {
+) -> ApiResult<(StatusCode, Json<PreflightStatus>)> {
     let scope = |request: &PreflightRequest| {
         let target = Some(UnitSpec::key(request.unit.as_str()));
         Ok(AuthzAttributes {
@@ -86,47 +91,64 @@ async fn create_preflight_check(
         ));
     };
 
-    let check = PreflightCheck {
-        id: format!("preflight-{}", Uuid::new_v4().simple()),
-        unit,
-        test_promotion,
-    };
-    let latest = app
-        .observed()
-        .agents
-        .get(&host)
-        .and_then(|agent| agent.report.preflight.clone());
+    tracing::info!(requested_by, %dc, %unit, test_promotion, "preflight check requested");
+    let task = tasks::start_preflight(
+        &app,
+        &host,
+        PreflightCheck {
+            unit,
+            test_promotion,
+        },
+    )
+    .await?;
 
-    let mut queue = app.preflight();
-    let now = Instant::now();
-    queue
-        .enqueue(&host, check.clone(), latest.as_ref(), now)
-        .map_err(|reason| ApiError::new(Code::Rejected, reason))?;
-    tracing::info!(requested_by, %dc, unit = %check.unit, test_promotion, id = check.id, "preflight check requested");
-    Ok((StatusCode::CREATED, Json(queue.waiting(&check.id, now))))
+    Ok((StatusCode::CREATED, Json(status_of(&app, task)?)))
 }
 
 /// Returns the progress or result of a preflight check.
 #[utoipa::path(get, path = "/v1/preflight-checks/{id}", tag = "platform", params(("id" = String, Path,)),
-    responses((status = 200, body = PreflightStatus), (status = 404, description = "Never started, or the agent restarted")))]
+    responses((status = 200, body = PreflightStatus), (status = 404, description = "Expired, replaced by a later check, or interrupted")))]
 async fn get_preflight_check(
     State(app): State<App>,
     Path(id): Path<String>,
 ) -> ApiResult<Json<PreflightStatus>> {
-    let reported = app.observed().agents.values().find_map(|agent| {
-        agent
-            .report
-            .preflight
-            .clone()
-            .filter(|check| check.id == id)
-    });
-    match reported.or_else(|| app.preflight().waiting(&id, Instant::now())) {
-        Some(status) => Ok(Json(status)),
-        // Only the leader has the queue.
-        None if app.leader.term().is_none() => Err(not_leader()),
-        None => Err(ApiError::new(
-            Code::NotFound,
-            format!("preflight check {id:?} was not found"),
-        )),
-    }
+    let task = tasks::find_preflight(&app, &id).await?;
+    let task = task.ok_or_else(|| ApiError::not_found("Preflight check", &id))?;
+
+    status_of(&app, task).map(Json)
+}
+
+fn status_of(app: &App, task: Task) -> ApiResult<PreflightStatus> {
+    let (Work::Preflight(check), Some(host)) = (task.work, task.hosts.first()) else {
+        return Err(ApiError::not_found("Preflight check", &task.id));
+    };
+
+    let mut findings = None;
+    let progress = match tasks::state(app, host, &task.id) {
+        TaskState::Running(Value::String(step)) => step,
+        TaskState::Blocked(cause) if task.created_at + START_TIMEOUT < app.now() => {
+            return Err(ApiError::new(
+                Code::NotFound,
+                format!("the preflight check has no result: {cause}"),
+            ));
+        }
+        TaskState::Running(_) | TaskState::Blocked(_) => "waiting for the agent".to_owned(),
+        TaskState::Succeeded(result) => {
+            findings = serde_json::from_value(result).map_err(ApiError::internal)?;
+            "done".to_owned()
+        }
+        TaskState::Failed(cause) => {
+            return Err(ApiError::new(
+                Code::NotFound,
+                format!("the preflight check has no result: {cause}; start another"),
+            ));
+        }
+    };
+
+    Ok(PreflightStatus {
+        id: task.id,
+        unit: check.unit,
+        progress,
+        findings,
+    })
 }

@@ -44,7 +44,7 @@ pub struct Drill {
     pub attended: bool,
 }
 
-/// Body of an agent's `POST /v1/faults`, by which a control server injects a drill's fault.
+/// A drill's fault, which an agent injects as a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "name", rename_all = "kebab-case")]
 pub enum HostFault {
@@ -63,7 +63,7 @@ pub enum HostFault {
 }
 
 impl HostFault {
-    /// Time from an agent's response to the power failure. It lets a control server on that host respond to the drill.
+    /// Time from the task's outcome to the power failure. It lets a control server on that host respond to the drill.
     pub const POWER_OFF_DELAY: Duration = Duration::from_millis(500);
 }
 

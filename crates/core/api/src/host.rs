@@ -1,8 +1,9 @@
 //! Spec and status of a host, and the addresses of its processes.
 //!
-//! A host runs an agent, a gateway, the instances of its data center's applications, and the replicas that are placed
-//! on it. A unit's requests are served on the host of its primary.
+//! A host runs an agent, a gateway, and the replicas and application instances that are placed on it.
+//! A unit's requests are served on the host of its primary.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::instances::InstanceSet;
-use crate::platform::{Application, ApplicationSpec, GatewaySpec};
+use crate::platform::{Application, GatewaySpec};
 use crate::{DcId, HostId, Resource};
 
 /// A host resource.
@@ -30,12 +31,30 @@ pub struct HostSpec {
     /// Whether it also runs a control server and an etcd member, and therefore holds the platform's CA keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub control: bool,
-    /// Limits for the placement of replicas.
+    /// What may be placed on it; everything if empty.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub roles: BTreeSet<HostRole>,
+    /// The zones whose workloads may be placed on it; all if empty.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub zones: BTreeSet<String>,
+    /// Limits for the placement of replicas and instances.
     #[serde(default)]
     pub capacity: HostCapacity,
 }
 
-/// Limits for the placement of replicas on a host. Lowering one evicts nothing.
+/// A kind of work that can be placed on a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum HostRole {
+    /// Replicas, with the instances that serve their units.
+    Databases,
+    /// Instances that need no replica beside them.
+    Applications,
+    /// Pipeline runs.
+    Builds,
+}
+
+/// Limits for the placement of replicas and instances on a host. Lowering one evicts nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct HostCapacity {
@@ -44,6 +63,11 @@ pub struct HostCapacity {
     /// Sum of their `buffers_mb`, in MiB; unlimited if absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub buffers_mb: Option<u32>,
+    /// Number of application instances that run as processes.
+    pub instances: u16,
+    /// Sum of their `memory_mib` and that of their caches, in MiB; unlimited if absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u32>,
 }
 
 impl Default for HostCapacity {
@@ -51,6 +75,8 @@ impl Default for HostCapacity {
         Self {
             databases: 64,
             buffers_mb: None,
+            instances: 1_000,
+            memory_mib: None,
         }
     }
 }
@@ -70,14 +96,14 @@ pub struct HostStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HostPhase {
-    /// Accepts new replicas.
+    /// Accepts new replicas and instances.
     #[default]
     Active,
-    /// Keeps its replicas and accepts no new ones.
+    /// Keeps its replicas and instances, and accepts no new ones.
     Cordoned,
-    /// Its replicas are moving to other hosts, and DNS no longer advertises its gateway.
+    /// Its replicas and instances are moving to other hosts, and DNS no longer advertises its gateway.
     Draining,
-    /// Holds no replica, and can be shut down or removed.
+    /// Holds no replica or instance, and can be shut down or removed.
     Drained,
 }
 
@@ -107,6 +133,8 @@ impl HostSpec {
     pub const PORT_TELEMETRY: u16 = 7300;
     /// Ports for the replicas of units that specify none.
     pub const PORTS_ALLOCATED: Range<u16> = 15_000..20_000;
+    /// Ports for application instances and caches. Each host has its own allocation.
+    pub const PORTS_INSTANCES: Range<u16> = 12_000..15_000;
     const PORT_AGENT: u16 = 7100;
     const PORT_MESH: u16 = 7200;
     const PORT_GATEWAY_ADMIN: u16 = 7201;
@@ -122,11 +150,20 @@ impl HostSpec {
             Self::PORT_MESH | Self::PORT_GATEWAY_ADMIN => "gateway",
             Self::PORT_TELEMETRY..=7304 => "telemetry collector",
             _ if Self::PORTS_ALLOCATED.contains(&port) => "databases whose port is allocated",
+            _ if Self::PORTS_INSTANCES.contains(&port) => "instances of applications",
             _ => return Ok(()),
         };
         Err(format!(
             "{port} is reserved for the {user}; choose another port"
         ))
+    }
+
+    /// Whether its roles and zones allow work of this role from this zone.
+    pub fn accepts(&self, role: HostRole, zone: &str) -> bool {
+        let has_role = self.roles.is_empty() || self.roles.contains(&role);
+        let has_zone = self.zones.is_empty() || self.zones.contains(zone);
+
+        has_role && has_zone
     }
 
     /// A port at the host's address.
@@ -181,11 +218,6 @@ impl HostSpec {
     pub fn engine_addresses(&self) -> [SocketAddr; 4] {
         [1, 2, 3, 4].map(|offset| self.socket(Self::PORT_TELEMETRY + offset))
     }
-
-    /// Address of an application instance, numbered from 0.
-    pub fn instance_address(&self, app: &ApplicationSpec, number: u16) -> SocketAddr {
-        self.socket(app.port + number)
-    }
 }
 
 /// The addresses of the instances to which a host's gateway sends an application's requests.
@@ -197,12 +229,17 @@ pub fn serving_addresses(application: &Application, host: &Host) -> Vec<SocketAd
     )
 }
 
-/// The addresses of one set of instances on a host.
+/// The addresses of one set of instances on a host; none unless the application is placed there.
 pub fn instance_addresses(
     Application { spec, status, .. }: &Application,
     set: InstanceSet,
     host: &Host,
 ) -> Vec<SocketAddr> {
+    let id = HostId::new(host.id()).ok();
+    let Some(placement) = id.and_then(|id| status.placement.get(&id)) else {
+        return Vec::new();
+    };
+
     if status
         .template(set.revision)
         .map_or(&spec.image, |template| &template.image)
@@ -210,7 +247,7 @@ pub fn instance_addresses(
     {
         return set
             .numbers(spec.instances)
-            .map(|number| host.spec.instance_address(spec, number))
+            .filter_map(|number| Some(host.spec.socket(placement.port(number)?)))
             .collect();
     }
 

@@ -62,7 +62,7 @@ impl ReleaseRef {
     }
 }
 
-/// The instances of one revision on each host of a data center.
+/// The instances of one revision on each of an application's hosts in a data center.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InstanceSet {
     /// The revision.
@@ -106,6 +106,34 @@ pub struct InstanceRevision {
     pub template: InstanceTemplate,
 }
 
+/// An application's share of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstancePlacement {
+    /// The host's data center.
+    pub dc: DcId,
+    /// Whether the host holds a replica of one of the application's units, and therefore must run it.
+    pub has_replica: bool,
+    /// The port of its cache, which is reserved even if it has none.
+    pub cache_port: u16,
+    /// Two consecutive entries for each instance: its port in either [`InstanceSet`].
+    pub ports: Vec<u16>,
+}
+
+impl InstancePlacement {
+    /// An update runs the old and the new revision side by side.
+    pub const PORTS_PER_INSTANCE: usize = 2;
+
+    /// The port of the instance with this number; `None` until one is allocated.
+    pub fn port(&self, number: u16) -> Option<u16> {
+        let instance = usize::from(number % INSTANCES_MAX);
+        let set = usize::from(number / INSTANCES_MAX);
+
+        self.ports
+            .get(instance * Self::PORTS_PER_INSTANCE + set)
+            .copied()
+    }
+}
+
 /// A ready Pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Endpoint {
@@ -128,6 +156,12 @@ pub struct ApplicationStatus {
     pub revisions: Vec<InstanceRevision>,
     /// The highest revision so far. A number is never reused, because stopping instances still report it.
     pub last_revision: u64,
+    /// The hosts that run its instances. No other host receives its keys, secrets or releases.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub placement: BTreeMap<HostId, InstancePlacement>,
+    /// Why some of its instances have no suitable host, and the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placement_error: Option<String>,
     /// The instances by data center.
     pub data_centers: BTreeMap<DcId, DataCenterInstances>,
     /// The revision that a rollout is evaluating.
@@ -179,6 +213,13 @@ impl ApplicationStatus {
             template: template.clone(),
         });
         number
+    }
+
+    /// Whether one of its revisions runs on Kubernetes.
+    pub fn has_pods(&self) -> bool {
+        self.revisions
+            .iter()
+            .any(|revision| revision.template.image.is_some())
     }
 
     /// The template of a revision.

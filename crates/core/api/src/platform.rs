@@ -10,11 +10,11 @@ use crate::app_report::ReportsSpec;
 use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
-use crate::instances::{ApplicationStatus, INSTANCES_MAX, InstanceTemplate, ReleaseRef};
+use crate::instances::{ApplicationStatus, InstanceTemplate, ReleaseRef};
 pub use crate::network::Network;
 use crate::telemetry::{Slo, TelemetrySpec};
 use crate::workload::{AutoscaleSpec, CacheSpec, JobSpec};
-use crate::{AppId, DcId, RegionId, Resource};
+use crate::{AppId, DcId, HostId, RegionId, Resource};
 
 /// Disk quota of the control store. Beyond it etcd accepts only deletions.
 pub const STORE_BYTES_MAX: u64 = 512 << 20;
@@ -190,15 +190,17 @@ pub struct ApplicationSpec {
     /// The hostnames that it owns. `*` shares all unowned ones by path prefix, as applications on the SDK do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostnames: Vec<String>,
-    /// Data centers it runs in.
+    /// Data centers it runs in. Default: those that it has, or all for a new application.
+    #[serde(default)]
     pub data_centers: BTreeSet<DcId>,
+    /// How many hosts run it in each data center; 1 by default. Every host with one of its replicas does, even beyond that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosts_per_data_center: Option<u16>,
     /// Instances per host.
     pub instances: u16,
     /// Stops its instances and its cache, and keeps its data. The next deployment or rollout resumes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspended: bool,
-    /// Port of the first instance; instance n listens on `port + n`. Updates use the ports from `port + 32`, and a cache `port + 64`.
-    pub port: u16,
     /// Routing rules; the first match wins.
     pub routes: Vec<RouteRule>,
     /// DNS names that the gateways serve for it.
@@ -218,10 +220,22 @@ pub struct ApplicationSpec {
     pub reports: Option<ReportsSpec>,
 }
 
+impl Application {
+    /// Whether it is neither suspended nor deleted.
+    pub fn is_active(&self) -> bool {
+        !self.spec.suspended && self.metadata.deleted_at.is_none()
+    }
+
+    /// Whether `host` runs its instances, and may therefore have its keys, secrets and releases.
+    pub fn runs_on(&self, host: &HostId) -> bool {
+        self.is_active() && self.status.placement.contains_key(host)
+    }
+}
+
 impl ApplicationSpec {
-    /// Whether it runs in `dc` with sidecars, which connect to primaries on any host.
-    pub fn has_sidecars_in(&self, dc: &DcId) -> bool {
-        !self.sdk && self.data_centers.contains(dc)
+    /// The number of hosts that it needs in each of its data centers.
+    pub fn hosts_wanted(&self) -> usize {
+        self.hosts_per_data_center.map_or(1, usize::from)
     }
 
     /// What its instances run.
@@ -272,16 +286,6 @@ impl ApplicationSpec {
             .flat_map(DnsSpec::host_names)
             .chain(declared)
             .collect()
-    }
-
-    /// The port of its cache on each host.
-    pub fn cache_port(&self) -> u16 {
-        self.port.saturating_add(2 * INSTANCES_MAX)
-    }
-
-    /// The ports that are reserved for it on each host.
-    pub(crate) fn ports(&self) -> std::ops::Range<u16> {
-        self.port..self.cache_port().saturating_add(1)
     }
 
     pub(crate) fn dns_port(&self) -> Option<u16> {

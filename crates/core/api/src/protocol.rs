@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::host::HostSpec;
-use crate::readiness::{PreflightCheck, PreflightStatus};
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
 use crate::{AppId, DcId, Epoch, Revision, UnitId};
@@ -87,9 +86,6 @@ pub struct AgentReport {
     /// Versions of `postgresql` and `dujiang`, recorded in evidence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<String, String>,
-    /// Status of the latest preflight check.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub preflight: Option<PreflightStatus>,
 }
 
 /// Response to an [`AgentReport`].
@@ -101,9 +97,9 @@ pub struct AgentReply {
     pub leases: BTreeMap<UnitId, Lease>,
     /// Latest store revision, by which an agent detects a stale watch.
     pub revision: Revision,
-    /// A preflight check to run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub preflight: Option<PreflightCheck>,
+    /// Whether the server lacks the work report of the agent's session, as it does after a restart.
+    #[serde(default)]
+    pub needs_work_report: bool,
 }
 
 /// Permission for a primary to acknowledge commits in an epoch.
@@ -152,6 +148,11 @@ pub struct CertificatesRequest {
     pub requests: Vec<CertificateRequest>,
 }
 
+impl CertificatesRequest {
+    /// Maximum number of certificates per request.
+    pub const LEN_MAX: usize = 64;
+}
+
 /// A request for one certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CertificateRequest {
@@ -196,7 +197,7 @@ pub struct JoinReply {
 pub struct HostKeys {
     /// Database passwords by unit and role, for the units with a replica on the host.
     pub passwords: BTreeMap<UnitId, BTreeMap<String, Secret>>,
-    /// The keys of the applications in the host's data center, in hexadecimal.
+    /// The keys of the applications that the host runs, in hexadecimal.
     #[serde(default)]
     pub application_keys: BTreeMap<AppId, Secret>,
     /// The key that signs messages between units, in hexadecimal.

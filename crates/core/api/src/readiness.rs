@@ -89,11 +89,9 @@ pub struct PreflightRequest {
     pub test_promotion: bool,
 }
 
-/// A preflight check, delivered to an agent in the response to its report.
+/// A preflight check, which an agent runs as a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PreflightCheck {
-    /// Identifier. An agent runs each check once.
-    pub id: String,
     /// The unit.
     pub unit: UnitId,
     /// Whether to also promote a copy of the replica.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::auth::Jwks;
 use crate::{DcId, Slot, SlotRange, UnitId};
 
-/// Content of `units.json`. It covers all applications.
+/// Content of `units.json`. It covers all of the host's applications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitsFile {
     /// The local data center.

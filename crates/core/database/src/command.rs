@@ -4,24 +4,14 @@ use std::net::SocketAddr;
 
 use dujiang_api::migration::Migration;
 use dujiang_api::protocol::Secret;
-use dujiang_api::{DcId, Epoch, Revision, SlotRange};
+use dujiang_api::{DcId, Epoch, Revision, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::series::RecoveryTarget;
 
-/// Body of an agent's `POST /v1/units/{unit}/jobs`. Repeating it polls the job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobRequest {
-    /// Chosen by the caller.
-    pub id: String,
-    /// What the job executes.
-    pub command: Command,
-}
-
-/// A command. Each is safe to repeat, because an agent forgets a job when it restarts or has delivered its outcome.
+/// A command. All but `CancelSession` are safe to repeat, because one that an agent's restart interrupts starts over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "name", rename_all = "kebab-case")]
 pub enum Command {
@@ -144,9 +134,34 @@ pub enum TransferCommand {
     CleanUp,
 }
 
+impl TransferCommand {
+    /// The other unit's primary, if the step connects to it.
+    pub fn publisher_mut(&mut self) -> Option<&mut Publisher> {
+        match self {
+            Self::Copy(publisher)
+            | Self::Compare(publisher)
+            | Self::PrepareReverse(publisher)
+            | Self::CatchUp(publisher)
+            | Self::TakeOver {
+                source: publisher, ..
+            } => Some(publisher),
+            Self::Confirm
+            | Self::Publish
+            | Self::Progress
+            | Self::Seal
+            | Self::Follow
+            | Self::CleanUp => None,
+        }
+    }
+}
+
 /// The primary of another unit, with the credentials to replicate from it.
+///
+/// The passwords are empty in the store. They are filled in when the command is sent to its host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publisher {
+    /// The unit.
+    pub unit: UnitId,
     /// Its data center.
     pub dc: DcId,
     /// Where it listens.
@@ -164,18 +179,6 @@ pub struct CopyProgress {
     pub ready: u64,
     /// All tables.
     pub tables: u64,
-}
-
-/// The state of a job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum JobState {
-    /// Not finished.
-    Running,
-    /// Finished with the command's result.
-    Succeeded(Value),
-    /// Failed, with the root cause.
-    Failed(String),
 }
 
 /// Body of `POST /v1/units/{name}/copies/{copy}/open`.

@@ -27,7 +27,7 @@ pub struct DatabaseView {
     pub peer: Option<UnitId>,
     /// The backup repository in use, if any.
     pub repository: Option<String>,
-    /// The reports by data center. A replica whose agent did not respond is missing.
+    /// The reports by data center. A replica whose agent is not reporting is missing.
     pub replicas: BTreeMap<DcId, DatabaseReport>,
 }
 

@@ -194,16 +194,31 @@ impl Inventory {
         within(&self.applications, scope)
     }
 
-    /// The hosts on which an application runs, counting at least one per data center.
-    pub fn host_count(&self, application: &ApplicationSpec) -> u64 {
+    /// The hosts for which an application is charged: in each data center, those that it asks for as far as they exist, or
+    /// those with its replicas if they are more. The overlap during a replacement is free.
+    pub fn host_count(&self, application: &Object<ApplicationSpec>) -> u64 {
         let hosts_in = |dc: &DcId| {
-            self.hosts
+            let existing = self
+                .hosts
                 .values()
                 .filter(|host| host.spec.dc == *dc)
-                .count()
+                .count();
+            let with_replicas = application
+                .status
+                .placement
+                .values()
+                .filter(|placement| placement.has_replica && placement.dc == *dc)
+                .count();
+
+            application
+                .spec
+                .hosts_wanted()
+                .min(existing)
+                .max(with_replicas)
                 .max(1) as u64
         };
-        application.data_centers.iter().map(hosts_in).sum()
+
+        application.spec.data_centers.iter().map(hosts_in).sum()
     }
 
     /// The name of an environment's zone. Every other scope counts as internal, the strictest.
@@ -217,11 +232,9 @@ impl Inventory {
         let mut cpu_millis = 0_u64;
         let mut memory_mib = 0;
 
-        for spec in self
-            .applications_in(scope)
-            .map(|application| &application.spec)
-        {
-            let hosts = self.host_count(spec);
+        for application in self.applications_in(scope) {
+            let spec = &application.spec;
+            let hosts = self.host_count(application);
             let instances = u64::from(spec.instances);
             cpu_millis += hosts * instances * u64::from(spec.cpu_millis.unwrap_or_default());
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::ids::check_name;
 use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::platform::{Application, RouteRule};
+use dujiang_api::platform::RouteRule;
 use dujiang_api::workload::{AutoscaleSpec, CacheSpec, JobSpec};
 use dujiang_api::{AppId, DcId, Scope};
 use serde::Deserialize;
@@ -17,9 +17,6 @@ pub const BUILT_IN_STEPS: [&str; 3] = ["checkout", "standards", "package"];
 /// The time within which all steps of a run must fit.
 pub const RUN_SECONDS_MAX: u64 = 6 * 3600;
 const STEPS_MAX: usize = 32;
-/// New applications get the first of these ports that is far enough from those of the others.
-const PORTS: std::ops::Range<u16> = 9_100..15_000;
-const PORT_SPACING: u16 = 100;
 
 /// The content of `dujiang.yaml`. `docs/reference/applications.md` describes the fields.
 #[derive(Debug, Clone, Deserialize)]
@@ -223,9 +220,9 @@ impl Project {
     }
 }
 
-/// The spec of a new application, before [`with_fields`].
-pub fn initial_spec(port: u16, data_centers: &[&str]) -> Value {
-    json!({"port": port, "instances": 1, "data_centers": data_centers, "routes": []})
+/// The spec of a new application, before [`with_fields`]. The server fills in its data centers.
+pub fn initial_spec() -> Value {
+    json!({"instances": 1, "routes": []})
 }
 
 /// Overwrites some fields of a spec, and keeps the others.
@@ -234,16 +231,6 @@ pub fn with_fields(mut spec: Value, fields: &Map<String, Value>) -> Value {
         spec[name] = value.clone();
     }
     spec
-}
-
-/// The first port of a new application; `None` if all are taken.
-pub fn free_port(applications: &[Application]) -> Option<u16> {
-    let is_free = |port: &u16| {
-        applications
-            .iter()
-            .all(|other| other.spec.port.abs_diff(*port) >= PORT_SPACING)
-    };
-    PORTS.step_by(PORT_SPACING.into()).find(is_free)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dujiang_api::host::{Host, HostCapacity, HostPhase, HostSpec};
+use dujiang_api::host::{Host, HostPhase, HostRole, HostSpec};
 use dujiang_api::platform::DataCenter;
 use dujiang_api::unit::{Phase, Placement, Unit};
 use dujiang_api::{DcId, HostId, RegionId};
@@ -15,8 +15,8 @@ use crate::controller::UNKNOWN_EPOCH;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum PlacementError {
-    #[error("{dc} has no active host; add or uncordon one")]
-    NoActiveHost { dc: DcId },
+    #[error("{dc} has no active host for databases in the zone {zone}; add or uncordon one")]
+    NoActiveHost { dc: DcId, zone: String },
     #[error("a host in {dc} may already hold this unit's data; cordon the other hosts")]
     UnknownLocation { dc: DcId },
     #[error("no active host in {dc} is reporting")]
@@ -33,9 +33,8 @@ pub struct Scheduler {
 
 #[derive(Debug, Clone)]
 struct Candidate {
-    dc: DcId,
     region: RegionId,
-    capacity: HostCapacity,
+    spec: HostSpec,
     is_reporting: bool,
     has_joined: bool,
     /// The port of each replica.
@@ -47,8 +46,11 @@ impl Candidate {
     /// The use of the scarcest resource after adding a replica, in thousandths. `None` if it does not fit.
     fn utilization(&self, buffers_mb: u16) -> Option<u64> {
         let share = |used: u64, limit: u64| (used <= limit).then(|| used * 1_000 / limit.max(1));
-        let databases = share(self.ports.len() as u64 + 1, self.capacity.databases.into())?;
-        let Some(limit) = self.capacity.buffers_mb else {
+        let databases = share(
+            self.ports.len() as u64 + 1,
+            self.spec.capacity.databases.into(),
+        )?;
+        let Some(limit) = self.spec.capacity.buffers_mb else {
             return Some(databases);
         };
 
@@ -81,9 +83,8 @@ impl Scheduler {
                 .ok()
                 .filter(|_| host.status.phase == HostPhase::Active)?;
             let candidate = Candidate {
-                dc: host.spec.dc.clone(),
                 region: (*regions.get(host.spec.dc.as_str())?).clone(),
-                capacity: host.spec.capacity,
+                spec: host.spec.clone(),
                 is_reporting: is_reporting(&name),
                 has_joined: host.status.joined_at.is_some(),
                 ports: BTreeSet::new(),
@@ -111,23 +112,31 @@ impl Scheduler {
         self.candidates.remove(host);
     }
 
-    /// Places the replica of `unit` in `dc` on the least utilized host, and reserves its capacity.
+    /// Places the replica of `unit` in `dc` on the least utilized host that accepts its `zone`, and reserves its capacity.
     ///
     /// The host must be reporting. Only a new unit may wait for a host that has yet to join, so that the units of an
     /// installation spread over all its hosts.
     ///
     /// # Errors
     /// No host qualifies. The message gives the reason and the remedy.
-    pub fn place(&mut self, unit: &Unit, dc: &DcId) -> Result<Placement, PlacementError> {
+    pub fn place(
+        &mut self,
+        unit: &Unit,
+        dc: &DcId,
+        zone: &str,
+    ) -> Result<Placement, PlacementError> {
         let is_new = unit.status.phase == Phase::Initializing;
         let buffers_mb = unit.spec.buffers_mb;
         let local: Vec<_> = self
             .candidates
             .iter_mut()
-            .filter(|(_, host)| host.dc == *dc)
+            .filter(|(_, host)| host.spec.dc == *dc && host.spec.accepts(HostRole::Databases, zone))
             .collect();
         if local.is_empty() {
-            return Err(PlacementError::NoActiveHost { dc: dc.clone() });
+            return Err(PlacementError::NoActiveHost {
+                dc: dc.clone(),
+                zone: zone.to_owned(),
+            });
         }
 
         if unit.status.epoch == UNKNOWN_EPOCH && local.len() > 1 {
@@ -204,7 +213,7 @@ mod tests {
     }
 
     fn place(scheduler: &mut Scheduler, unit: &Unit) -> String {
-        let placed = scheduler.place(unit, &"a".parse().unwrap());
+        let placed = scheduler.place(unit, &"a".parse().unwrap(), "internal");
         placed.map_or_else(
             |error| error.to_string(),
             |placed| format!("{}:{}", placed.host, placed.port),
@@ -231,7 +240,7 @@ mod tests {
         let hosts = [host("one", &json!({"buffers_mb": 1000}))];
         let mut existing = unit(900);
         let placement = scheduler(&hosts, &[], &[])
-            .place(&existing, &existing.spec.home)
+            .place(&existing, &existing.spec.home, "internal")
             .unwrap();
         existing
             .status
@@ -241,6 +250,21 @@ mod tests {
         let mut scheduler = scheduler(&hosts, &[existing], &[]);
         assert!(place(&mut scheduler, &unit(101)).contains("free capacity"));
         assert_eq!(place(&mut scheduler, &unit(100)), "one:15001");
+    }
+
+    #[test]
+    fn skips_hosts_of_other_zones_and_roles() {
+        let [mut builder, mut dmz, mut internal] =
+            ["builder", "dmz", "internal"].map(|name| host(name, &json!({})));
+        builder.spec.roles.insert(HostRole::Builds);
+        dmz.spec.zones.insert("dmz".to_owned());
+        internal.spec.zones.insert("internal".to_owned());
+
+        let hosts = [builder, dmz, internal];
+        assert_eq!(
+            place(&mut scheduler(&hosts, &[], &[]), &unit(64)),
+            "internal:15000"
+        );
     }
 
     #[test]

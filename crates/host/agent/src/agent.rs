@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dujiang_api::UnitId;
@@ -28,7 +29,7 @@ use crate::reporter::Reporter;
 use crate::runtime::Releases;
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
-use crate::{cache_file, faults, host_stats, jwks, server};
+use crate::{cache_file, executor, faults, host_stats, jwks, server};
 
 /// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -90,6 +91,8 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         .extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));
 
     let shared = Arc::new(shared);
+    background.spawn(executor::run(Arc::clone(&shared), resources.clone()));
+
     let report_now = Arc::new(Notify::new());
     let stopped = Arc::new(Notify::new());
     let reporter = Reporter::new(shared.clone(), resources.clone());
@@ -100,7 +103,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         report_now,
         stopping,
     };
-    let releases = Releases::new(shared.control.clone());
+    let releases = Releases::new(shared.control.clone(), options.host.clone());
     let downloads = releases.completed.clone();
     let instances = Instances::new(options, probe_client, keys, releases);
     let tasks = BTreeMap::new();
@@ -190,11 +193,11 @@ impl Agent {
             if let Some(host) = resources.hosts.get(&name) {
                 self.serve(&host.spec);
                 self.keyring
-                    .ensure(&self.shared.control, &resources, (&name, &host.spec.dc))
+                    .ensure(&self.shared.control, &resources, &name)
                     .await;
                 self.reconcile_tasks(&resources).await;
                 self.instances.apply(&resources, self.keyring.get()).await;
-            } else if resources.removed_hosts.contains(name.as_str()) {
+            } else if resources.is_removed {
                 return tracing::warn!(host = %name, "this host was removed from the platform");
             }
             self.shared.set_instances(self.instances.report());
@@ -313,7 +316,10 @@ impl Agent {
             *handle.restart() = RestartState::ShuttingDown;
         }
 
-        self.shared.preflight.close().await;
+        // A preflight check notices the flag, and removes its copy.
+        self.shared.closing.store(true, Ordering::Relaxed);
+        drop(self.shared.preflight.lock().await);
+
         self.instances.stop().await;
         self.shared.set_instances(BTreeMap::new());
         stop.send_replace(true);

@@ -1,101 +1,140 @@
-//! The agent's endpoints for pipeline runs, which only control servers call.
+//! Pipeline runs: their tasks, and the endpoints from which control servers download their logs and packages.
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use axum::{Json, Router};
+use dujiang_api::error::chain;
 use dujiang_api::{AppId, Code, OperationId, Problem};
-use dujiang_release::build::{BuildRequest, Repository};
+use dujiang_release::build::BuildRequest;
 use dujiang_runner::Builds;
 use dujiang_service::http::problem_response;
-use serde::Serialize;
+use dujiang_tasks::{TaskError, TaskHandle};
+use serde_json::{Value, from_value, to_value};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tokio_util::io::ReaderStream;
 
-use crate::options::Options;
+use crate::shared::Shared;
 
-/// A request carries all standards.
-const REQUEST_BYTES_MAX: usize = 16 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
+/// How often a run's progress file is read.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+const INPUT_RETRY: Duration = Duration::from_millis(500);
 
-type Shared = State<Arc<Builds>>;
-type Run = Path<(AppId, OperationId)>;
-
-pub(crate) fn router<S>(options: &Options) -> Router<S> {
-    let builds = Builds::new(
-        options.dir().join("builds"),
-        options.data.clone(),
-        options.program.clone(),
-        options.env(),
+/// Fetches a task's secrets and standards, which the control plane hands out only while the task is assigned.
+async fn input(shared: &Shared, task: &TaskHandle) -> Result<Value, TaskError> {
+    let path = format!(
+        "/v1/agents/{}/tasks/{}/input",
+        shared.options.host,
+        task.id()
     );
+    loop {
+        match shared.control.get(&path).await {
+            Err(error)
+                if task.is_assigned() && error.status().is_none_or(|status| status >= 500) =>
+            {
+                task.set_blocked(chain(&error))
+            }
+            result => return Ok(result?),
+        }
+
+        sleep(INPUT_RETRY).await;
+    }
+}
+
+/// Returns the commit at the head of the pipeline's branch.
+pub(crate) async fn resolve(
+    shared: &Shared,
+    pipeline: &AppId,
+    task: &TaskHandle,
+) -> Result<Value, TaskError> {
+    let repository = from_value(input(shared, task).await?)?;
+    let builds = Arc::clone(&shared.builds);
+    let pipeline = pipeline.clone();
+
+    let commit = spawn_blocking(move || builds.resolve(&pipeline, repository)).await??;
+    Ok(commit.into())
+}
+
+/// Runs a build, and returns its last progress. A withdrawn build is killed.
+pub(crate) async fn build(
+    shared: &Shared,
+    pipeline: &AppId,
+    run: &OperationId,
+    task: &TaskHandle,
+) -> Result<Value, TaskError> {
+    let request: BuildRequest = from_value(input(shared, task).await?)?;
+    let mut pending = Some(request);
+
+    while task.is_assigned() {
+        let builds = Arc::clone(&shared.builds);
+        let pipeline = pipeline.clone();
+        let run = run.clone();
+        let request = pending.clone();
+        let progress = spawn_blocking(move || {
+            if let Some(request) = request
+                && !builds.start(&pipeline, &run, request)?
+            {
+                return Ok(None);
+            }
+            builds.progress(&pipeline, &run).map(Some)
+        });
+
+        match progress.await?? {
+            None => task.set_blocked("the host is busy with other runs".to_owned()),
+            Some(progress) if progress.is_packaged || progress.error.is_some() => {
+                return Ok(to_value(progress)?);
+            }
+            Some(progress) => {
+                pending = None;
+                task.set_progress(to_value(progress)?);
+            }
+        }
+
+        sleep(PROGRESS_INTERVAL).await;
+    }
+
+    shared.builds.cancel(run);
+    Err("the run was cancelled".into())
+}
+
+pub(crate) fn router<S>(builds: Arc<Builds>) -> Router<S> {
     Router::new()
-        .route("/v1/builds/{pipeline}", post(resolve))
-        .route(
-            "/v1/builds/{pipeline}/{run}",
-            get(progress).put(start).delete(cancel),
-        )
         .route("/v1/builds/{pipeline}/{run}/log/{offset}", get(log))
         .route("/v1/builds/{pipeline}/{run}/package", get(package))
-        .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
-        .with_state(Arc::new(builds))
+        .with_state(builds)
 }
 
 fn failed(error: &io::Error) -> Response {
     problem_response(&Problem::new(Code::EngineFailed, error.to_string()))
 }
 
-async fn blocking<T: Serialize + Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Response {
-    let result = tokio::task::spawn_blocking(work)
-        .await
-        .map_err(io::Error::from)
-        .flatten();
-    result.map_or_else(|error| failed(&error), |value| Json(value).into_response())
-}
-
-async fn resolve(
-    State(builds): Shared,
-    Path(pipeline): Path<AppId>,
-    Json(repository): Json<Repository>,
-) -> Response {
-    blocking(move || builds.resolve(&pipeline, repository)).await
-}
-
-async fn start(
-    State(builds): Shared,
-    Path((pipeline, run)): Run,
-    Json(request): Json<BuildRequest>,
-) -> Response {
-    blocking(move || builds.start(&pipeline, &run, request)).await
-}
-
-async fn progress(State(builds): Shared, Path((pipeline, run)): Run) -> Response {
-    blocking(move || builds.progress(&pipeline, &run)).await
-}
-
-async fn cancel(State(builds): Shared, Path((_, run)): Run) -> Response {
-    blocking(move || {
-        builds.cancel(&run);
-        Ok(())
-    })
-    .await
-}
-
 async fn log(
-    State(builds): Shared,
+    State(builds): State<Arc<Builds>>,
     Path((pipeline, run, offset)): Path<(AppId, OperationId, u64)>,
 ) -> Response {
-    blocking(move || builds.log(&pipeline, &run, offset)).await
+    let log = spawn_blocking(move || builds.log(&pipeline, &run, offset)).await;
+
+    match log.map_err(io::Error::from).flatten() {
+        Ok(log) => Json(log).into_response(),
+        Err(error) => failed(&error),
+    }
 }
 
-async fn package(State(builds): Shared, Path((pipeline, run)): Run) -> Response {
-    let file = tokio::fs::File::open(builds.package(&pipeline, &run)).await;
-    file.map_or_else(
-        |error| failed(&error),
-        |file| Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)).into_response(),
-    )
+async fn package(
+    State(builds): State<Arc<Builds>>,
+    Path((pipeline, run)): Path<(AppId, OperationId)>,
+) -> Response {
+    match tokio::fs::File::open(builds.package(&pipeline, &run)).await {
+        Ok(file) => {
+            Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)).into_response()
+        }
+        Err(error) => failed(&error),
+    }
 }

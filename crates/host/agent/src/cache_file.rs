@@ -1,4 +1,4 @@
-//! Persists the resource cache, so that an agent restarted during a control plane outage can still exchange
+//! Persists the assignment, so that an agent restarted during a control plane outage can still exchange
 //! promises.
 //!
 //! The file can be arbitrarily stale. Until [`ResourceCache::synced`] is true it is used only for promises
@@ -6,71 +6,69 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
-use dujiang_api::{HostId, Object};
+use dujiang_api::{AppId, HostId, Resource, Scope, UnitId};
+use dujiang_assignment::{Assignment, PodQuota, ScrapeJob, Section, UnitSummary};
 use dujiang_service::files;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::cache::{ResourceCache, by_name};
+use crate::cache::ResourceCache;
 
 /// Minimum time between writes. A move updates a unit several times per second.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Content of `resource-cache.json`.
+/// Content of `resource-cache.json`, which the telemetry collector also reads. Tasks carry passwords, and are left out.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct CacheFile {
-    data_centers: Vec<DataCenter>,
-    hosts: Vec<Host>,
-    applications: Vec<Application>,
+    data_centers: Vec<Arc<DataCenter>>,
+    hosts: Vec<Arc<Host>>,
+    applications: Vec<Arc<Application>>,
     /// Units with a local replica.
-    units: Vec<Unit>,
-    configs: Vec<Object<ConfigSpec>>,
-    secrets: Vec<Object<SecretSpec>>,
+    units: Vec<Arc<Unit>>,
+    application_units: Section<UnitId, UnitSummary>,
+    configs: Section<AppId, ConfigSpec>,
+    secrets: Section<AppId, SecretSpec>,
+    pod_quotas: Section<Scope, PodQuota>,
+    scrape_jobs: Section<AppId, ScrapeJob>,
 }
 
 impl CacheFile {
-    fn of(resources: &ResourceCache, host: &HostId) -> Self {
+    fn of(assignment: &Assignment, host: &HostId) -> Self {
         Self {
-            data_centers: resources
-                .data_centers
-                .values()
-                .map(|item| item.as_ref().clone())
-                .collect(),
-            applications: resources
-                .applications
-                .values()
-                .map(|item| item.as_ref().clone())
-                .collect(),
-            hosts: resources
-                .hosts
-                .values()
-                .map(|item| item.as_ref().clone())
-                .collect(),
-            units: resources
+            data_centers: assignment.data_centers.values().cloned().collect(),
+            hosts: assignment.hosts.values().cloned().collect(),
+            applications: assignment.applications.values().cloned().collect(),
+            units: assignment
                 .units_on(host)
-                .map(|(_, item)| item.as_ref().clone())
+                .map(|(_, unit)| Arc::clone(unit))
                 .collect(),
-            configs: resources
-                .configs
-                .values()
-                .map(|item| item.as_ref().clone())
-                .collect(),
-            secrets: resources
-                .secrets
-                .values()
-                .map(|item| item.as_ref().clone())
-                .collect(),
+            application_units: assignment.application_units.clone(),
+            configs: assignment.configs.clone(),
+            secrets: assignment.secrets.clone(),
+            pod_quotas: assignment.pod_quotas.clone(),
+            scrape_jobs: assignment.scrape_jobs.clone(),
         }
     }
+}
+
+fn by_id<I: FromStr + Ord, S, T>(
+    resources: Vec<Arc<Resource<S, T>>>,
+) -> Section<I, Resource<S, T>> {
+    resources
+        .into_iter()
+        .filter_map(|resource| Some((resource.id().parse().ok()?, resource)))
+        .collect()
 }
 
 /// Reads the file. A missing or invalid file yields an empty cache.
@@ -82,14 +80,18 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
             CacheFile::default()
         }
     };
-    let resources =
-        ResourceCache::from_resources(file.data_centers, file.hosts, file.applications, file.units);
-
-    ResourceCache {
-        configs: by_name(file.configs),
-        secrets: by_name(file.secrets),
-        ..resources
-    }
+    ResourceCache::from(Assignment {
+        data_centers: by_id(file.data_centers),
+        hosts: by_id(file.hosts),
+        applications: by_id(file.applications),
+        units: by_id(file.units),
+        application_units: file.application_units,
+        configs: file.configs,
+        secrets: file.secrets,
+        pod_quotas: file.pod_quotas,
+        scrape_jobs: file.scrape_jobs,
+        ..Assignment::default()
+    })
 }
 
 /// Rewrites the file whenever the cache changes.
@@ -122,7 +124,6 @@ async fn write(path: PathBuf, file: CacheFile) -> io::Result<CacheFile> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use tokio::time::{Instant, timeout};
 

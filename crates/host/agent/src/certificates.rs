@@ -51,21 +51,23 @@ impl CertificateManager {
         resources: watch::Receiver<ResourceCache>,
         renewals: watch::Sender<u64>,
     ) {
-        // The hosts that existed when the databases last received the revocation list.
         let mut last_error = String::new();
-        let mut hosts = None::<BTreeSet<HostId>>;
+        // The number of removed hosts when the databases last received the revocation list.
+        let mut revoked_hosts = None;
         loop {
             sleep(CHECK_INTERVAL).await;
             let current = resources.borrow().clone();
             let required = self.required(&current);
-            let needs_list = current.synced
-                && hosts
-                    .as_ref()
-                    .is_none_or(|hosts| !hosts.iter().eq(current.hosts.keys()));
+            let needs_list =
+                current.synced && revoked_hosts != Some(current.platform.revoked_hosts);
             let is_due = |name: &&SpiffeId| {
                 needs_list && name.role() == Role::Postgres || self.is_due(name, &current)
             };
-            let due: Vec<&SpiffeId> = required.iter().filter(is_due).collect();
+            let due: Vec<&SpiffeId> = required
+                .iter()
+                .filter(is_due)
+                .take(CertificatesRequest::LEN_MAX)
+                .collect();
             if due.is_empty() {
                 continue;
             }
@@ -73,8 +75,8 @@ impl CertificateManager {
             match self.obtain(&due).await {
                 Ok(()) => {
                     last_error.clear();
-                    if needs_list {
-                        hosts = Some(current.hosts.keys().cloned().collect());
+                    if needs_list && due.iter().any(|name| name.role() == Role::Postgres) {
+                        revoked_hosts = Some(current.platform.revoked_hosts);
                     }
                     renewals.send_modify(|count| *count += 1);
                 }
@@ -140,10 +142,7 @@ impl CertificateManager {
             required.insert(own(Role::Store));
         }
 
-        let local = resources
-            .applications
-            .iter()
-            .filter(|(_, app)| app.spec.data_centers.contains(&self.dc));
+        let local = resources.applications_on(&self.host);
         required.extend(
             local.map(|(app, _)| {
                 SpiffeId::application(&self.platform, &self.dc, app).on(&self.host)
@@ -160,16 +159,7 @@ impl CertificateManager {
 
         // The gateway's certificate must list the applications' current DNS names.
         if name.role() == Role::Gateway && resources.synced {
-            let apis = resources
-                .apis
-                .values()
-                .filter_map(|api| api.spec.hostname.clone());
-            let required: BTreeSet<_> = resources
-                .applications
-                .values()
-                .flat_map(|app| app.spec.dns_names())
-                .chain(apis)
-                .collect();
+            let required = &resources.platform.dns_names;
 
             if !bundle
                 .dns_names()

@@ -1,7 +1,7 @@
 //! Sends reports to one control server, and detects when that server stalls.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::HostId;
@@ -10,6 +10,7 @@ use dujiang_api::protocol::{AgentReply, AgentReport};
 use dujiang_client::{Client, Error, Method};
 use dujiang_service::lock;
 use dujiang_unit::Timing;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Reports in flight: enough to outlast several lost ones. Each has its own connection, so that
@@ -22,6 +23,8 @@ pub(crate) struct Endpoint {
     /// Has a single endpoint, and therefore never retries.
     client: Client,
     in_flight: AtomicUsize,
+    /// Notified when the server lacks the host's work report.
+    pub(crate) needs_work_report: Arc<Notify>,
     /// Since when a report has been pending without any response.
     waiting_since: Mutex<Option<Instant>>,
 }
@@ -31,6 +34,7 @@ impl Endpoint {
         Self {
             client,
             in_flight: AtomicUsize::new(0),
+            needs_work_report: Arc::default(),
             waiting_since: Mutex::default(),
         }
     }

@@ -10,21 +10,22 @@ use std::process::Command;
 use std::time::Duration;
 
 use dujiang_api::drill::HostFault;
-use dujiang_api::operation::OperationSpec;
 use dujiang_client::Client;
 use dujiang_service::files;
 use jiff::{SignedDuration, Timestamp};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
+use crate::cache::{self, ResourceCache};
 use crate::options::Options;
 use crate::processes;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
 #[derive(Debug, Serialize, Deserialize)]
 struct Outage {
+    /// The task that has caused it.
+    task: String,
     operation: String,
     started_at: Timestamp,
     seconds: u32,
@@ -35,7 +36,7 @@ fn outage_file(options: &Options) -> PathBuf {
 }
 
 /// Injects a fault. A power failure begins [`HostFault::POWER_OFF_DELAY`] after this returns. Blocks on the disk.
-pub(crate) fn inject(options: &Options, fault: HostFault) -> io::Result<()> {
+pub(crate) fn inject(options: &Options, task: String, fault: HostFault) -> io::Result<()> {
     tracing::warn!(?fault, "injecting the fault of a drill");
     match fault {
         HostFault::KillPostmaster { unit } => {
@@ -49,6 +50,7 @@ pub(crate) fn inject(options: &Options, fault: HostFault) -> io::Result<()> {
             files::write_json(
                 &file,
                 &Outage {
+                    task,
                     operation,
                     started_at: Timestamp::now(),
                     seconds,
@@ -73,6 +75,7 @@ pub(crate) fn inject(options: &Options, fault: HostFault) -> io::Result<()> {
 pub(crate) async fn complete_power_failure(options: &Options, control: &Client) {
     let file = outage_file(options);
     let Ok(Some(Outage {
+        task,
         operation,
         started_at,
         seconds,
@@ -96,15 +99,12 @@ pub(crate) async fn complete_power_failure(options: &Options, control: &Client) 
         .unsigned_abs();
     let remaining =
         (HostFault::POWER_OFF_DELAY + Duration::from_secs(seconds.into())).saturating_sub(elapsed);
+    // The task leaves the assignment when its drill ends or is cancelled.
+    let (sender, mut resources) = watch::channel(ResourceCache::default());
     let cancelled = async {
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let drill = control.resources::<OperationSpec>().get(&operation).await;
-            if drill
-                .is_ok_and(|drill| drill.status.abort.is_some() || drill.status.state.is_finished())
-            {
-                return;
-            }
+        tokio::select! {
+            () = cache::sync(control.clone(), options.host.clone(), sender) => {}
+            _ = resources.wait_for(|cache| cache.synced && !cache.tasks.contains_key(&task)) => {}
         }
     };
 

@@ -1,16 +1,19 @@
 //! Resources and agent state for unit tests.
 
 use std::path::Path;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use dujiang_api::host::Host;
-use dujiang_api::platform::DataCenter;
+use dujiang_api::platform::{Application, DataCenter};
 use dujiang_api::unit::Unit;
 use dujiang_api::{DcId, Kind, Object};
+use dujiang_assignment::{Assignment, Section, UnitSummary};
 use dujiang_pki::testing::TestCa;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use crate::cache::ResourceCache;
 use crate::options::Options;
 use crate::shared::Shared;
 
@@ -57,4 +60,37 @@ pub(crate) fn shared(ca: &TestCa, dc: &str, data: &Path, control: Vec<String>) -
     let identity = ca.identity(&format!("dc/{dc}/agent"));
     let options = Options::new(DcId::new(dc).unwrap(), control, data.to_owned(), identity).unwrap();
     Arc::new(Shared::new(options).unwrap())
+}
+
+impl ResourceCache {
+    /// An unsynced cache with the given content.
+    pub(crate) fn from_resources(
+        data_centers: Vec<DataCenter>,
+        hosts: Vec<Host>,
+        applications: Vec<Application>,
+        units: Vec<Unit>,
+    ) -> Self {
+        let summaries = units.iter().map(|unit| {
+            (
+                unit.id().parse().unwrap(),
+                Arc::new(UnitSummary::from(unit)),
+            )
+        });
+
+        Self::from(Assignment {
+            application_units: summaries.collect(),
+            data_centers: section(data_centers),
+            hosts: section(hosts),
+            applications: section(applications),
+            units: section(units),
+            ..Assignment::default()
+        })
+    }
+}
+
+fn section<I: FromStr + Ord, K: Kind>(resources: Vec<Object<K>>) -> Section<I, Object<K>> {
+    resources
+        .into_iter()
+        .filter_map(|resource| Some((resource.id().parse().ok()?, Arc::new(resource))))
+        .collect()
 }

@@ -154,10 +154,7 @@ pub(crate) async fn refresh(
 ) {
     let platform = options.identity.name().platform();
     let issuers_in = |resources: &ResourceCache| -> BTreeMap<String, Option<AuthSpec>> {
-        let local = resources
-            .applications
-            .values()
-            .filter(|app| app.spec.data_centers.contains(&options.dc));
+        let local = resources.applications.values();
         local
             .map(|app| (issuer_of(platform, &app.spec), app.spec.auth.clone()))
             .collect()
@@ -286,7 +283,8 @@ mod tests {
 
     fn application(issuer: Option<&str>) -> ApplicationSpec {
         let auth = issuer.map(|issuer| json!({"issuer": issuer, "audience": "core"}));
-        let spec = json!({"command": "p", "data_centers": [], "instances": 1, "port": 9000, "routes": [], "auth": auth});
+        let spec =
+            json!({"command": "p", "data_centers": [], "instances": 1, "routes": [], "auth": auth});
         serde_json::from_value(spec).unwrap()
     }
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dujiang_api::HostId;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::HostKeys;
-use dujiang_api::{DcId, HostId};
 use dujiang_client::{Client, Method};
 use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::files;
@@ -38,35 +38,17 @@ impl KeyringFile {
         self.keyring.as_ref()
     }
 
-    /// Replaces the keyring unless it has the passwords of the host's replicas and sidecars. After a failure, the next call tries again.
+    /// Replaces the keyring unless it has exactly the keys of the assignment. After a failure, the next call tries again.
     pub(crate) async fn ensure(
         &mut self,
         control: &Client,
         resources: &ResourceCache,
-        (host, dc): (&HostId, &DcId),
+        host: &HostId,
     ) {
-        let suffices = |keyring: &Keyring| {
-            let mut local = resources
-                .applications
-                .iter()
-                .filter(|(_, it)| it.spec.data_centers.contains(dc));
-            local.all(|(name, _)| keyring.application_key(name).is_some())
-                && resources.units.iter().all(|(name, unit)| {
-                    let application = &unit.spec.application;
-                    let has_sidecars = resources
-                        .applications
-                        .get(application)
-                        .is_some_and(|application| application.spec.has_sidecars_in(dc));
-                    let is_local = unit.status.placement_on(host).is_some();
-                    let role =
-                        credential_name(application.as_str(), unit.status.password_generation);
-
-                    (!is_local || keyring.covers(name))
-                        && !((is_local || has_sidecars) && keyring.password(name, &role).is_empty())
-                })
+        let is_current = |keyring: &Keyring| {
+            is_complete(keyring, resources, host) && !has_surplus(keyring, resources, host)
         };
-
-        if self.get().is_some_and(suffices) {
+        if self.get().is_some_and(is_current) {
             return;
         }
 
@@ -96,4 +78,46 @@ impl KeyringFile {
             .map_err(|error| chain(&error))?
             .map_err(|error| format!("{}: {error}", self.path.display()))
     }
+}
+
+/// Whether the keyring has the keys of the host's applications, and the passwords of its replicas and sidecars.
+fn is_complete(keyring: &Keyring, resources: &ResourceCache, host: &HostId) -> bool {
+    let has_keys = resources
+        .applications_on(host)
+        .all(|(name, _)| keyring.application_key(name).is_some());
+    let covers_replicas = resources
+        .units_on(host)
+        .all(|(name, _)| keyring.covers(name));
+
+    let has_passwords = resources.application_units.iter().all(|(name, unit)| {
+        let application = resources.applications.get(&unit.application);
+        let has_sidecars = application
+            .is_some_and(|application| !application.spec.sdk && application.runs_on(host));
+        let is_needed = has_sidecars || resources.unit_on(name, host).is_some();
+        let role = credential_name(unit.application.as_str(), unit.password_generation);
+
+        !is_needed || !keyring.password(name, &role).is_empty()
+    });
+
+    has_keys && covers_replicas && has_passwords
+}
+
+/// Whether the keyring still has the keys of something that has left the host.
+fn has_surplus(keyring: &Keyring, resources: &ResourceCache, host: &HostId) -> bool {
+    let Some(keys) = keyring.listed().filter(|_| resources.synced) else {
+        return false;
+    };
+
+    let runs = |name| {
+        resources
+            .applications
+            .get(name)
+            .is_some_and(|application| application.runs_on(host))
+    };
+    let uses = |name| {
+        resources.unit_on(name, host).is_some()
+            || resources.application_units.contains_key(name) && !keyring.covers(name)
+    };
+
+    !keys.application_keys.keys().all(runs) || !keys.passwords.keys().all(uses)
 }

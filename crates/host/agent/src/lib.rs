@@ -1,4 +1,4 @@
-//! The host agent: watches the control plane, runs its host's databases and processes, and reports their state.
+//! The host agent: watches its host's assignment, runs the databases, processes and tasks in it, and reports their state.
 //!
 //! [`run`] starts the agent, [`witness`] runs only an etcd member, and [`join()`] enrolls a new host.
 
@@ -10,6 +10,7 @@ mod cache_file;
 mod certificates;
 mod endpoint;
 mod error;
+mod executor;
 mod faults;
 #[cfg(test)]
 mod fixtures;
@@ -25,7 +26,6 @@ mod member;
 mod metrics;
 mod options;
 mod preflight;
-mod preflight_runner;
 pub mod processes;
 mod reporter;
 mod runtime;

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use dujiang_api::UnitId;
@@ -14,10 +14,10 @@ use dujiang_api::readiness::{CertificateStatus, Findings, PreflightCheck, TestPr
 use dujiang_api::unit::Unit;
 use dujiang_pki::{AllowedPeers, Connector, Error, Peer, Role};
 use dujiang_postgres::{PostgresError, Settings, test_promotion};
+use dujiang_tasks::TaskHandle;
 use dujiang_unit::readiness::may_test_promote;
 use dujiang_unit::safety::required_disk_bytes;
 use jiff::Timestamp;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -38,23 +38,16 @@ const PROMOTION_EXTRA_BYTES: u64 = 64 << 20;
 /// PostgreSQL's `SSLRequest` message.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
-/// Starts the requested check in the background.
-pub(crate) fn start(
-    shared: Arc<Shared>,
-    resources: watch::Receiver<ResourceCache>,
-    request: PreflightCheck,
-) {
-    let runner = Arc::clone(&shared.preflight);
-    runner.start(request.clone(), async move {
-        Box::pin(run_check(&shared, &resources, &request)).await
-    });
-}
-
-async fn run_check(
+/// Runs a check, after any earlier one has ended.
+pub(crate) async fn run_check(
     shared: &Shared,
     resources: &watch::Receiver<ResourceCache>,
     request: &PreflightCheck,
+    task: &TaskHandle,
 ) -> Findings {
+    let _running = shared.preflight.lock().await;
+    tracing::info!(unit = %request.unit, test_promotion = request.test_promotion, id = task.id(), "preflight check started");
+
     let dc = &shared.options.dc;
     let (spec, unit) = {
         let resources = resources.borrow();
@@ -65,7 +58,7 @@ async fn run_check(
             resources.units.get(&request.unit).cloned(),
         )
     };
-    shared.preflight.set_step("checking certificates");
+    task.set_progress("checking certificates".into());
 
     let certificates = match (&spec, &unit) {
         (Some((host, database)), Some(unit)) => {
@@ -78,7 +71,7 @@ async fn run_check(
         (true, None) => Some(TestPromotion::Rejected {
             reason: format!("{dc} holds no replica of {}", request.unit),
         }),
-        (true, Some(handle)) => Some(run_test_promotion(shared, resources, handle).await),
+        (true, Some(handle)) => Some(run_test_promotion(shared, resources, handle, task).await),
     };
 
     Findings {
@@ -214,6 +207,7 @@ async fn run_test_promotion(
     shared: &Shared,
     resources: &watch::Receiver<ResourceCache>,
     handle: &ReplicaHandle,
+    task: &TaskHandle,
 ) -> TestPromotion {
     let unit = resources.borrow().units.get(&handle.unit).cloned();
     let Some(unit) = unit else {
@@ -232,7 +226,7 @@ async fn run_test_promotion(
     }
 
     let cancelled = cancellation(shared, resources, &handle.unit, &unit);
-    let progress = |step: &str| shared.preflight.set_step(step);
+    let progress = |step: &str| task.set_progress(step.into());
 
     // The epoch of a real failover also exercises the placeholder histories of skipped timelines.
     match test_promotion::promote_copy(
@@ -286,7 +280,7 @@ async fn cancellation(
     let mut next_disk_check = Instant::now() + DISK_POLL;
     loop {
         sleep(CANCEL_POLL).await;
-        if *shared.preflight.closing.borrow() {
+        if shared.closing.load(Ordering::Relaxed) {
             return "the data center is shutting down".to_owned();
         }
 

@@ -24,7 +24,6 @@ use tokio::time::{Instant, sleep_until};
 use crate::cache::ResourceCache;
 use crate::endpoint::Endpoint;
 use crate::handle::ReplicaHandle;
-use crate::preflight;
 use crate::shared::Shared;
 
 /// Minimum time between reports, which batches changes that occur together.
@@ -50,7 +49,6 @@ struct ReportResponse {
 pub(crate) struct Reporter {
     shared: Arc<Shared>,
     resources: watch::Receiver<ResourceCache>,
-    session: String,
     sequence: u64,
     responses: (mpsc::Sender<ReportResponse>, mpsc::Receiver<ReportResponse>),
     /// True if a server missed the last report because too many were in flight.
@@ -70,7 +68,6 @@ impl Reporter {
         Self {
             shared,
             resources,
-            session: uuid::Uuid::new_v4().to_string(),
             sequence: 0,
             responses: mpsc::channel(RESPONSES_MAX),
             skipped: false,
@@ -191,7 +188,7 @@ impl Reporter {
         self.sequence += 1;
         let report = AgentReport {
             dc: self.shared.options.dc.clone(),
-            session: self.session.clone(),
+            session: self.shared.session.clone(),
             sequence: self.sequence,
             units,
             instances: self.shared.instances(),
@@ -199,7 +196,6 @@ impl Reporter {
             replica_stats: stats,
             host: *lock(&self.shared.host_stats),
             versions: self.shared.versions.clone(),
-            preflight: self.shared.preflight.report(),
         };
 
         // Leases count from the send time, so network delay shortens only the holder's view of them.
@@ -213,6 +209,14 @@ impl Reporter {
 
     /// Handles a response. Returns true if a skipped report should be sent now.
     fn handle_response(&mut self, response: ReportResponse) -> bool {
+        if response
+            .result
+            .as_ref()
+            .is_ok_and(|reply| reply.needs_work_report)
+        {
+            response.server.needs_work_report.notify_one();
+        }
+
         match response.result {
             Ok(reply) if reply.is_leader => self.handle_leader_reply(reply, response.sent_ms),
             Ok(_) => drop(
@@ -240,11 +244,6 @@ impl Reporter {
         self.shared.metrics.reports_sent.inc();
         if !std::mem::replace(&mut self.connected, true) {
             tracing::info!("the control plane accepts reports again");
-        }
-
-        if let Some(request) = reply.preflight {
-            let _workers = self.shared.workers.enter();
-            preflight::start(self.shared.clone(), self.resources.clone(), request);
         }
 
         let handles = self.shared.handles();
@@ -459,7 +458,7 @@ mod tests {
             is_leader: true,
             leases: BTreeMap::new(),
             revision: Revision(1),
-            preflight: None,
+            needs_work_report: false,
         })
     }
 

@@ -1,22 +1,21 @@
-//! The agent's HTTPS endpoints: promises for peer agents, faults, loss records and jobs for control servers, health and metrics.
+//! The agent's HTTPS endpoints: promises for peer agents, files that control servers download, health and metrics.
+//!
+//! None of them runs a command. Those arrive as tasks in the assignment.
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{DefaultBodyLimit, Extension, FromRequest, Path, Request, State};
+use axum::extract::{DefaultBodyLimit, Extension, Path, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use dujiang_api::drill::HostFault;
 use dujiang_api::protocol::PromiseRequest;
 use dujiang_api::{Code, Problem, UnitId};
-use dujiang_database::command::JobRequest;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics;
@@ -27,12 +26,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
 use crate::shared::Shared;
-use crate::{builds, faults, losses};
+use crate::{builds, losses};
 
 /// A promise request has less than 200 bytes.
 const BODY_BYTES_MAX: usize = 4096;
-/// A job can carry a migration.
-const JOB_BYTES_MAX: usize = 1 << 20;
 /// Matches the requesting agent's timeout.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A few peers send a request every 500 ms. Slow clients must free their connection slots well within a
@@ -81,15 +78,9 @@ pub(crate) async fn serve(
 
 fn router(app: App) -> Router {
     let control_routes = Router::new()
-        .route("/v1/faults", post(inject_fault))
         .route("/v1/responses", get(response_journal))
         .route("/v1/units/{unit}/losses", get(loss_manifests))
-        .route(
-            "/v1/units/{unit}/jobs",
-            post(poll_job).layer(DefaultBodyLimit::max(JOB_BYTES_MAX)),
-        )
-        .route("/v1/databases", get(database_reports))
-        .merge(builds::router(&app.shared.options))
+        .merge(builds::router(Arc::clone(&app.shared.builds)))
         .route_layer(from_fn(require_control));
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
@@ -142,41 +133,10 @@ fn respond(result: io::Result<impl IntoResponse>) -> Response {
     )
 }
 
-async fn inject_fault(State(app): State<App>, Json(fault): Json<HostFault>) -> Response {
-    let result = spawn_blocking(move || faults::inject(&app.shared.options, fault)).await;
-    respond(result.map_err(io::Error::from).flatten())
-}
-
 async fn loss_manifests(State(app): State<App>, Path(unit): Path<UnitId>) -> Response {
     let result =
         spawn_blocking(move || losses::loss_manifests(&app.shared.options.dir(), &unit)).await;
     respond(result.map_err(io::Error::from).flatten().map(Json))
-}
-
-async fn poll_job(
-    State(app): State<App>,
-    Path(unit): Path<UnitId>,
-    Json(request): Json<JobRequest>,
-) -> Response {
-    match app
-        .shared
-        .handles()
-        .get(&unit)
-        .and_then(|handle| handle.maintenance())
-    {
-        Some(maintenance) => Json(maintenance.poll(request).await).into_response(),
-        None => problem_response(&Problem::new(
-            Code::NotFound,
-            format!("the replica of {unit} is not open"),
-        )),
-    }
-}
-
-async fn database_reports(State(app): State<App>) -> Response {
-    let handles = app.shared.handles().into_iter();
-    let reports =
-        handles.filter_map(|(unit, handle)| Some((unit, handle.maintenance()?.report()?)));
-    Json(reports.collect::<BTreeMap<_, _>>()).into_response()
 }
 
 async fn response_journal(State(app): State<App>) -> Response {
@@ -232,7 +192,7 @@ async fn promise(
     {
         return problem_response(&Problem::new(
             Code::Forbidden,
-            format!("{} belongs to no host", peer.name),
+            format!("{} shares no unit with this host", peer.name),
         ));
     }
 

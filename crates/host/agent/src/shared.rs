@@ -1,6 +1,7 @@
 //! State shared by the agent's main loop, reporter and HTTP server.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use dujiang_api::UnitId;
@@ -8,6 +9,7 @@ use dujiang_api::report::InstanceReport;
 use dujiang_api::rpo::HostStats;
 use dujiang_client::Client;
 use dujiang_pki::{AllowedPeers, Role, http_client};
+use dujiang_runner::Builds;
 use dujiang_service::lock;
 use tokio::runtime::Handle;
 
@@ -17,7 +19,6 @@ use crate::error::AgentError;
 use crate::handle::ReplicaHandle;
 use crate::metrics::Metrics;
 use crate::options::{Options, mtls_client};
-use crate::preflight_runner::PreflightRunner;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -36,7 +37,13 @@ pub(crate) struct Shared {
     pub(crate) workers: Handle,
     /// Software versions, for evidence.
     pub(crate) versions: BTreeMap<String, String>,
-    pub(crate) preflight: Arc<PreflightRunner>,
+    /// Identifies this run of the agent in its reports.
+    pub(crate) session: String,
+    pub(crate) builds: Arc<Builds>,
+    /// Held by the running preflight check, until it has removed its copy.
+    pub(crate) preflight: tokio::sync::Mutex<()>,
+    /// True once the agent is shutting down.
+    pub(crate) closing: AtomicBool,
 }
 
 impl Shared {
@@ -66,7 +73,15 @@ impl Shared {
                 "dujiang".to_owned(),
                 env!("CARGO_PKG_VERSION").to_owned(),
             )]),
-            preflight: Arc::default(),
+            session: uuid::Uuid::new_v4().to_string(),
+            builds: Arc::new(Builds::new(
+                options.dir().join("builds"),
+                options.data.clone(),
+                options.program.clone(),
+                options.env(),
+            )),
+            preflight: tokio::sync::Mutex::default(),
+            closing: AtomicBool::default(),
             control,
             options,
         })

@@ -22,15 +22,14 @@ pub(crate) fn build(
     let mut units = Vec::new();
     let mut remote_units = Vec::new();
     for (name, unit) in resources
-        .units
+        .application_units
         .iter()
-        .filter(|(_, unit)| !unit.spec.slots.is_empty())
+        .filter(|(_, unit)| !unit.slots.is_empty())
     {
-        let application = unit.spec.application.to_string();
-        if let Some((Placement { port, .. }, password_generation)) = unit
-            .status
-            .placement_on(local)
-            .zip(password_generation(name, &application))
+        let application = unit.application.to_string();
+        if let Some(record) = resources.units.get(name)
+            && let Some(Placement { port, .. }) = record.status.placement_on(local)
+            && let Some(password_generation) = password_generation(name, &application)
         {
             let address = host.socket(*port);
             units.push(LocalUnit {
@@ -41,10 +40,10 @@ pub(crate) fn build(
                 role: application.clone(),
                 password_generation,
                 application,
-                slots: unit.spec.slots.clone(),
-                home: unit.status.home == host.dc,
+                slots: unit.slots.clone(),
+                home: record.status.home == host.dc,
             });
-        } else if let Some(slot) = unit.spec.slots.iter().map(|range| range.first).min() {
+        } else if let Some(slot) = unit.slots.iter().map(|range| range.first).min() {
             remote_units.push(RemoteUnit {
                 unit: name.clone(),
                 application,

@@ -1,16 +1,19 @@
-//! The few requests to the Kubernetes API that the runtime needs, on untyped objects.
+//! The few requests to the Kubernetes API that the runtime needs. The objects that it applies are untyped.
 
 use std::time::Duration;
 
 use dujiang_api::error::chain;
 use futures_util::AsyncBufRead;
-use kube::api::{DeleteParams, ListParams, LogParams, Patch, PatchParams};
+use k8s_openapi::api::core::v1;
+use kube::api::{Api, ApiResource, DeleteParams, ListParams, LogParams, Patch, PatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::Request;
 use kube::{Client, Config};
 use serde_json::Value;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::pods::Pod;
+
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const FIELD_MANAGER: &str = "dujiang";
 
 /// A failed request, with its causes.
@@ -18,7 +21,7 @@ const FIELD_MANAGER: &str = "dujiang";
 #[error("Kubernetes: {0}")]
 pub(crate) struct ClusterError(String);
 
-fn failed(error: impl std::error::Error) -> ClusterError {
+pub(crate) fn failed(error: impl std::error::Error) -> ClusterError {
     ClusterError(chain(&error))
 }
 
@@ -56,6 +59,11 @@ impl Cluster {
             .await
             .map_err(failed)?;
         Client::try_from(config).map(Self).map_err(failed)
+    }
+
+    /// The Pods of all namespaces.
+    pub(crate) fn pods(&self) -> Api<Pod> {
+        Api::all_with(self.0.clone(), &ApiResource::erase::<v1::Pod>(&()))
     }
 
     async fn send(

@@ -7,6 +7,7 @@ mod logs;
 mod manifests;
 mod pods;
 mod reconciler;
+mod watcher;
 
 pub use manifests::{DesiredState, IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
 pub use reconciler::KubernetesRuntime;

@@ -1,6 +1,6 @@
 //! Builds the Kubernetes objects of a host's workloads.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use dujiang_api::bindings::{BINDINGS_FILE, Ports};
 use dujiang_api::canary::ENV_SUPERVISED;
@@ -8,7 +8,8 @@ use dujiang_api::instances::{ENV_TEMPLATE, InstanceSet, InstanceTemplate};
 use dujiang_api::platform::{Application, KubernetesSpec, Network};
 use dujiang_api::protocol::Secret;
 use dujiang_api::report::Dependency;
-use dujiang_api::{AppId, HostId, PlatformId};
+use dujiang_api::{AppId, HostId, PlatformId, Scope};
+use dujiang_assignment::{PodQuota, Section};
 use serde_json::{Value, json};
 
 /// The application's certificate and key, among [`Workload::credentials`].
@@ -67,14 +68,14 @@ pub struct DesiredState {
     pub host: HostId,
     /// The networks of all data centers, which Pods may talk to.
     pub networks: Vec<Network>,
-    /// Every application with an image, and the number of hosts that run it.
-    pub entitlements: Vec<(std::sync::Arc<Application>, u64)>,
+    /// What the Pods of each environment may take, on all hosts together.
+    pub quotas: Section<Scope, PodQuota>,
     /// The host's workloads.
     pub workloads: Vec<Workload>,
 }
 
 /// One namespace per environment, with its name and its tag.
-fn namespace_of(application: &Application) -> String {
+pub(crate) fn namespace_of(application: &Application) -> String {
     let scope = application.scope();
     if scope.is_built_in() {
         "dujiang-platform".to_owned()
@@ -109,12 +110,15 @@ impl DesiredState {
                 .iter()
                 .filter(|workload| !workload.credentials.is_empty())
         };
-        let namespaces: BTreeSet<String> = workloads()
-            .map(|workload| namespace_of(&workload.application))
+        let namespaces: BTreeMap<String, PodQuota> = workloads()
+            .filter_map(|workload| {
+                let quota = self.quotas.get(workload.application.scope())?;
+                Some((namespace_of(&workload.application), **quota))
+            })
             .collect();
         let shared = namespaces
             .iter()
-            .flat_map(|namespace| self.namespace_objects(namespace));
+            .flat_map(|(namespace, quota)| self.namespace_objects(namespace, *quota));
 
         // Only the Deployment waits for a binding: running Pods still need their files renewed.
         let own = workloads().flat_map(|workload| {
@@ -128,28 +132,11 @@ impl DesiredState {
     }
 
     /// The quota is what admission has granted to the environment's applications, so every host computes the same.
-    fn namespace_objects(&self, namespace: &str) -> [Value; 3] {
-        let mut pods = 0;
-        let mut memory_mib = Some(0);
-        for (application, hosts) in self
-            .entitlements
-            .iter()
-            .filter(|(it, _)| namespace_of(it) == namespace)
-        {
-            let count = QUOTA_HEADROOM * hosts * u64::from(application.spec.instances);
-            // The serving revision may have a higher limit than the spec.
-            let limits: Option<Vec<u32>> = application
-                .status
-                .revisions
-                .iter()
-                .map(|revision| revision.template.memory_mib)
-                .collect();
-            let limit = limits.and_then(|limits| limits.into_iter().max());
-            pods += count;
-            memory_mib = memory_mib
-                .zip(limit)
-                .map(|(sum, limit)| sum + count * (u64::from(limit) + SIDECAR_MEMORY_MIB));
-        }
+    fn namespace_objects(&self, namespace: &str, quota: PodQuota) -> [Value; 3] {
+        let pods = QUOTA_HEADROOM * quota.pods;
+        let memory_mib = quota
+            .memory_mib
+            .map(|programs| QUOTA_HEADROOM * programs + pods * SIDECAR_MEMORY_MIB);
 
         let mut hard = json!({"pods": pods.to_string()});
         if let Some(mib) = memory_mib {

@@ -3,93 +3,133 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use dujiang_api::report::InstanceReport;
-use serde_json::Value;
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
+use kube::core::{NotUsed, Object};
 
-use crate::cluster::text;
 use crate::manifests::POD_PORT;
 
 const LOG_LINES: usize = 6;
 
+/// A Pod without its spec, whose many types are slow to compile.
+pub(crate) type Pod = Object<NotUsed, PodStatus>;
+
+/// Whether the Pod has neither failed nor been deleted.
+pub(crate) fn is_live(pod: &Pod) -> bool {
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    pod.metadata.deletion_timestamp.is_none() && phase != Some("Failed")
+}
+
 /// The statuses of the sidecar and the program.
-pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    ["initContainerStatuses", "containerStatuses"]
-        .into_iter()
-        .filter_map(|list| pod["status"][list].as_array())
+pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status
+        .iter()
+        .flat_map(|status| {
+            status
+                .init_container_statuses
+                .iter()
+                .chain(&status.container_statuses)
+        })
         .flatten()
 }
 
-/// The report before the readiness probe.
-pub(crate) fn report(pod: &Value, revision: u64) -> InstanceReport {
-    let address = text(pod, "/status/podIP")
-        .parse()
-        .unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-    let restarts = containers(pod)
-        .filter_map(|status| status["restartCount"].as_u64())
-        .max();
-    let conditions = || pod["status"]["conditions"].as_array().into_iter().flatten();
-    let unschedulable = conditions()
-        .find(|condition| condition["reason"] == "Unschedulable")
-        .map(|condition| text(condition, "/message"));
-
+/// The report of an instance whose Pod is missing or unknown.
+pub(crate) fn without_pod(note: String, revision: u64) -> InstanceReport {
     InstanceReport {
-        address: SocketAddr::new(address, POD_PORT),
+        address: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), POD_PORT),
         ready: false,
         pid: None,
-        starts: restarts
-            .and_then(|count| u32::try_from(count + 1).ok())
-            .unwrap_or_default(),
-        note: format!(
-            "Pod {}: {}",
-            text(pod, "/metadata/name"),
-            unschedulable.unwrap_or(text(pod, "/status/phase"))
-        ),
+        starts: 0,
+        note,
         revision,
         waiting: false,
-        failure: containers(pod).find_map(failure),
-        // A container can exit before its log is copied.
-        log_tail: containers(pod).find_map(last_exit).map(|exit| {
-            let lines: Vec<&str> = text(exit, "/message").lines().collect();
-            lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
-        }),
+        failure: None,
+        log_tail: None,
     }
 }
 
-fn last_exit(status: &Value) -> Option<&Value> {
-    status
-        .pointer("/state/terminated")
-        .or(status.pointer("/lastState/terminated"))
+/// The report before the readiness probe.
+pub(crate) fn report(pod: &Pod, revision: u64) -> InstanceReport {
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    let Some(status) = &pod.status else {
+        return without_pod(format!("Pod {name} has no status"), revision);
+    };
+
+    let unschedulable = status
+        .conditions
+        .iter()
+        .flatten()
+        .find(|condition| condition.reason.as_deref() == Some("Unschedulable"));
+    let state = unschedulable
+        .map_or(&status.phase, |condition| &condition.message)
+        .as_deref()
+        .unwrap_or_default();
+    let mut report = without_pod(format!("Pod {name}: {state}"), revision);
+
+    if let Some(address) = status
+        .pod_ip
+        .as_ref()
+        .and_then(|address| address.parse().ok())
+    {
+        report.address.set_ip(address);
+    }
+    report.starts = containers(pod)
+        .map(|container| container.restart_count.unsigned_abs() + 1)
+        .max()
+        .unwrap_or_default();
+    report.failure = containers(pod).find_map(failure);
+
+    // A container can exit before its log is copied.
+    report.log_tail = containers(pod).find_map(last_exit).map(|exit| {
+        let lines: Vec<&str> = exit
+            .message
+            .as_deref()
+            .unwrap_or_default()
+            .lines()
+            .collect();
+        lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+    });
+
+    report
+}
+
+fn last_exit(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+    container
+        .state
+        .iter()
+        .chain(&container.last_state)
+        .find_map(|state| state.terminated.as_ref())
 }
 
 /// Why a container has exited or cannot start.
-fn failure(status: &Value) -> Option<String> {
-    if let Some(exit) = last_exit(status) {
-        return Some(format!(
-            "exited with status {} ({})",
-            exit["exitCode"],
-            text(exit, "/reason")
-        ));
+fn failure(container: &ContainerStatus) -> Option<String> {
+    if let Some(exit) = last_exit(container) {
+        let reason = exit.reason.as_deref().unwrap_or_default();
+        return Some(format!("exited with status {} ({reason})", exit.exit_code));
     }
 
-    let reason = text(status, "/state/waiting/reason");
+    let waiting = container.state.as_ref()?.waiting.as_ref()?;
+    let reason = waiting.reason.as_deref()?;
+    let message = waiting.message.as_deref().unwrap_or_default();
+
     let is_failure = !matches!(reason, "" | "ContainerCreating" | "PodInitializing");
-    is_failure.then(|| {
-        format!(
-            "cannot start ({reason}): {}",
-            text(status, "/state/waiting/message")
-        )
-    })
+    is_failure.then(|| format!("cannot start ({reason}): {message}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
     #[test]
     fn reports_the_cause_of_a_failure() {
-        let failure =
-            |status: Value| report(&json!({"status": {"containerStatuses": [status]}}), 1).failure;
+        let failure = |status: Value| {
+            let pod = json!({"metadata": {}, "spec": {"containers": []}, "status": {"containerStatuses": [status]}});
+            report(&serde_json::from_value(pod).unwrap(), 1).failure
+        };
         assert_eq!(
             failure(json!({"state": {"waiting": {"reason": "ContainerCreating"}}})),
             None

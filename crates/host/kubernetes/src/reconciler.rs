@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dujiang_api::report::InstanceReport;
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
+use kube::ResourceExt as _;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
@@ -13,10 +14,12 @@ use tokio::time::timeout;
 
 use crate::cluster::{Cluster, ClusterError, text};
 use crate::logs::{self, LogSource};
-use crate::manifests::{APPLICATION_LABEL, DesiredState, REVISION_LABEL, Workload};
-use crate::pods;
+use crate::manifests::{APPLICATION_LABEL, DesiredState, REVISION_LABEL, Workload, namespace_of};
+use crate::pods::{self, Pod};
+use crate::watcher::PodWatcher;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often Pods are probed for readiness, and a failed request is repeated.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often unchanged objects are applied again, which reverts manual edits.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,6 +45,7 @@ impl KubernetesRuntime {
             logs,
             started_at: Instant::now(),
             cluster: None,
+            watcher: None,
             applied: None,
             errors: BTreeMap::new(),
             followers: BTreeMap::new(),
@@ -93,6 +97,8 @@ struct Reconciler {
     started_at: Instant,
     /// The client, with the path of its kubeconfig.
     cluster: Option<(String, Cluster)>,
+    /// `None` while the host has no workloads, and after an error.
+    watcher: Option<PodWatcher>,
     /// The objects that were last applied without an error, and when.
     applied: Option<(Vec<Value>, Instant)>,
     /// Why objects were rejected, by object name.
@@ -122,9 +128,9 @@ impl Reconciler {
             last_error = result.as_ref().err().cloned();
             reports.send_replace(result.unwrap_or_else(|error| {
                 self.cluster = None;
-                let unknown = |workload: &Workload| InstanceReport {
-                    note: format!("unknown: {error}"),
-                    ..pods::report(&Value::Null, workload.set.revision)
+                self.watcher = None;
+                let unknown = |workload: &Workload| {
+                    pods::without_pod(format!("unknown: {error}"), workload.set.revision)
                 };
                 state
                     .workloads
@@ -133,8 +139,12 @@ impl Reconciler {
                     .collect()
             }));
 
-            if let Ok(Err(_)) = timeout(POLL_INTERVAL, states.changed()).await {
-                return;
+            let pods_changed = OptionFuture::from(self.watcher.as_mut().map(PodWatcher::changed));
+            tokio::select! {
+                Some(()) = pods_changed => {}
+                changed = timeout(PROBE_INTERVAL, states.changed()) => if let Ok(Err(_)) = changed {
+                    return;
+                },
             }
         }
     }
@@ -146,6 +156,7 @@ impl Reconciler {
         }
 
         self.applied = None;
+        self.watcher = None;
         Ok(self
             .cluster
             .insert((path.clone(), Cluster::connect(path).await?))
@@ -182,30 +193,19 @@ impl Reconciler {
             self.applied = self.errors.is_empty().then_some((objects, at));
         }
 
-        let mut pods = if state.workloads.is_empty() {
-            Vec::new()
-        } else {
-            cluster.list("Pod", &state.selector()).await?
-        };
-        pods.retain(|pod| {
-            pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] != "Failed"
-        });
-        pods.sort_by_key(|pod| {
-            ["/metadata/creationTimestamp", "/metadata/name"]
-                .map(|field| text(pod, field).to_owned())
-        });
+        let pods = self.live_pods(&cluster, state).await?;
 
         let mut instances = Vec::new();
         for workload in &state.workloads {
             let revision = workload.set.revision.to_string();
             let own = pods.iter().filter(|pod| {
-                let labels = &pod["metadata"]["labels"];
-                labels[APPLICATION_LABEL] == workload.name.as_str()
-                    && labels[REVISION_LABEL] == revision
+                let label = |name: &str| pod.labels().get(name).map(String::as_str);
+                label(APPLICATION_LABEL) == Some(workload.name.as_str())
+                    && label(REVISION_LABEL) == Some(revision.as_str())
             });
             instances.extend(
                 names(workload)
-                    .zip(own.chain(std::iter::repeat(&Value::Null)))
+                    .zip(own.map(Some).chain(std::iter::repeat(None)))
                     .map(|(name, pod)| (name, pod, workload)),
             );
         }
@@ -213,19 +213,10 @@ impl Reconciler {
         self.follow_logs(&cluster, &instances);
         let mut reports = Vec::new();
         for (name, pod, workload) in instances {
-            let mut report = pods::report(pod, workload.set.revision);
-            if let Some(dependency) = workload.waits_for.filter(|_| pod.is_null()) {
-                report = InstanceReport::waiting_for(dependency, report.address, report.revision);
-            } else if pod.is_null() {
-                let error = self
-                    .errors
-                    .get(&state.name_of(workload))
-                    .or(self.errors.values().next());
-                report.note = error.map_or(
-                    "its Deployment has no Pod for it; see `kubectl get events`".to_owned(),
-                    ToString::to_string,
-                );
-            }
+            let report = match pod {
+                Some(pod) => pods::report(pod, workload.set.revision),
+                None => self.missing_pod(state, workload),
+            };
 
             reports.push(probe(&self.client, name, report));
         }
@@ -233,18 +224,56 @@ impl Reconciler {
         Ok(join_all(reports).await.into_iter().collect())
     }
 
-    fn follow_logs(&mut self, cluster: &Cluster, instances: &[(String, &Value, &Workload)]) {
+    /// The host's Pods, oldest first.
+    async fn live_pods(
+        &mut self,
+        cluster: &Cluster,
+        state: &DesiredState,
+    ) -> Result<Vec<Pod>, ClusterError> {
+        let watcher = match self.watcher.take() {
+            _ if state.workloads.is_empty() => return Ok(Vec::new()),
+            Some(watcher) => watcher,
+            None => PodWatcher::start(cluster, state.selector()).await?,
+        };
+
+        let mut pods = self.watcher.insert(watcher).pods()?;
+        pods.retain(pods::is_live);
+        pods.sort_by_key(|pod| (pod.creation_timestamp(), pod.name_any()));
+        Ok(pods)
+    }
+
+    /// Explains why an instance has no Pod.
+    fn missing_pod(&self, state: &DesiredState, workload: &Workload) -> InstanceReport {
+        let error = self
+            .errors
+            .get(&state.name_of(workload))
+            .or(self.errors.get(&namespace_of(&workload.application)));
+        let note = error.map_or_else(
+            || "its Deployment has no Pod for it; see `kubectl get events`".to_owned(),
+            ToString::to_string,
+        );
+        let report = pods::without_pod(note, workload.set.revision);
+
+        match workload.waits_for {
+            Some(dependency) => {
+                InstanceReport::waiting_for(dependency, report.address, report.revision)
+            }
+            None => report,
+        }
+    }
+
+    fn follow_logs(&mut self, cluster: &Cluster, instances: &[(String, Option<&Pod>, &Workload)]) {
         let mut outdated = std::mem::take(&mut self.followers);
         for (name, pod, _) in instances {
+            let Some(pod) = *pod else { continue };
+
             for container in
-                pods::containers(pod).filter(|status| status["containerID"].is_string())
+                pods::containers(pod).filter(|container| container.container_id.is_some())
             {
-                let [namespace, pod] = ["/metadata/namespace", "/metadata/name"]
-                    .map(|field| text(pod, field).to_owned());
                 let source = LogSource {
-                    namespace,
-                    pod,
-                    container: text(container, "/name").to_owned(),
+                    namespace: pod.namespace().unwrap_or_default(),
+                    pod: pod.name_any(),
+                    container: container.name.clone(),
                 };
                 let follower = outdated.remove(&source).unwrap_or_else(|| {
                     let path = self.logs.join(format!("{name}.log"));

@@ -120,7 +120,7 @@ impl Segment {
         }
     }
 
-    fn corrupt(&self, error: &BlockError) -> Error {
+    fn corrupt(&self, error: &dyn std::fmt::Display) -> Error {
         Error::Corrupt {
             path: self.path.clone(),
             what: error.to_string(),
@@ -165,7 +165,7 @@ impl Segment {
         let (layout, db) = open().map_err(self.error())?;
 
         if layout != SCHEMA_VERSION {
-            return Err(self.corrupt(format!(
+            return Err(self.corrupt(&format!(
                 "schema version {layout}, expected {SCHEMA_VERSION}"
             )));
         }

@@ -88,16 +88,12 @@ pub(crate) fn prometheus(
     }
 
     // A Pod's certificate does not list its address.
-    for application in inventory
-        .applications
-        .iter()
-        .filter(|application| !application.status.endpoints.is_empty())
-    {
+    for (application, _) in inventory.scrape_jobs.iter().filter(|(_, job)| job.has_pods) {
         for job in jobs
             .iter_mut()
-            .filter(|job| job["job_name"] == application.id())
+            .filter(|job| job["job_name"] == application.as_str())
         {
-            job["tls_config"]["server_name"] = json!(application_dns_name(application.id()));
+            job["tls_config"]["server_name"] = json!(application_dns_name(application));
         }
     }
 
@@ -354,7 +350,7 @@ mod tests {
             ]
         );
 
-        let expected = json!([{"targets": ["127.0.11.1:8100", "127.0.11.1:8101"], "labels": {"dc": "a", "process": "shop", "revision": "0"}}]);
+        let expected = json!([{"targets": ["127.0.12.1:8100", "127.0.12.1:8101"], "labels": {"dc": "a", "process": "shop", "revision": "0"}}]);
         assert_eq!(jobs[3]["static_configs"], expected);
         assert!(
             jobs.iter()

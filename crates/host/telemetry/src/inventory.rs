@@ -10,6 +10,7 @@ use dujiang_api::host::{self, Host};
 use dujiang_api::platform::{Application, DataCenter, DataCenterSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{DcId, HostId, Resource};
+use dujiang_assignment::ScrapeJob;
 use dujiang_service::files;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -24,6 +25,9 @@ pub(crate) struct Inventory {
     pub(crate) hosts: Vec<Host>,
     pub(crate) applications: Vec<Application>,
     pub(crate) units: Vec<Resource<UnitSpec, IgnoredAny>>,
+    /// The instances in the data center, by application. Only its collector has them.
+    #[serde(default)]
+    pub(crate) scrape_jobs: BTreeMap<String, ScrapeJob>,
 }
 
 /// A scrape target.
@@ -113,24 +117,11 @@ impl Inventory {
         });
         targets.extend(local.map(|address| target("control", *address)));
 
-        for app in self
-            .applications
-            .iter()
-            .filter(|app| app.spec.data_centers.contains(dc))
-        {
-            let serving = app.status.instances_in(dc).serving;
-            for set in app
-                .status
-                .canary_in(dc)
-                .filter(|set| *set != serving)
-                .into_iter()
-                .chain([serving])
-            {
-                let hosts = self.hosts.iter().filter(|host| host.spec.dc == *dc);
-                let addresses = hosts.flat_map(|host| host::instance_addresses(app, set, host));
-                targets.extend(addresses.map(|address| Target {
-                    revision: Some(set.revision),
-                    ..target(app.id(), address)
+        if self.data_center(dc).is_some() {
+            for (application, job) in &self.scrape_jobs {
+                targets.extend(job.targets.iter().map(|instance| Target {
+                    revision: Some(instance.revision),
+                    ..target(application, instance.address)
                 }));
             }
         }
@@ -154,7 +145,7 @@ pub(crate) mod tests {
         };
         let shop = json!({"apiVersion": "dujiang/v1", "kind": "Application", "metadata": {"name": "shop"},
                  "status": {}, "spec":
-            {"command": "shop", "data_centers": ["a", "b"], "instances": 2, "port": 8100, "routes": []}});
+            {"command": "shop", "data_centers": ["a", "b"], "instances": 2,  "routes": []}});
         let unit = json!({"apiVersion": "dujiang/v1", "kind": "Unit", "metadata": {"name": "u"},
                  "status": {}, "spec": {"application": "shop", "home": "a",
             "replicas": ["a", "b"], "slots": [], "durability": "synchronous", "port": 5401}});
@@ -163,7 +154,10 @@ pub(crate) mod tests {
             json!({"apiVersion": "dujiang/v1", "kind": "Host", "metadata": {"name": dc},
                 "status": {"phase": "active"}, "spec": {"dc": dc, "address": address}})
         };
-        let resources = json!({"hosts": [host("a", "127.0.11.1"), host("b", "127.0.12.1")], "data_centers": [dc("a", "127.0.11.0/24"), dc("b", "127.0.12.0/24")],
+        let targets = ["127.0.12.1:8100", "127.0.12.1:8101"]
+            .map(|address| json!({"address": address, "revision": 0}));
+        let resources = json!({"scrape_jobs": {"shop": {"targets": targets}},
+            "hosts": [host("a", "127.0.11.1"), host("b", "127.0.12.1")], "data_centers": [dc("a", "127.0.11.0/24"), dc("b", "127.0.12.0/24")],
             "applications": [shop], "units": [unit]});
         serde_json::from_value(resources).unwrap()
     }

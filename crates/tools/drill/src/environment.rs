@@ -253,7 +253,12 @@ fn applications(data: &Path) -> Result<BTreeMap<String, ApplicationSpec>, Failur
         .into_iter()
         .flat_map(|cache| cache.applications)
         .collect();
-    all.sort_by_key(|application| application.metadata.revision);
+    all.sort_by_key(|application| {
+        (
+            application.metadata.created_at,
+            application.metadata.generation,
+        )
+    });
     Ok(all
         .into_iter()
         .map(|application| (application.id().to_owned(), application.spec))

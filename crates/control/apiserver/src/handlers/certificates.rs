@@ -15,8 +15,7 @@ use crate::error::{ApiError, ApiResult};
 use crate::revocation::removed_hosts;
 use crate::state::App;
 
-/// Maximum number of certificates per request.
-const REQUESTS_MAX: usize = 64;
+const REQUESTS_MAX: usize = CertificatesRequest::LEN_MAX;
 
 /// Issues certificates for identities on the calling agent's host.
 #[utoipa::path(post, path = "/v1/identities", tag = "identities", request_body = CertificatesRequest,
@@ -96,7 +95,7 @@ pub(super) async fn keyring(
     State(app): State<App>,
     Extension(peer): Extension<Peer>,
 ) -> ApiResult<axum::Json<HostKeys>> {
-    let (host, spec) = host_of(&app, &peer)?;
+    let (host, _) = host_of(&app, &peer)?;
     let cache = app.cache();
     let local = cache
         .units
@@ -119,7 +118,7 @@ pub(super) async fn keyring(
         if cache
             .applications
             .get(&unit.spec.application)
-            .is_some_and(|application| application.spec.has_sidecars_in(&spec.dc))
+            .is_some_and(|application| !application.spec.sdk && application.runs_on(&host))
         {
             keys.passwords
                 .entry(name.clone())
@@ -131,7 +130,7 @@ pub(super) async fn keyring(
     for (name, _) in cache
         .applications
         .iter()
-        .filter(|(_, it)| it.spec.data_centers.contains(&spec.dc))
+        .filter(|(_, application)| application.runs_on(&host))
     {
         keys.application_keys.extend(
             master
@@ -181,8 +180,10 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
             let cache = app.cache();
             let application = name.subject().and_then(|name| AppId::new(name).ok());
             match application.and_then(|name| cache.applications.get(&name)) {
-                Some(application) if application.spec.data_centers.contains(&host.dc) => Ok(()),
-                _ => deny("the application does not run in this data center"),
+                Some(application) if name.host().is_some_and(|host| application.runs_on(host)) => {
+                    Ok(())
+                }
+                _ => deny("the application does not run on this host"),
             }
         }
         Role::Control | Role::Operator | Role::Joiner | Role::ReadOnly | Role::Dba => {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::{Method, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::header;
+use axum::response::Response;
 use dujiang_api::Code;
 use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsRequest};
 use dujiang_api::host::HostSpec;
@@ -74,7 +74,7 @@ pub(super) async fn losses(
     let cache = app.cache();
     let path = format!("/v1/units/{name}/losses");
     let read = async |host: &HostSpec| {
-        let response = proxy::to_agent(&app, host, Method::GET, &path, None).await?;
+        let response = proxy::from_agent(&app, host, &path).await?;
         response
             .json::<BTreeMap<String, LossManifest>>()
             .await
@@ -115,7 +115,7 @@ pub(super) async fn responses(
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
     let host = app.require::<HostSpec>(&name).await?;
-    let response = proxy::to_agent(&app, &host.spec, Method::GET, "/v1/responses", None).await;
+    let response = proxy::from_agent(&app, &host.spec, "/v1/responses").await;
     let response =
         response.map_err(|cause| ApiError::new(Code::Rejected, format!("{name}: {cause}")))?;
     Ok((

@@ -53,7 +53,6 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::RoutingRead, routes!(routing::table));
     all.add(Action::RoutingRead, routes!(routing::watch));
     all.add(Action::AgentsReport, routes!(reports::agent));
-    all.add(Action::AgentsReport, routes!(reports::watch));
     all.add(Action::GatewaysReport, routes!(reports::gateway));
     all.add(Action::CertificatesIssue, routes!(certificates::issue));
     all.add(Action::CertificatesIssue, routes!(certificates::keyring));

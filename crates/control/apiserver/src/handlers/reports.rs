@@ -1,23 +1,17 @@
-//! Receives the reports of agents and gateways, grants leases to primaries, and serves the agents' watch.
+//! Receives the reports of agents and gateways, and grants leases to primaries.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
-use axum::extract::{Extension, Path, State};
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::response::Response;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest, Lease};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
-use dujiang_service::http::Disconnect;
 use futures_util::future::join_all;
 
-use crate::agent_feed::AgentFeed;
 use crate::body::Json;
-use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
-use crate::stream::{Closed, respond};
 
 /// Maximum length of an agent's session identifier.
 const SESSION_LEN_MAX: usize = 64;
@@ -46,8 +40,7 @@ pub(super) async fn agent(
 
     let renew = report.renew.clone();
     let term = app.leader.term();
-    let pending = |_| app.preflight().pending_for(&host, &report, Instant::now());
-    let preflight = term.and_then(pending);
+    let needs_work_report = app.observed().work_sessions.get(&host) != Some(&report.session);
 
     // A reordered report is stale and renews no lease.
     let current = {
@@ -76,7 +69,7 @@ pub(super) async fn agent(
         is_leader: term.is_some(),
         leases,
         revision,
-        preflight,
+        needs_work_report,
     }))
 }
 
@@ -127,29 +120,6 @@ async fn grant(
             ttl_ms: app.leader.lease_ms(dc, lease_ms),
         },
     )))
-}
-
-/// Streams data centers, hosts, applications and units like `/v1/watch`, but status changes only for the host's own units.
-#[utoipa::path(get, path = "/v1/agents/{host}/watch", tag = "agents", params(("host" = String, Path,)),
-    responses((status = 200, body = Object, content_type = "text/event-stream")))]
-pub(super) async fn watch(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Extension(disconnect): Extension<Disconnect>,
-    Path(host): Path<String>,
-) -> ApiResult<Response> {
-    let mut events = app
-        .extension::<AgentFeed>()
-        .subscribe(&**app.store(), &host)
-        .await?;
-    respond(&app, &caller, disconnect, |sender| async move {
-        loop {
-            tokio::select! {
-                event = events.recv() => sender.send(event.ok_or(Closed)?).await?,
-                () = sender.closed() => return Err(Closed),
-            }
-        }
-    })
 }
 
 /// Records a gateway's report.

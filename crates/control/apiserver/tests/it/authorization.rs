@@ -206,7 +206,7 @@ async fn changing_command_requires_certificate() {
         server.put(shop, &application()).await;
     }
 
-    let new = with("port", json!(9_100));
+    let new = with("instances", json!(1));
     assert_eq!(
         status_of(&team, Method::PUT, "/v1/applications/cards", &new).await,
         403
@@ -572,7 +572,7 @@ async fn invalid_policies_deny_users_only() {
     );
     for machine in ["dc/a/agent", "dc/a/gateway"] {
         let response = server
-            .request_as(machine, Method::GET, "/v1/status")
+            .request_as(machine, Method::GET, "/v1/jwks")
             .send()
             .await
             .unwrap();

@@ -1,14 +1,14 @@
-//! Minimal fake agents and gateways for three data centers.
+//! Sends the reports of three data centers one at a time, for tests that control their timing. Others use `fake_hosts`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use dujiang_api::health::ReplicaHealth;
 use dujiang_api::operation::Operation;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
-use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
+use dujiang_api::report::{GatewayReport, ReplicaState};
 use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{DcId, Epoch, Lsn, Position, UnitId};
+use dujiang_api::{DcId, Epoch, UnitId};
+use dujiang_fleet::replica_report;
 use reqwest::Method;
 use serde_json::json;
 
@@ -27,7 +27,7 @@ pub(crate) struct Fleet {
     sequence: u64,
     /// The last record each agent has seen; kept when the control plane cannot be reached.
     seen: Option<Unit>,
-    primary_epoch: BTreeMap<DcId, Epoch>,
+    primary_epoch: BTreeMap<DcId, Option<Epoch>>,
     /// Requests in flight of the unit at every gateway.
     pub(crate) in_flight: u64,
     pub(crate) leases: BTreeMap<DcId, Epoch>,
@@ -130,32 +130,13 @@ impl Fleet {
 
     fn report(&mut self, dc: &DcId, unit: &Unit) -> AgentReport {
         let id = UnitId::new(UNIT).unwrap();
-        let state = self.state(dc, unit);
-        let mut renew = BTreeMap::new();
-        if let ReplicaState::Primary { epoch, .. } = &state {
-            self.primary_epoch.insert(dc.clone(), *epoch);
-            renew.insert(id.clone(), *epoch);
-        }
+        let primary_epoch = self.primary_epoch.entry(dc.clone()).or_default();
+        let report = replica_report(unit, dc, primary_epoch, &|other| self.alive.contains(other));
 
-        let report = ReplicaReport {
-            revision: unit.metadata.revision,
-            epoch_seen: unit.status.epoch,
-            data: DataState::Present {
-                primary_epoch: self.primary_epoch.get(dc).copied(),
-            },
-            health: ReplicaHealth::default(),
-            state,
-            position: Some(Position {
-                timeline: 1,
-                flushed: Lsn(200),
-            }),
-            replayed: Some(Lsn(200)),
-            promised_ms: 0,
-            note: String::new(),
-            error: None,
-            drift: Vec::new(),
-            unverified: None,
-        };
+        let mut renew = BTreeMap::new();
+        if let ReplicaState::Primary { epoch, .. } = report.state {
+            renew.insert(id.clone(), epoch);
+        }
 
         AgentReport {
             dc: dc.clone(),
@@ -167,44 +148,6 @@ impl Fleet {
             replica_stats: BTreeMap::new(),
             host: None,
             versions: BTreeMap::new(),
-            preflight: None,
-        }
-    }
-
-    fn state(&self, dc: &DcId, unit: &Unit) -> ReplicaState {
-        let status = &unit.status;
-        let at_home = status.home == *dc;
-        match &status.phase {
-            Phase::Electing => ReplicaState::Detached {
-                epoch: status.epoch,
-            },
-            Phase::Sealing { .. } if at_home => ReplicaState::Stopped {
-                sealed: Some(Position {
-                    timeline: 1,
-                    flushed: Lsn(100),
-                }),
-            },
-            _ if at_home => {
-                let standby = StandbyReport {
-                    streaming: true,
-                    flushed: Lsn(200),
-                    lag_bytes: 0,
-                };
-                let others = self.alive.iter().filter(|other| *other != dc);
-                ReplicaState::Primary {
-                    epoch: status.epoch,
-                    open: true,
-                    confirmed: status.desired_set().cloned(),
-                    standbys: others
-                        .map(|other| (other.clone(), standby.clone()))
-                        .collect(),
-                }
-            }
-            _ => ReplicaState::Following {
-                from: status.home.clone(),
-                epoch: status.epoch,
-                streaming: true,
-            },
         }
     }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::browser::signed_in;
 use crate::fleet::{dc, request_move, serving};
 use crate::join::{join, token};
-use crate::server::{TestServer, host, problem, unit};
+use crate::server::{TestServer, data_center, host, problem, unit};
 use crate::sse::Reader;
 
 const SECOND: &str = "dc/a/host/a2/agent";
@@ -242,7 +242,7 @@ async fn removal_revokes_certificates_and_name() {
 }
 
 #[tokio::test]
-async fn agent_watch_omits_the_status_of_other_hosts_units() {
+async fn assignment_omits_the_units_of_other_hosts() {
     let server = TestServer::with_platform().await;
     let mut fleet = serving(&server).await;
     add_second_host(&server).await;
@@ -257,15 +257,9 @@ async fn agent_watch_omits_the_status_of_other_hosts_units() {
     let mut other = Reader::open(watch("a2")).await;
     let mut own =
         Reader::open(server.request_as("dc/b/agent", Method::GET, "/v1/agents/b/watch")).await;
-    for reader in [&mut other, &mut own] {
+    for (reader, has_unit) in [(&mut other, false), (&mut own, true)] {
         let snapshot = reader.next().await.unwrap();
-        assert!(
-            snapshot.data["items"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .any(|item| item["kind"] == "Unit")
-        );
+        assert_eq!(snapshot.data.to_string().contains("unit-1"), has_unit);
     }
 
     fleet.tick(&server).await;
@@ -274,20 +268,19 @@ async fn agent_watch_omits_the_status_of_other_hosts_units() {
         .until(&server, "moved", |unit| unit.status.home == dc("b"))
         .await;
 
-    // Every agent receives the new host, which therefore ends the comparison.
-    server
-        .put("/v1/hosts/a3", &host("a", "127.0.11.3", false))
-        .await;
+    // Every agent receives the new data center, which therefore ends the comparison.
+    server.put("/v1/datacenters/d", &data_center(14)).await;
 
     let unit_phases = async |mut reader: Reader| {
         let mut phases = Vec::new();
         loop {
             let data = reader.next().await.unwrap().data;
-            if data["metadata"]["name"] == "a3" {
+            if data["data_centers"]["d"].is_object() {
                 return phases;
             }
             phases.extend(
-                (data["kind"] == "Unit").then(|| data["status"]["phase"]["name"].to_string()),
+                data.pointer("/units/unit-1/status/phase/name")
+                    .map(Value::to_string),
             );
         }
     };

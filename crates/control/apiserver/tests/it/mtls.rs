@@ -128,7 +128,7 @@ async fn machines_only_report_for_own_data_center() {
                 .await
                 .unwrap()
                 .status(),
-            200
+            if caller == "control" { 200 } else { 403 }
         );
     }
 }

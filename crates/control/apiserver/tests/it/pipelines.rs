@@ -80,7 +80,7 @@ async fn not_even_an_operator_can_shadow_a_route() {
     let path = "/v1/applications/web";
     let application = |prefix: &str| {
         json!({"spec": {"command": "web", "hostnames": ["*"], "routes": [{"prefix": prefix}],
-            "data_centers": ["a"], "instances": 1, "port": 9100, "cpu_millis": 10, "memory_mib": 16}})
+            "data_centers": ["a"], "instances": 1, "cpu_millis": 10, "memory_mib": 16}})
     };
 
     for (prefix, environment, cause) in [

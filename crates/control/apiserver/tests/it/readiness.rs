@@ -1,16 +1,17 @@
 //! Failover readiness and the delivery of preflight checks to agents.
 
-use dujiang_api::protocol::AgentReply;
 use dujiang_api::readiness::{Aspect, Findings, PreflightStatus, Readiness};
+use dujiang_assignment::{TaskState, WorkReport};
 use reqwest::Method;
 use serde_json::json;
 
 use crate::fleet::{UNIT, dc, serving};
 use crate::server::TestServer;
+use crate::sse::Reader;
 
 #[tokio::test]
 async fn preflight_check_round_trips() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::paused().await;
     let mut fleet = serving(&server).await;
     fleet.tick(&server).await;
     let readiness: Readiness = serde_json::from_value(server.get("/v1/readiness").await).unwrap();
@@ -58,49 +59,45 @@ async fn preflight_check_round_trips() {
     let path = format!("/v1/preflight-checks/{}", requested.id);
     assert_eq!(server.get(&path).await["progress"], "waiting for the agent");
 
-    let report = |examined: Option<PreflightStatus>, fleet: &mut crate::fleet::Fleet| {
-        let mut report = fleet.report_of(&dc("b"));
-        report.preflight = examined;
+    let watch = server.request(Method::GET, "/v1/agents/b/watch");
+    let snapshot = Reader::open(watch).await.next().await.unwrap();
+    assert_eq!(
+        snapshot.data["tasks"][&requested.id],
+        json!({"preflight": {"unit": UNIT, "test_promotion": false}})
+    );
 
-        let sent = server
-            .request(Method::POST, "/v1/agents/b/report")
-            .json(&report)
-            .send();
-        async {
-            sent.await
-                .unwrap()
-                .json::<AgentReply>()
-                .await
-                .unwrap()
-                .preflight
-        }
+    let session = fleet.report_of(&dc("b")).session;
+    let report = async |sequence, state: TaskState| {
+        let report = WorkReport {
+            session: session.clone(),
+            sequence,
+            tasks: [(requested.id.clone(), state.into())].into(),
+            ..WorkReport::default()
+        };
+        let request = server
+            .request(Method::POST, "/v1/agents/b/work/report")
+            .json(&report);
+        assert_eq!(request.send().await.unwrap().status(), 204);
     };
-    let delivered = report(None, &mut fleet).await.unwrap();
-    assert_eq!(
-        (&delivered.id, delivered.test_promotion),
-        (&requested.id, false)
-    );
-    let running = PreflightStatus {
-        progress: "looking".to_owned(),
-        ..requested.clone()
-    };
-    assert_eq!(
-        report(Some(running.clone()), &mut fleet).await,
-        None,
-        "the check has started"
-    );
+
+    report(1, TaskState::Running("looking".into())).await;
     assert_eq!(server.get(&path).await["progress"], "looking");
-    let findings = Some(Findings {
+    assert_eq!(
+        post(send("b")).await.unwrap().status(),
+        409,
+        "it is running"
+    );
+
+    let findings = Findings {
         certificates: Vec::new(),
         test_promotion: None,
-    });
-    let finished = PreflightStatus {
-        findings,
-        ..running
     };
-    assert_eq!(report(Some(finished.clone()), &mut fleet).await, None);
+    report(3, TaskState::Succeeded(json!(findings))).await;
+    report(2, TaskState::Running("reordered".into())).await;
+
     let actual: PreflightStatus = serde_json::from_value(server.get(&path).await).unwrap();
-    assert_eq!(actual, finished);
+    assert_eq!(actual.findings, Some(findings));
+    assert_eq!(post(send("b")).await.unwrap().status(), 201, "it has ended");
     assert_eq!(
         server
             .request(Method::GET, "/v1/preflight-checks/other")

@@ -371,7 +371,7 @@ impl TestServer {
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
         let words: Vec<&str> = path.split('/').collect();
         match words.as_slice() {
-            ["", "v1", "agents", dc, "report" | "watch"] => {
+            ["", "v1", "agents", dc, _, ..] => {
                 self.request_as(&format!("dc/{dc}/agent"), method, path)
             }
             ["", "v1", "gateways", dc, "report"] => {
@@ -467,7 +467,7 @@ pub(crate) fn host(dc: &str, address: &str, control: bool) -> Value {
 }
 
 pub(crate) fn application() -> Value {
-    json!({"spec": {"command": "shop", "sdk": true, "data_centers": ["a", "b", "c"], "instances": 1, "port": 9000,
+    json!({"spec": {"command": "shop", "sdk": true, "data_centers": ["a", "b", "c"], "instances": 1,
         "routes": [{"prefix": "/v1/orders/", "key": {"in": "segment", "form": {"numeric": {"length": 18}}}}]}})
 }
 

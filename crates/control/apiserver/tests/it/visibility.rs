@@ -36,7 +36,7 @@ async fn no_collection_discloses_what_the_caller_does_not_own() {
     // Its name starts with that of a tenant, who does not own it.
     let path = "/v1/applications/emei-web-dev-payroll";
     let mut application = json!({"spec": {"command": "payroll", "env": {"KEY": "confidential"},
-        "data_centers": ["a"], "instances": 1, "port": 9100, "routes": []}});
+        "data_centers": ["a"], "instances": 1, "routes": []}});
     server.put(path, &application).await;
     application["spec"]["hostnames"] = json!(["payroll.example"]);
     assert_eq!(

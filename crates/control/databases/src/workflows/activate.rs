@@ -21,7 +21,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::steps::{APPROVAL_TTL, EXCLUSIVE, check_exclusive, check_unlinked, stored, wait};
+use super::steps::{
+    APPROVAL_TTL, CALL_INTERVAL, EXCLUSIVE, check_exclusive, check_unlinked, stored, wait,
+};
 use crate::agents::{self, rejected};
 use crate::discard;
 
@@ -74,7 +76,7 @@ impl Workflow for ActivateWorkflow {
             as_of,
         } = params;
         let unit = app.require::<UnitSpec>(database.as_str()).await?;
-        preflight(app, &unit, params).await?;
+        preflight(app, &unit, params)?;
 
         let report = discard::report(
             app,
@@ -107,7 +109,7 @@ impl Workflow for ActivateWorkflow {
             .await?;
         match step {
             ActivateStep::Switch => {
-                let copy = preflight(&ctx.app, &unit, params).await?;
+                let copy = preflight(&ctx.app, &unit, params)?;
                 switch(ctx, params, &copy, operation).await
             }
             _ if unit
@@ -136,16 +138,18 @@ impl Workflow for ActivateWorkflow {
                     error.unwrap_or_else(|| {
                         "the copy is promoted, and the standbys clone it".to_owned()
                     }),
-                )
-                .await)
+                ))
             }
-            ActivateStep::Report => report(&ctx.app, &unit, params.as_of, operation).await,
+            ActivateStep::Report => {
+                ctx.retry_after = Some(CALL_INTERVAL);
+                report(&ctx.app, &unit, params.as_of, operation).await
+            }
         }
     }
 }
 
 /// Returns the copy. An unfinished activation does not conflict, because it may be stuck on a copy that is lost.
-async fn preflight(
+fn preflight(
     app: &App,
     unit: &Unit,
     ActivateCopy {
@@ -177,7 +181,7 @@ async fn preflight(
     }
 
     check_activation(&ObservedState::of(app, unit).view(unit, None), dc).map_err(rejected)?;
-    let view = agents::view(app, unit).await?;
+    let view = agents::view(app, unit);
     let found = view
         .copies()
         .find(|(at, it)| *at == dc && it.name == *copy && it.recovered_until == Some(*as_of));
@@ -197,7 +201,7 @@ async fn switch(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let mut unit = ctx.lock_unit(&params.database).await?;
-    let now = Timestamp::now();
+    let now = ctx.app.now();
     if let Some(id) = &unit.status.operation
         && let Some(mut cutover) = ctx.app.resources.get::<OperationSpec>(id.as_str()).await?
     {
@@ -235,7 +239,7 @@ async fn report(
 ) -> ApiResult<Progress> {
     let mut result: ActivationResult = stored(operation)?;
     let name = format!("{REPLACED_COPY_PREFIX}{}", result.epoch);
-    let now = Timestamp::now();
+    let now = app.now();
     let replaced = (&result.replaced_in, Some(name.as_str()));
     let kept = (&unit.status.home, None);
     match discard::report(app, unit, replaced, kept, as_of).await {
@@ -255,7 +259,7 @@ async fn report(
                 .as_ref()
                 .is_some_and(|step| now < step.since + REPORT_TIMEOUT) =>
         {
-            return Ok(wait(operation, error.0.detail).await);
+            return Ok(wait(operation, error.0.detail));
         }
         Err(error) => {
             operation

@@ -13,8 +13,8 @@ use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::steps::{COPY_TIMEOUT_S, require_repository, run_job, wait};
-use crate::agents::rejected;
+use super::steps::{COPY_TIMEOUT_S, require_repository, wait};
+use crate::agents::{self, Poll, rejected};
 
 pub(super) struct BackupWorkflow;
 
@@ -31,7 +31,7 @@ impl Workflow for BackupWorkflow {
         Ok(Admission::harmless(format!("back up {}", params.database)))
     }
 
-    /// After a move or failover, the job starts over on the new primary.
+    /// After a move or failover, the backup starts over on the new primary.
     async fn run(
         ctx: &mut Context,
         params: &BackupDatabase,
@@ -40,25 +40,39 @@ impl Workflow for BackupWorkflow {
     ) -> ApiResult<Progress> {
         let unit = require_repository(&ctx.app, &params.database).await?;
         if unit.status.phase != Phase::Serving {
-            return Ok(wait(operation, format!("{} is not serving", params.database)).await);
+            return Ok(wait(
+                operation,
+                format!("{} is not serving", params.database),
+            ));
         }
 
         let command = Command::Backup { full: params.full };
-        let backup: Backup = match run_job(&ctx.app, operation, (&unit, &unit.status.home), command)
-            .await
+        let label = format!("epoch {}", unit.status.epoch);
+        let backup: Backup = match agents::poll(
+            &ctx.app,
+            operation,
+            &label,
+            (&unit, &unit.status.home),
+            command,
+        )
+        .await
         {
-            Ok(Some(backup)) => backup,
-            Err(error)
-                if ctx
-                    .app
-                    .cache()
+            Ok(Poll::Done(backup)) => backup,
+            Ok(Poll::Running) => return Ok(Progress::Waiting),
+            Ok(Poll::Unreachable(cause)) => return Ok(wait(operation, cause)),
+            Err(error) => {
+                // A cutover that has begun meanwhile explains the failure, and the next attempt sees it.
+                let cache = ctx.app.cache();
+                let has_changed = cache
                     .units
                     .get(&params.database)
-                    .is_none_or(|cached| cached.metadata.revision <= unit.metadata.revision) =>
-            {
-                return Err(error);
+                    .is_some_and(|cached| cached.metadata.revision > unit.metadata.revision);
+                return if has_changed {
+                    Ok(Progress::Waiting)
+                } else {
+                    Err(error)
+                };
             }
-            _ => return Ok(Progress::Waiting),
         };
 
         if backup.has_checksum_errors {

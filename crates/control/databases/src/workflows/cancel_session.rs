@@ -10,8 +10,10 @@ use dujiang_database::command::Command;
 use dujiang_database::operation::CancelSession;
 use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
+use serde_json::Value;
 
-use crate::agents;
+use super::steps::run_job;
+use crate::agents::rejected;
 
 pub(super) struct CancelSessionWorkflow;
 
@@ -57,7 +59,24 @@ impl Workflow for CancelSessionWorkflow {
             pid,
             terminate: params.terminate,
         };
-        agents::call::<()>(&ctx.app, &unit, &unit.status.home, command).await?;
+
+        // On another primary, the process ID would be that of another session.
+        let epoch = Value::from(unit.status.epoch.0);
+        let is_same_primary = *operation.status.result.get_or_insert(epoch.clone()) == epoch;
+        if !is_same_primary {
+            return Err(rejected(format!(
+                "the primary of {} has changed; list its sessions again",
+                unit.name()
+            )));
+        }
+
+        if run_job::<()>(&ctx.app, operation, (&unit, &unit.status.home), command)
+            .await?
+            .is_none()
+        {
+            return Ok(Progress::Waiting);
+        }
+
         operation.status.log(
             "signalled",
             format!("session {pid} in {} was signalled", unit.status.home),

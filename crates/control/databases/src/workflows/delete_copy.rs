@@ -34,7 +34,6 @@ impl Workflow for DeleteCopyWorkflow {
     ) -> ApiResult<Admission> {
         let unit = ctx.app.require::<UnitSpec>(database.as_str()).await?;
         agents::view(&ctx.app, &unit)
-            .await?
             .find_copy(copy)
             .ok_or_else(|| ApiError::not_found("Copy", copy))?;
         check_exclusive(&ctx.app, database, &[ActivateCopy::TYPE], None)?;

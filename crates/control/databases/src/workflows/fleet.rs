@@ -185,8 +185,7 @@ async fn resolve(app: &App, job: &FleetJob, id: &UnitId) -> ApiResult<FleetJob> 
     let FleetJob::Upgrade(version) = job else {
         return Ok(job.clone());
     };
-    let running =
-        agents::running_version(app, &app.require::<UnitSpec>(id.as_str()).await?).await?;
+    let running = agents::running_version(app, &app.require::<UnitSpec>(id.as_str()).await?)?;
     Ok(FleetJob::upgrade(&running, version))
 }
 

@@ -9,7 +9,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
-use dujiang_database::command::{Command, JobRequest};
+use dujiang_database::command::Command;
 use dujiang_database::operation::{MigrateDatabase, MigrationPlan};
 use dujiang_database::schema::{SchemaDrift, checksum};
 use dujiang_workflow::{Progress, Step};
@@ -87,7 +87,10 @@ impl Workflow for MigrateWorkflow {
         };
 
         if unit.status.phase != Phase::Serving {
-            return Ok(wait(operation, format!("{database} is {}", unit.status.phase)).await);
+            return Ok(wait(
+                operation,
+                format!("{database} is {}", unit.status.phase),
+            ));
         }
 
         let version = migration.version;
@@ -103,11 +106,11 @@ impl Workflow for MigrateWorkflow {
             lock_timeout_ms: plan.lock_timeout_ms,
         };
 
-        let request = JobRequest {
-            id: format!("{}/{version}", operation.name()),
-            command,
-        };
-        match agents::poll::<()>(app, &unit, &unit.status.home, &request).await? {
+        let label = format!("migration {version} in epoch {}", unit.status.epoch);
+
+        match agents::poll::<()>(app, operation, &label, (&unit, &unit.status.home), command)
+            .await?
+        {
             Poll::Done(()) => {
                 let mut checksums = applied::read(&app.cache.reader(), &unit)?;
                 checksums.insert(version, sum.clone());
@@ -122,7 +125,7 @@ impl Workflow for MigrateWorkflow {
                 );
             }
             Poll::Running => {}
-            Poll::Unreachable(cause) => drop(wait(operation, cause).await),
+            Poll::Unreachable(cause) => return Ok(wait(operation, cause)),
         }
 
         Ok(Progress::Waiting)

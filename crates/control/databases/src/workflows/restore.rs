@@ -63,7 +63,7 @@ impl Workflow for RestoreWorkflow {
         let unit = require_repository(&ctx.app, database).await?;
         check_exclusive(&ctx.app, database, &[RestoreDatabase::TYPE], None)?;
 
-        let view = agents::view(&ctx.app, &unit).await?;
+        let view = agents::view(&ctx.app, &unit);
         if let Some((dc, _)) = view.find_copy(copy) {
             return Err(rejected(format!(
                 "{database} already has a copy {copy} in {dc}"

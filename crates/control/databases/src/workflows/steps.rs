@@ -8,19 +8,19 @@ use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::{DcId, UnitId};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::state::App;
-use dujiang_database::command::{Command, JobRequest, TransferCommand};
+use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::{
     ActivateCopy, FinalizeUpgrade, MigrateDatabase, RollBackUpgrade, SplitUnit, UpdateDatabase,
     UpgradeDatabase,
 };
 use dujiang_database::report::BackupStatus;
 use dujiang_database::series::{RecoveryTarget, Series, describe_windows};
+use dujiang_hosts::tasks;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::sleep;
 
 use crate::agents::{self, Poll, rejected};
 
@@ -28,8 +28,8 @@ use crate::agents::{self, Poll, rejected};
 pub(super) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
 /// The timeout of a step that copies a whole database.
 pub(super) const COPY_TIMEOUT_S: u64 = 24 * 3600;
-/// Each attempt at a waiting step opens connections to agents.
-const PAUSE: Duration = Duration::from_millis(250);
+/// The delay between attempts at a step that calls a host each time.
+pub(super) const CALL_INTERVAL: Duration = Duration::from_millis(250);
 /// Bounds an operation's record if the reason for waiting keeps changing.
 const WAITING_EVENTS_MAX: usize = 200;
 
@@ -92,21 +92,24 @@ pub(super) async fn retry_on_primary(
     .await
     {
         Ok(done) => Ok(done.map_or(Progress::Waiting, |()| Progress::Done)),
-        Err(error) => Ok(wait(operation, error.0.detail).await),
+        Err(error) if error.0.status >= 500 => Err(error),
+        Err(error) => {
+            tasks::repeat(app, operation).await?;
+            Ok(wait(operation, error.0.detail))
+        }
     }
 }
 
-/// Records why a step waits, unless the last event does, and delays the next attempt.
-pub(super) async fn wait(operation: &mut Operation, reason: String) -> Progress {
+/// Records why a step waits, unless the last event does.
+pub(super) fn wait(operation: &mut Operation, reason: String) -> Progress {
     let events = &operation.status.events;
     if events.len() < WAITING_EVENTS_MAX && events.last().is_none_or(|last| last.reason != reason) {
         operation.status.log("waiting", reason, Timestamp::now());
     }
-    sleep(PAUSE).await;
     Progress::Waiting
 }
 
-/// Starts or polls the job of the operation's current step. `None` means that the step must wait.
+/// Starts or polls the command of the operation's current step. `None` means that the step must wait.
 pub(super) async fn run_job<T: DeserializeOwned>(
     app: &App,
     operation: &mut Operation,
@@ -114,14 +117,12 @@ pub(super) async fn run_job<T: DeserializeOwned>(
     command: Command,
 ) -> ApiResult<Option<T>> {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
-    let request = JobRequest {
-        id: format!("{}/{step}", operation.name()),
-        command,
-    };
-    match agents::poll(app, unit, dc, &request).await? {
+    match agents::poll(app, operation, step, (unit, dc), command).await? {
         Poll::Done(result) => return Ok(Some(result)),
         Poll::Running => {}
-        Poll::Unreachable(cause) => drop(wait(operation, cause).await),
+        Poll::Unreachable(cause) => {
+            wait(operation, cause);
+        }
     }
 
     Ok(None)
@@ -184,7 +185,7 @@ pub(super) async fn delete_everywhere(
         return Ok(Vec::new());
     };
 
-    let view = agents::view(app, &unit).await?;
+    let view = agents::view(app, &unit);
     for dc in view.replicas.keys() {
         agents::call::<()>(
             app,
@@ -222,7 +223,7 @@ pub(super) async fn plan_restore(
     target: &RecoveryTarget,
     (series, dc): (Option<&str>, Option<&DcId>),
 ) -> ApiResult<Progress> {
-    let view = agents::view(app, unit).await?;
+    let view = agents::view(app, unit);
     let dc = dc
         .cloned()
         .map_or_else(|| agents::worker(unit, &view), Ok)?;
@@ -234,7 +235,7 @@ pub(super) async fn plan_restore(
                 None => return Ok(Progress::Waiting),
             }
         }
-        ref phase => return Ok(wait(operation, format!("{} is {phase}", unit.name())).await),
+        ref phase => return Ok(wait(operation, format!("{} is {phase}", unit.name()))),
     };
 
     let written = status

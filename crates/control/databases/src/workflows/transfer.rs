@@ -25,7 +25,7 @@ use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
 use dujiang_database::command::{Command, CopyProgress, Publisher, TransferCommand};
 use dujiang_database::series::Backup;
-use dujiang_pki::{Keyring, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
+use dujiang_hosts::tasks;
 use dujiang_unit::controller::{handover, undrained_gateways};
 use dujiang_unit::durability;
 use dujiang_workflow::{Progress, Step};
@@ -188,7 +188,7 @@ async fn create_target(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let name = transfer.target.as_str();
-    let now = Timestamp::now();
+    let now = ctx.app.now();
     if ctx.app.resources.get::<UnitSpec>(name).await?.is_some() {
         return Ok(Progress::Done);
     }
@@ -289,7 +289,7 @@ enum Side {
 impl Attempt<'_> {
     async fn run(&mut self, step: TransferStep) -> ApiResult<Progress> {
         if step == TransferStep::Link {
-            return self.link().await;
+            return self.link();
         }
 
         let retry = |reason| {
@@ -388,13 +388,13 @@ impl Attempt<'_> {
         let placement = status.placement.get(&status.home);
         let placement = placement.ok_or_else(|| rejected(format!("{id} has no primary")))?;
         let host = app.require::<HostSpec>(placement.host.as_str()).await?;
-        let keyring = Keyring::new(app.trust.secret.0.as_bytes());
 
         Ok(Publisher {
+            unit: id.clone(),
             dc: status.home.clone(),
             address: host.spec.socket(placement.port),
-            replication_password: Secret(keyring.password(id, REPLICATION_DATABASE_ROLE)),
-            maintenance_password: Secret(keyring.password(id, MAINTENANCE_DATABASE_ROLE)),
+            replication_password: Secret::default(),
+            maintenance_password: Secret::default(),
         })
     }
 
@@ -423,25 +423,24 @@ impl Attempt<'_> {
         }
     }
 
-    async fn link(&mut self) -> ApiResult<Progress> {
+    fn link(&mut self) -> ApiResult<Progress> {
         let app = &self.ctx.app;
         let name = &self.transfer.target;
         let version = match (
             self.unready_target(),
-            agents::running_version(app, &self.target).await,
+            agents::running_version(app, &self.target),
         ) {
             (None, Ok(version)) if self.source.status.phase == Phase::Serving => version,
             (reason, _) => {
                 return Ok(wait(
                     self.operation,
                     reason.unwrap_or_else(|| "both primaries must serve".to_owned()),
-                )
-                .await);
+                ));
             }
         };
 
         if self.transfer.version.is_none() {
-            let running = agents::running_version(app, &self.source).await?;
+            let running = agents::running_version(app, &self.source)?;
             if major_version(&running) != major_version(&version) {
                 let source = self.source.id();
                 return Err(rejected(format!(
@@ -484,6 +483,8 @@ impl Attempt<'_> {
             match self.job(Side::Target, TransferCommand::Progress).await? {
                 Some(CopyProgress { ready, tables }) if ready == tables => Progress::Done,
                 Some(CopyProgress { ready, tables }) => {
+                    tasks::repeat(&self.ctx.app, self.operation).await?;
+
                     // Tenths keep the event log short.
                     wait(
                         self.operation,
@@ -492,7 +493,6 @@ impl Attempt<'_> {
                             ready * 10 / tables * 10
                         ),
                     )
-                    .await
                 }
                 None => Progress::Waiting,
             },
@@ -549,7 +549,7 @@ impl Attempt<'_> {
             return Err(rejected(reason));
         }
 
-        handover::hold(&mut self.source.status, Timestamp::now());
+        handover::hold(&mut self.source.status, self.ctx.app.now());
         self.ctx.txn.save(&self.source)?;
         Ok(self.log(
             "holding",
@@ -581,7 +581,7 @@ impl Attempt<'_> {
     }
 
     fn switch(&mut self) -> ApiResult<Progress> {
-        let now = Timestamp::now();
+        let now = self.ctx.app.now();
         self.transfer.hold_ms = self
             .source
             .status

@@ -133,8 +133,8 @@ pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiR
     Ok(transfer)
 }
 
-async fn running_major(app: &App, unit: &Unit) -> ApiResult<u64> {
-    major_version(&agents::running_version(app, unit).await?).map_err(rejected)
+fn running_major(app: &App, unit: &Unit) -> ApiResult<u64> {
+    major_version(&agents::running_version(app, unit)?).map_err(rejected)
 }
 
 /// The first of `names` that is unused, or names the leftover of a failed transfer with this `version`.
@@ -203,7 +203,7 @@ impl TransferRequest for UpgradeDatabase {
     async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
         let major = major_version(&self.version)
             .map_err(|error| ApiError::invalid(format!("params.version: {error}")))?;
-        let running = running_major(app, source).await?;
+        let running = running_major(app, source)?;
         let version = Some(self.version.as_str());
         if running >= major {
             let remedy = if running > major {
@@ -254,8 +254,8 @@ impl TransferRequest for RollBackUpgrade {
 
     async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
         let peer = upgrade_peer(app, source).await?;
-        let version = agents::running_version(app, &peer).await?;
-        if major_version(&version).map_err(rejected)? > running_major(app, source).await? {
+        let version = agents::running_version(app, &peer)?;
+        if major_version(&version).map_err(rejected)? > running_major(app, source)? {
             return Err(rejected(format!(
                 "the upgrade of {} is rolled back already",
                 source.name()

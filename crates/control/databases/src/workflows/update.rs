@@ -14,7 +14,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
-use dujiang_database::command::{Command, JobRequest};
+use dujiang_database::command::Command;
 use dujiang_database::operation::{DatabaseChange, UpdateDatabase};
 use dujiang_database::report::DatabaseView;
 use dujiang_unit::controller::{check_standby_restart, move_rejection};
@@ -23,7 +23,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::steps::{EXCLUSIVE, change_approval, check_exclusive, stored, wait};
+use super::steps::{CALL_INTERVAL, EXCLUSIVE, change_approval, check_exclusive, stored, wait};
 use crate::agents::{self, rejected};
 
 /// Two moves are needed. More mean that they keep failing.
@@ -137,7 +137,7 @@ pub(super) fn validate(change: &DatabaseChange) -> ApiResult<()> {
 /// Checks that every replica's agent is reachable and has the requested version.
 pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -> ApiResult<()> {
     let name = unit.id();
-    let view = agents::view(app, unit).await?;
+    let view = agents::view(app, unit);
     if let Some(dc) = unit
         .spec
         .replicas
@@ -204,9 +204,9 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
     }
 
     let unit = app.require::<UnitSpec>(id.as_str()).await?;
-    let view = agents::view(app, &unit).await?;
+    let view = agents::view(app, &unit);
     match next_action(app, &unit, &view, &progress.home)? {
-        RollingAction::Wait(reason) => Ok(wait(operation, reason).await),
+        RollingAction::Wait(reason) => Ok(wait(operation, reason)),
         RollingAction::Restart(dc) => {
             let reason = format!(
                 "the standby in {dc} restarts for {}",
@@ -214,12 +214,9 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
             );
 
             // The replica is briefly unavailable if it is restarting already.
-            let request = JobRequest {
-                id: operation.name().to_owned(),
-                command: Command::Restart,
-            };
-            agents::poll::<()>(app, &unit, &dc, &request).await?;
-            Ok(wait(operation, reason).await)
+            agents::try_call::<()>(app, &unit, &dc, Command::Restart).await?;
+            ctx.retry_after = Some(CALL_INTERVAL);
+            Ok(wait(operation, reason))
         }
         RollingAction::Move(_) if progress.moves.len() >= MOVES_MAX => Err(rejected(format!(
             "the moves keep failing; see {}",

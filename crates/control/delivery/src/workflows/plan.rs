@@ -20,7 +20,7 @@ use dujiang_compliance::{input_of_resource, team_and_zone};
 use dujiang_release::migrations::check_compatible;
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage};
-use dujiang_release::project::{free_port, initial_spec, with_fields};
+use dujiang_release::project::{initial_spec, with_fields};
 use dujiang_release::release::{FreezeWindowSpec, Release, ReleaseSpec};
 use dujiang_standards::{Finding, SourceOptions};
 use dujiang_store::Txn;
@@ -248,16 +248,10 @@ impl Plan {
         let base = if let Some(application) = application {
             json!(application.spec)
         } else {
-            let port = free_port(&app.resources.list::<ApplicationSpec>().await?)
-                .ok_or_else(|| rejected("no port is free for another application"))?;
-            initial_spec(
-                port,
-                &app.cache()
-                    .datacenters
-                    .keys()
-                    .map(DcId::as_str)
-                    .collect::<Vec<_>>(),
-            )
+            // The approver sees where it will run.
+            let mut spec = initial_spec();
+            spec["data_centers"] = app.cache().datacenters.keys().map(DcId::as_str).collect();
+            spec
         };
         let spec: ApplicationSpec = decode("spec", &with_fields(base, &project.fields(&template)))
             .map_err(|error| vec![error])?;
@@ -338,10 +332,6 @@ impl Plan {
             .as_ref()
             .map(|application| &application.spec);
         let mut changes = diff::between_specs(&json!(old), &json!(self.spec));
-        if old.is_none() {
-            // The port is chosen when the rollout creates the application.
-            changes.remove("spec.port");
-        }
 
         let running = match records.running() {
             Some(running) => app.resources.get::<ReleaseSpec>(running).await?,

@@ -2,8 +2,8 @@
 //!
 //! The host is recorded before the build starts, and starts each run at most once. A second leader therefore repeats no step.
 
-use axum::http::Method;
 use dujiang_access::Action;
+use dujiang_api::HostId;
 use dujiang_api::operation::Operation;
 use dujiang_api::scope::name_of;
 use dujiang_apiserver::App;
@@ -11,14 +11,16 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_release::build::{BuildProgress, BuildRequest};
+use dujiang_assignment::{TaskState, Work};
+use dujiang_hosts::tasks;
+use dujiang_release::build::BuildProgress;
 use dujiang_release::operation::RunPipeline;
-use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET};
+use dujiang_release::pipeline::PipelineSpec;
 use dujiang_release::project::RUN_SECONDS_MAX;
 use dujiang_release::release::ReleaseOrigin;
 use dujiang_workflow::{Progress, Step};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::support::{competitors, rejected, result_of, wait};
 use crate::{artifacts, source};
@@ -81,7 +83,6 @@ impl Workflow for RunWorkflow {
         let pipeline = app.require::<PipelineSpec>(&params.pipeline).await?;
         let path = format!("{}/{}", params.pipeline, operation.name());
         let host = progress.host.clone();
-        let commit = progress.commit.clone();
         let outcome = match step {
             RunStep::Assign => {
                 let is_sibling = |other: &Operation| {
@@ -113,65 +114,14 @@ impl Workflow for RunWorkflow {
 
                 Progress::Done
             }
-            RunStep::Start => match source::call(
-                app,
-                &host,
-                Method::PUT,
-                &path,
-                Some(&json!(request(app, pipeline, commit).await?)),
-            )
-            .await
-            {
-                Ok(true) => Progress::Done,
-                Ok(false) => wait(operation, format!("{host} is busy with other runs")).await,
-                Err(cause) => return unreachable(operation, &host, &cause).await,
-            },
-            RunStep::Build => {
-                match source::call::<BuildProgress>(app, &host, Method::GET, &path, None).await {
-                    Ok(reported) => {
-                        for started in reported.steps.iter().skip(progress.steps.len()) {
-                            operation
-                                .status
-                                .log("step", &started.name, Timestamp::now());
-                        }
-
-                        if operation
-                            .status
-                            .events
-                            .last()
-                            .is_some_and(|last| last.name == "waiting")
-                        {
-                            operation.status.log(
-                                "resumed",
-                                format!("{host} responds again"),
-                                Timestamp::now(),
-                            );
-                        }
-
-                        progress = BuildProgress {
-                            host,
-                            commit,
-                            ..reported
-                        };
-                        operation.status.abort.clone_from(&progress.error);
-
-                        if progress.is_packaged {
-                            Progress::Done
-                        } else {
-                            wait(operation, "").await
-                        }
-                    }
-                    Err(cause) => return unreachable(operation, &host, &cause).await,
-                }
+            RunStep::Start | RunStep::Build => {
+                follow(app, params, step, &mut progress, operation).await?
             }
             RunStep::Release => {
-                let package =
-                    match source::send(app, &host, Method::GET, &format!("{path}/package"), None)
-                        .await
-                    {
-                        Ok(response) => artifacts::receive(app, response.bytes_stream()).await?,
-                        Err(cause) => return unreachable(operation, &host, &cause).await,
-                    };
+                let package = match source::download(app, &host, &format!("{path}/package")).await {
+                    Ok(response) => artifacts::receive(app, response.bytes_stream()).await?,
+                    Err(error) => return unreachable(operation, &host, &error.0.detail).await,
+                };
                 let release = artifacts::create(
                     app,
                     &params.pipeline,
@@ -201,22 +151,57 @@ impl Workflow for RunWorkflow {
     }
 }
 
-async fn request(app: &App, pipeline: Pipeline, commit: String) -> ApiResult<BuildRequest> {
-    let repository = source::repository(app, &pipeline).await?;
-    let mut secrets = source::secrets(app, pipeline.id()).await?;
-    secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
+/// Polls the build's task, which both steps share, and records its progress.
+async fn follow(
+    app: &App,
+    params: &RunPipeline,
+    step: RunStep,
+    progress: &mut BuildProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let host: HostId = progress.host.parse().map_err(ApiError::internal)?;
+    let work = Work::Build {
+        pipeline: params.pipeline.parse().map_err(ApiError::internal)?,
+        run: operation.id().parse().map_err(ApiError::internal)?,
+        commit: progress.commit.clone(),
+    };
 
-    let environment = pipeline
-        .spec
-        .stages
+    let reported: BuildProgress = match tasks::poll(app, operation, "build", &host, work).await? {
+        TaskState::Blocked(cause) if cause == tasks::UNREACHABLE => {
+            return unreachable(operation, host.as_str(), &cause).await;
+        }
+        TaskState::Blocked(cause) => return Ok(wait(operation, format!("{host}: {cause}")).await),
+        TaskState::Failed(cause) => {
+            return Err(rejected(format!("{host} cannot run the build: {cause}")));
+        }
+        TaskState::Running(Value::Null) => return Ok(Progress::Waiting),
+        _ if matches!(step, RunStep::Start) => return Ok(Progress::Done),
+        TaskState::Running(reported) | TaskState::Succeeded(reported) => {
+            serde_json::from_value(reported).map_err(ApiError::internal)?
+        }
+    };
+
+    let status = &mut operation.status;
+    for started in reported.steps.iter().skip(progress.steps.len()) {
+        status.log("step", &started.name, app.now());
+    }
+    if status
+        .events
         .last()
-        .map(|stage| stage.scope(pipeline.scope()));
-    Ok(BuildRequest {
-        repository,
-        commit,
-        secrets,
-        rulebook: json!(dujiang_compliance::rulebook(app, pipeline.scope()).await?),
-        environment,
+        .is_some_and(|last| last.name == "waiting")
+    {
+        status.log("resumed", format!("{host} responds again"), app.now());
+    }
+
+    status.abort.clone_from(&reported.error);
+    progress.steps = reported.steps;
+    progress.error = reported.error;
+    progress.is_packaged = reported.is_packaged;
+
+    Ok(if progress.is_packaged {
+        Progress::Done
+    } else {
+        Progress::Waiting
     })
 }
 

@@ -1,4 +1,4 @@
-//! The `drain-host` workflow: moves a host's primaries to other data centers, and its replicas to other hosts.
+//! The `drain-host` workflow: moves a host's primaries to other data centers, and its replicas and instances to other hosts.
 //!
 //! Units are handled one at a time, so at most one of them lacks a replica. The host need not be running.
 
@@ -13,6 +13,7 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_hosts::placement::{check_drain, zone_of};
 use dujiang_unit::controller::move_rejection;
 use dujiang_workflow::{Progress, Step};
 use jiff::{SignedDuration, Timestamp};
@@ -66,12 +67,21 @@ impl Workflow for DrainHostWorkflow {
             check_redundancy(unit, &dc)
                 .and_then(|()| {
                     scheduler
-                        .place(unit, &dc)
+                        .place(unit, &dc, zone_of(&cache, unit.scope()))
                         .map_err(|error| error.to_string())
                 })
                 .map_err(|reason| {
                     rejected(format!("{} cannot leave {host}: {reason}", unit.path()))
                 })?;
+        }
+
+        for application in cache.applications.values() {
+            check_drain(&ctx.app, application, host).map_err(|reason| {
+                rejected(format!(
+                    "{} cannot leave {host}: {reason}",
+                    application.path()
+                ))
+            })?;
         }
 
         let approval = ctx
@@ -186,7 +196,7 @@ async fn evacuate(
         current.or_else(|| cache.units.iter().find(|(_, unit)| is_on(unit, host)))
     else {
         operation.status.result = None;
-        return Ok(Progress::Done);
+        return Ok(wait_for_instances(&ctx.app, host, operation));
     };
 
     operation.status.result = Some(json!({"unit": id}));
@@ -250,6 +260,35 @@ async fn evacuate(
     }
 
     Ok(Progress::Waiting)
+}
+
+/// The placement controller takes instances off a draining host as soon as their replacements are ready.
+fn wait_for_instances(app: &App, host: &HostId, operation: &mut Operation) -> Progress {
+    let cache = app.cache();
+    let Some(application) = cache
+        .applications
+        .values()
+        .find(|application| application.runs_on(host))
+    else {
+        return Progress::Done;
+    };
+
+    let cause = application
+        .status
+        .placement_error
+        .as_deref()
+        .unwrap_or("its replacement is not ready");
+    let reason = format!("{} still runs on {host}: {cause}", application.path());
+    if operation
+        .status
+        .events
+        .last()
+        .is_none_or(|last| last.reason != reason)
+    {
+        operation.status.log("replacing", reason, app.now());
+    }
+
+    Progress::Waiting
 }
 
 /// Whether the unit's replica in `dc` streams from its new host, or is not needed.

@@ -1,4 +1,4 @@
-//! The `Application` kind: validation of its command, ports, routes and DNS names.
+//! The `Application` kind: validation of its command, routes and DNS names.
 
 use jiff::Timestamp;
 
@@ -26,6 +26,8 @@ const TEMPLATE_BYTES_MAX: usize = 96 << 10;
 const NAME_LEN_MAX: usize = 32;
 /// Bounds the gateway's work per request.
 const ROUTES_MAX: usize = 64;
+/// Bounds the placement in an application's status.
+const HOSTS_MAX: u64 = 64;
 /// An application's name is also that of its database, role and process. PostgreSQL and the platform use these.
 const RESERVED_NAMES: &str = "agent all control dujiang gateway guard none postgres prometheus public replication \
     samegroup samerole sameuser telemetry template0 template1";
@@ -43,7 +45,6 @@ impl Kind for ApplicationSpec {
         ("Release", "/spec/release/name"),
         ("Data centers", "/spec/data_centers"),
         ("Instances", "/spec/instances"),
-        ("Port", "/spec/port"),
         ("Updated", "/status/conditions/0/status"),
     ];
     const RELATED: &'static [&'static str] = &[
@@ -159,18 +160,12 @@ impl Kind for ApplicationSpec {
             errors.add("spec.slo.threshold_ms", message);
         }
 
-        errors.require(
-            !spec.data_centers.is_empty(),
-            "spec.data_centers",
-            "must not be empty",
-        );
         errors.range("spec.instances", spec.instances, 1..=INSTANCES_MAX.into());
         errors.range(
-            "spec.port",
-            spec.port,
-            1024..=u64::from(u16::MAX - 2 * INSTANCES_MAX - 1),
+            "spec.hosts_per_data_center",
+            spec.hosts_per_data_center.unwrap_or(1),
+            1..=HOSTS_MAX,
         );
-        validate_ports(new, others, errors);
 
         for unit in others.find::<UnitSpec>(new.id()) {
             let missing = join(unit.spec.replicas.difference(&spec.data_centers));
@@ -196,53 +191,6 @@ impl Kind for ApplicationSpec {
             .map(to("spec.data_centers"))
             .chain(weighted.map(to("spec.dns.weights")))
             .collect()
-    }
-}
-
-/// Instances share each host's address with its gateway, its databases and the instances of other applications.
-fn validate_ports(new: &Application, others: &ResourceSet, errors: &mut FieldErrors) {
-    let spec = &new.spec;
-    let field = "spec.port";
-    let ports = spec.ports();
-    errors.check(
-        field,
-        ports
-            .clone()
-            .try_for_each(|port| HostSpec::check_port(port, 0)),
-    );
-
-    let mut overlap = |name: &str| {
-        errors.add(
-            field,
-            format!(
-                "the instance ports from {} overlap those of {name}",
-                spec.port
-            ),
-        );
-    };
-
-    for other in others.list::<ApplicationSpec>() {
-        let overlaps = ports.start < other.spec.ports().end && other.spec.port < ports.end;
-        if overlaps && !other.spec.data_centers.is_disjoint(&spec.data_centers) {
-            overlap(&other.name_for(new.scope()));
-        }
-    }
-
-    for unit in others.list::<UnitSpec>() {
-        let overlaps = unit.spec.port.is_some_and(|port| ports.contains(&port));
-        if overlaps && !unit.spec.replicas.is_disjoint(&spec.data_centers) {
-            overlap(&unit.name_for(new.scope()));
-        }
-    }
-
-    for dc in spec
-        .data_centers
-        .iter()
-        .filter_map(|dc| others.get::<DataCenterSpec>(dc.as_str()))
-    {
-        if ports.contains(&dc.spec.gateway.port) {
-            overlap(&format!("the gateway of {}", dc.name()));
-        }
     }
 }
 

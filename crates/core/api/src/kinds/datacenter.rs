@@ -104,13 +104,6 @@ impl Kind for DataCenterSpec {
                 message,
             );
 
-            let message = format!("{port} is used by an instance of {}", application.path());
-            let is_local = application.spec.data_centers.iter().any(is_this);
-            errors.require(
-                !(is_local && application.spec.ports().contains(&port)),
-                "spec.gateway.port",
-                message,
-            );
             users.extend(
                 application
                     .spec

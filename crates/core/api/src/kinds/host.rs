@@ -3,11 +3,15 @@
 use jiff::Timestamp;
 
 use crate::host::{Host, HostPhase, HostSpec, HostStatus};
+use crate::ids::check_name;
 use crate::platform::DataCenterSpec;
 use crate::{AccessClass, AuthzAttributes, FieldErrors, Kind, Reference, ResourceSet};
 
 /// Bounds an agent's report, and stays below the number of allocated ports.
 const DATABASES_MAX: u64 = 1_000;
+/// An instance takes at most three of [`HostSpec::PORTS_INSTANCES`].
+const HOST_INSTANCES_MAX: u64 = 1_000;
+const ZONES_MAX: usize = 32;
 
 impl Kind for HostSpec {
     type Status = HostStatus;
@@ -36,7 +40,23 @@ impl Kind for HostSpec {
             address,
             control,
             capacity,
+            zones,
+            ..
         } = &new.spec;
+        errors.length("spec.zones", zones.len(), 0..=ZONES_MAX);
+        for zone in zones.iter().take(ZONES_MAX) {
+            errors.require(
+                check_name(zone).is_ok(),
+                "spec.zones",
+                format!("{zone:?} is not the name of a zone"),
+            );
+        }
+
+        errors.range(
+            "spec.capacity.instances",
+            capacity.instances,
+            0..=HOST_INSTANCES_MAX,
+        );
         errors.range(
             "spec.capacity.databases",
             capacity.databases,

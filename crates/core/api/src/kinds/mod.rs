@@ -41,7 +41,7 @@ mod tests {
                 json!({"region": "r", "network": "127.0.11.0/24", "gateway": {"port": 8080, "threads": 1}})
             }
             "Application" => {
-                json!({"command": "shop", "data_centers": ["a", "b", "c"], "instances": 2, "port": 9000, "routes": []})
+                json!({"command": "shop", "data_centers": ["a", "b", "c"], "instances": 2, "routes": []})
             }
             _ => {
                 json!({"application": "shop", "home": "a", "replicas": ["a", "b", "c"], "slots": ["0-99"], "durability": "synchronous", "port": 5401})
@@ -68,7 +68,7 @@ mod tests {
             ("DataCenter", "b", json!({"network": "127.0.12.0/24"})),
             ("DataCenter", "c", json!({"network": "127.0.13.0/24"})),
             ("Application", "shop", json!({})),
-            ("Application", "mail", json!({"port": 9200})),
+            ("Application", "mail", json!({})),
             ("Unit", "unit-1", json!({})),
         ] {
             assert_eq!(apply(&mut set, kind, name, &changes), [""; 0]);
@@ -103,6 +103,7 @@ mod tests {
             [{"port": 5401}, "spec.port"],
             [{"port": 80}, "spec.port"],
             [{"port": 7100}, "spec.port"],
+            [{"port": 12000}, "spec.port"],
             [{"port": 8080}, "spec.port: 8080 is used by the gateway of a, b, c"],
             [{"buffers_mb": 1}, "spec.buffers_mb"],
             [{"slots": ["50-150"]}, "spec.slots[0]"],
@@ -190,6 +191,7 @@ mod tests {
             [{"routes": [route("v1")]}, "spec.routes[0].prefix"],
             [{"routes": [route("/"), route("/v1")]}, "spec.routes[1].prefix"],
             [{"instances": 0}, "spec.instances"],
+            [{"hosts_per_data_center": 0}, "spec.hosts_per_data_center"],
             [{"env": {"A=B": ""}}, "spec.env"],
             [{"env": {"DUJIANG_DC": ""}}, "spec.env"],
             [{"slo": {"threshold_ms": 7}}, "spec.slo.threshold_ms"],
@@ -197,13 +199,13 @@ mod tests {
         ]);
 
         check(&platform(), "Application", "shop", &cases);
-        let ports = json!([[{}, "spec.port"], [{"port": 9064}, "spec.port"], [{"port": 9065}], [{"port": 65535}, "spec.port"]]);
-        check(&platform(), "Application", "cards", &ports);
+        // Applications have no ports that could collide.
+        check(&platform(), "Application", "cards", &json!([[{}]]));
         check(
             &platform(),
             "Application",
             "postgres",
-            &json!([[{"port": 9100}, "metadata.name"]]),
+            &json!([[{}, "metadata.name"]]),
         );
     }
 

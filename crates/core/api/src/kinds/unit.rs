@@ -287,14 +287,6 @@ fn validate_port(new: &Unit, others: &ResourceSet, errors: &mut FieldErrors) {
             field,
             format!("{port} is the DNS port of {name}"),
         );
-
-        let is_taken =
-            other.ports().contains(&port) && !other.data_centers.is_disjoint(&spec.replicas);
-        errors.require(
-            !is_taken,
-            field,
-            format!("{port} is used by an instance of {name}"),
-        );
     }
 }
 

@@ -166,7 +166,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
         let instances = if spec.suspended {
             0
         } else {
-            u64::from(spec.instances) * inventory.host_count(spec)
+            u64::from(spec.instances) * inventory.host_count(application)
         };
 
         for (payer, percent) in shares {

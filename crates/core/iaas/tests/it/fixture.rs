@@ -179,7 +179,7 @@ impl Cloud {
         self.put(
             "Application",
             "shop",
-            json!({"command": "shop", "data_centers": ["a"], "instances": 1, "port": 9000, "routes": []}),
+            json!({"command": "shop", "data_centers": ["a"], "instances": 1, "routes": []}),
         );
         self.put("Unit", "unit-1", unit("0-9", 5401));
     }

@@ -109,7 +109,12 @@ impl Maintenance {
                         "PostgreSQL {version} is not installed"
                     )));
                 }
-                json!(self.restart.store(true, Ordering::Relaxed))
+                // The report on which the command is based may precede the last restart.
+                let is_pending = lock(&self.inspection)
+                    .as_ref()
+                    .is_some_and(|report| !report.pending_restart.is_empty());
+                self.restart.store(is_pending, Ordering::Relaxed);
+                Value::Null
             }
             Command::InspectSchema => json!(self.replica.schema_state().await?),
             Command::Migrate {

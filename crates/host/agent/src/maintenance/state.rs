@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use dujiang_api::unit::Unit;
 use dujiang_api::{HostId, UnitId};
-use dujiang_database::command::{Command, JobState};
+use dujiang_database::command::Command;
 use dujiang_database::report::{DatabaseCopy, DatabaseReport};
 use dujiang_postgres::Replica;
 use dujiang_postgres::backup::{Archiver, CopyServer};
 use dujiang_service::lock;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::sync::{oneshot, watch};
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::cache::ResourceCache;
@@ -31,19 +31,19 @@ pub(crate) struct Maintenance {
     pub(super) servers: Mutex<BTreeMap<String, (Arc<CopyServer>, Instant)>>,
     /// Serializes starting and deleting copies.
     pub(super) copy_lock: tokio::sync::Mutex<()>,
-    pub(super) jobs: Mutex<BTreeMap<String, Job>>,
+    pub(super) jobs: Mutex<Vec<Job>>,
     pub(super) restart: AtomicBool,
     /// The record that is in force on the primary. The lock serializes its application.
     pub(super) enforced: tokio::sync::Mutex<Option<Arc<Unit>>>,
 }
 
-/// A command that is running, or whose outcome has not been delivered.
+/// A command that has started.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) command: Command,
-    pub(super) task: JoinHandle<()>,
-    pub(super) state: watch::Receiver<JobState>,
-    pub(super) polled_at: Instant,
+    pub(super) task: AbortHandle,
+    /// Closes when the job has ended.
+    pub(super) ended: oneshot::Receiver<()>,
 }
 
 impl Maintenance {

@@ -31,7 +31,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a serving primary archives to. Any change needs a new [`Archiver`].
 #[derive(Debug, Clone, PartialEq)]
-struct Assignment {
+struct ArchiveTarget {
     epoch: Epoch,
     repository: Option<BackupRepositorySpec>,
 }
@@ -112,11 +112,11 @@ impl Maintenance {
         }
     }
 
-    fn assignment(&self, resources: &ResourceCache) -> Option<Assignment> {
+    fn archive_target(&self, resources: &ResourceCache) -> Option<ArchiveTarget> {
         let unit = self.unit(resources)?;
         let status = &unit.status;
         (status.phase == Phase::Serving && status.home == self.replica.settings().dc).then(|| {
-            Assignment {
+            ArchiveTarget {
                 epoch: status.epoch,
                 repository: resources
                     .repositories
@@ -129,16 +129,16 @@ impl Maintenance {
     async fn archive_while_primary(&self) {
         let mut resources = self.resources.clone();
         loop {
-            let assignment = self.assignment(&resources.borrow_and_update());
+            let target = self.archive_target(&resources.borrow_and_update());
             let changed = async {
                 resources
-                    .wait_for(|cache| self.assignment(cache) != assignment)
+                    .wait_for(|cache| self.archive_target(cache) != target)
                     .await
                     .is_ok()
             };
             let is_open = tokio::select! {
                 is_open = changed => is_open,
-                never = self.archive(assignment.clone()) => match never {},
+                never = self.archive(target.clone()) => match never {},
             };
             self.archiver.send_replace(None);
 
@@ -148,8 +148,8 @@ impl Maintenance {
         }
     }
 
-    async fn archive(&self, assignment: Option<Assignment>) -> Infallible {
-        let Some(Assignment { repository, .. }) = assignment else {
+    async fn archive(&self, target: Option<ArchiveTarget>) -> Infallible {
+        let Some(ArchiveTarget { repository, .. }) = target else {
             return pending().await;
         };
 
@@ -220,8 +220,6 @@ impl Maintenance {
                     tracing::warn!(unit = %self.name(), copy = name, error = error.chain(), "cannot renew a copy's lease");
                 }
             }
-
-            self.expire_jobs();
         }
     }
 }

@@ -9,7 +9,6 @@ use std::path::Path;
 
 use dujiang_api::AppId;
 use dujiang_api::bindings::cache_generation;
-use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::workload::CacheSpec;
 use dujiang_service::files::MODE_PUBLIC;
@@ -35,12 +34,17 @@ impl Caches {
         let root = view.options.dir().join("caches");
         let mut desired = Vec::new();
         let caches = || {
-            view.applications()
-                .filter_map(|(name, it)| Some((name, &it.spec, it.spec.cache?)))
+            view.applications().filter_map(|(name, application)| {
+                Some((
+                    name,
+                    view.placement(name)?.cache_port,
+                    application.spec.cache?,
+                ))
+            })
         };
 
-        for (name, spec, cache) in caches() {
-            match prepare(view, &root.join(name.as_str()), name, spec, cache) {
+        for (name, port, cache) in caches() {
+            match prepare(view, &root.join(name.as_str()), name, port, cache) {
                 Ok(process) => desired.extend(process),
                 Err(error) => {
                     tracing::error!(application = %name, %error, "cannot write the cache's files")
@@ -66,7 +70,7 @@ fn prepare(
     view: &HostView<'_>,
     dir: &Path,
     name: &AppId,
-    spec: &ApplicationSpec,
+    port: u16,
     cache: CacheSpec,
 ) -> io::Result<Option<DesiredProcess>> {
     let Some((key, identity)) = view.keys(name) else {
@@ -74,7 +78,7 @@ fn prepare(
     };
 
     let host = &view.options.host;
-    let address = view.host.socket(spec.cache_port());
+    let address = view.host.socket(port);
     let units = view.resources.units.iter().filter(|(_, it)| {
         it.spec.application == *name && it.status.host_in(&it.status.home) == Some(host)
     });

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::report::{Dependency, InstanceReport};
-use dujiang_api::unit::Phase;
 use dujiang_api::{AppId, UnitId};
 
 use crate::cache::ResourceCache;
@@ -39,15 +38,9 @@ pub(super) fn pending_binding(
 
     // One unit suffices, so that a new or restored one does not keep the others from being served. A move or a failover
     // is no reason to wait either, because the sidecar holds connections meanwhile.
-    let mut units = resources
-        .units
-        .iter()
-        .filter(|(_, unit)| unit.spec.application == *name)
-        .peekable();
+    let mut units = resources.units_of(name).peekable();
     let needs_database = spec.database || units.peek().is_some();
-    if needs_database
-        && !units.any(|(id, unit)| unit.status.phase != Phase::Initializing && has_password(id))
-    {
+    if needs_database && !units.any(|(id, unit)| unit.is_initialized && has_password(id)) {
         return Some(Dependency::Database);
     }
 
@@ -59,6 +52,7 @@ pub(super) fn pending_binding(
 
 #[cfg(test)]
 mod tests {
+    use dujiang_api::unit::Phase;
     use serde_json::json;
 
     use super::*;
@@ -71,7 +65,7 @@ mod tests {
 
         let name = AppId::new("shop").unwrap();
         let spec = json!({"command": "shop", "database": true, "cache": {"memory_mib": 8},
-            "data_centers": ["a"], "instances": 1, "port": 9000, "routes": []});
+            "data_centers": ["a"], "instances": 1, "routes": []});
         let spec = serde_json::from_value(spec).unwrap();
 
         for (is_gateway_ready, phases, has_password, is_cache_ready, expected) in [

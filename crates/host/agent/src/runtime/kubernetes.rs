@@ -32,21 +32,6 @@ impl Runtime for Pods {
             return self.stop().await;
         };
 
-        let applications = resources.applications.values().filter(|application| {
-            application
-                .status
-                .revisions
-                .iter()
-                .any(|revision| revision.template.image.is_some())
-        });
-        let entitlements = applications.map(|application| {
-            let hosts = resources
-                .hosts
-                .values()
-                .filter(|host| application.spec.data_centers.contains(&host.spec.dc));
-            (application.clone(), hosts.count() as u64)
-        });
-
         let state = DesiredState {
             cluster,
             platform: options.identity.name().platform().clone(),
@@ -56,7 +41,7 @@ impl Runtime for Pods {
                 .values()
                 .map(|dc| dc.spec.network)
                 .collect(),
-            entitlements: entitlements.collect(),
+            quotas: resources.pod_quotas.clone(),
             workloads,
         };
 

@@ -49,9 +49,15 @@ impl Runtime for Processes {
         let mut releases = Vec::new();
         self.waiting.clear();
         for workload in &workloads {
+            let port = |number| view.placement(&workload.name)?.port(number);
+            let Some(first_port) = port(0) else {
+                continue;
+            };
+
+            let uid = UID_BASE + u32::from(first_port);
             let dir = root.join(workload.name.as_str());
             let has_files = !workload.credentials.is_empty()
-                && write_files(&dir, workload)
+                && write_files(&dir, workload, uid)
                     .inspect_err(|error| tracing::error!(path = %dir.display(), %error, "cannot write an application's files"))
                     .is_ok();
             let can_start = has_files && workload.waits_for.is_none();
@@ -66,9 +72,14 @@ impl Runtime for Processes {
                 .and_then(|(release, dir)| self.releases.ensure(release, dir).err());
             releases.extend(release.map(|(_, dir)| dir));
             for number in workload.set.numbers(workload.application.spec.instances) {
+                // An added instance gets its port a moment later, if the host has room for it.
+                let Some(port) = port(number) else {
+                    continue;
+                };
+
                 let process = DesiredProcess {
                     can_start,
-                    ..instance(view, workload, &dir, number)
+                    ..instance(view, workload, &dir, number, port, uid)
                 };
                 if let Some(dependency) = pending
                     .as_ref()
@@ -144,12 +155,8 @@ pub(super) fn update_file(path: &Path, content: &str, mode: u32) -> io::Result<(
     files::write_atomically(path, content.as_bytes(), mode)
 }
 
-fn uid(workload: &Workload) -> u32 {
-    UID_BASE + u32::from(workload.application.spec.port)
-}
-
-fn write_files(dir: &Path, workload: &Workload) -> io::Result<()> {
-    create_group_dir(dir, uid(workload))?;
+fn write_files(dir: &Path, workload: &Workload, uid: u32) -> io::Result<()> {
+    create_group_dir(dir, uid)?;
     for (name, content) in workload
         .credentials
         .iter()
@@ -163,12 +170,17 @@ fn write_files(dir: &Path, workload: &Workload) -> io::Result<()> {
     })
 }
 
-fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -> DesiredProcess {
+fn instance(
+    view: &HostView<'_>,
+    workload: &Workload,
+    dir: &Path,
+    number: u16,
+    port: u16,
+    uid: u32,
+) -> DesiredProcess {
     let options = view.options;
     let template = &workload.template;
-    let address = view
-        .host
-        .instance_address(&workload.application.spec, number);
+    let address = view.host.socket(port);
     let flag = |name: &str, path: PathBuf| format!("--{name}={}", path.display());
     let mut args = vec![
         format!("--listen={address}"),
@@ -205,7 +217,7 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
             flag("bindings", dir.join(BINDINGS_FILE)),
             flag("workdir", dir.join(number.to_string())),
         ]);
-        args.push(format!("--uid={}", uid(workload)));
+        args.push(format!("--uid={uid}"));
 
         let template = InstanceTemplate {
             command: command.display().to_string(),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dujiang_api::HostId;
 use dujiang_api::error::chain;
 use dujiang_api::instances::ReleaseRef;
 use dujiang_artifact::{sha256_of_file, unpack};
@@ -33,15 +34,17 @@ impl Drop for Download {
 #[derive(Debug)]
 pub(crate) struct Releases {
     control: Client,
+    host: HostId,
     downloads: BTreeMap<PathBuf, Download>,
     /// Signals each completed download.
     pub(crate) completed: Arc<tokio::sync::Notify>,
 }
 
 impl Releases {
-    pub(crate) fn new(control: Client) -> Self {
+    pub(crate) fn new(control: Client, host: HostId) -> Self {
         Self {
             control,
+            host,
             downloads: BTreeMap::new(),
             completed: Arc::default(),
         }
@@ -60,13 +63,14 @@ impl Releases {
 
         let download = self.downloads.entry(dir.to_owned()).or_insert_with(|| {
             let control = self.control.clone();
+            let host = self.host.clone();
             let release = release.clone();
             let dir = dir.to_owned();
             let completed = self.completed.clone();
             let error = Arc::<Mutex<Option<String>>>::default();
             let last_error = error.clone();
             let task = tokio::spawn(async move {
-                while let Err(cause) = download(&control, &release, &dir).await {
+                while let Err(cause) = download(&control, &host, &release, &dir).await {
                     tracing::warn!(release = release.name, cause, "cannot install a release");
                     *lock(&last_error) = Some(format!("cannot install {}: {cause}", release.name));
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -86,7 +90,12 @@ impl Releases {
     }
 }
 
-async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<(), String> {
+async fn download(
+    control: &Client,
+    host: &HostId,
+    release: &ReleaseRef,
+    dir: &Path,
+) -> Result<(), String> {
     let staging = dir.with_extension("partial");
     let dir = dir.to_owned();
     let expected = release.package_sha256.clone();
@@ -96,7 +105,7 @@ async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<
         let request = control
             .request(
                 Method::GET,
-                &format!("/v1/releases/{}/content", release.name),
+                &format!("/v1/agents/{host}/releases/{}/content", release.name),
             )
             .timeout(DOWNLOAD_TIMEOUT);
         let mut response = request.send().await.map_err(std::io::Error::other)?;

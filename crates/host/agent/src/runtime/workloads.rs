@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dujiang_api::bindings::{BINDINGS_FILE, Bindings, CONFIG_FILE, SECRETS_FILE};
 use dujiang_api::host::HostSpec;
-use dujiang_api::instances::DataCenterInstances;
+use dujiang_api::instances::{DataCenterInstances, InstancePlacement};
 use dujiang_api::platform::{Application, DataCenterSpec};
 use dujiang_api::protocol::Secret;
 use dujiang_api::report::Dependency;
@@ -35,15 +35,19 @@ fn json_file(value: impl Serialize) -> Secret {
 }
 
 impl HostView<'_> {
-    /// The applications that run in this data center.
+    /// The applications that run on this host.
     pub(super) fn applications(&self) -> impl Iterator<Item = (&AppId, &Arc<Application>)> {
+        self.resources.applications_on(&self.options.host)
+    }
+
+    /// The ports of an application on this host.
+    pub(super) fn placement(&self, name: &AppId) -> Option<&InstancePlacement> {
         self.resources
             .applications
-            .iter()
-            .filter(|(_, application)| {
-                !application.spec.suspended
-                    && application.spec.data_centers.contains(&self.options.dc)
-            })
+            .get(name)?
+            .status
+            .placement
+            .get(&self.options.host)
     }
 
     /// The application's key and the content of its certificate file, once the host has both.
@@ -80,14 +84,14 @@ impl HostView<'_> {
                 .resources
                 .configs
                 .get(name)
-                .map(|config| config.spec.values.clone())
+                .map(|config| config.values.clone())
                 .unwrap_or_default();
             let secrets = self
                 .resources
                 .secrets
                 .get(name)
                 .zip(keys.as_ref())
-                .map(|(it, (key, _))| key.decrypt_all(&it.spec.secrets));
+                .map(|(secret, (key, _))| key.decrypt_all(&secret.secrets));
 
             let settings = BTreeMap::from([
                 (CONFIG_FILE, json_file(config)),
@@ -128,11 +132,7 @@ impl HostView<'_> {
         (key, identity): (ApplicationKey, Secret),
     ) -> Option<BTreeMap<&'static str, Secret>> {
         let spec = &application.spec;
-        let units = self
-            .resources
-            .units
-            .iter()
-            .filter(|(_, unit)| unit.spec.application == *name);
+        let units = self.resources.units_of(name);
         let keys = self
             .keyring?
             .export_application(name, units.map(|(unit, _)| unit));
@@ -158,7 +158,10 @@ impl HostView<'_> {
             passwords: passwords.collect(),
             gateway: self.host.gateway_admin_address(),
             mesh: self.host.mesh_address(),
-            cache: spec.cache.map(|_| self.host.socket(spec.cache_port())),
+            cache: spec
+                .cache
+                .and(self.placement(name))
+                .map(|placement| self.host.socket(placement.cache_port)),
             jobs: spec.jobs.clone(),
         };
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use dujiang_api::host::{HostCapacity, HostSpec};
+use dujiang_api::host::{HostCapacity, HostRole, HostSpec};
 use dujiang_api::operation::{CordonHost, DrainHost, OperationSpec, UncordonHost};
 use dujiang_api::{DcId, HostId, Kind as _};
 use dujiang_client::Precondition;
@@ -37,13 +37,13 @@ enum Command {
         after_help = "Example:\n  dujiang host add chengdu-1c --dc chengdu-1 --address 10.1.0.13"
     )]
     Add(Add),
-    /// Stop placing replicas on a host
+    /// Stop placing replicas and instances on a host
     #[command(after_help = "Example:\n  dujiang host cordon chengdu-1a")]
     Cordon(Maintenance),
     /// Return a cordoned or drained host to service
     #[command(after_help = "Example:\n  dujiang host uncordon chengdu-1a")]
     Uncordon(Maintenance),
-    /// Move a host's replicas to other hosts without failing a request
+    /// Move a host's replicas and instances to other hosts without failing a request
     ///
     /// Primaries first move to another data center, and stay there. The host may be down. The files of its
     /// replicas remain on its disk.
@@ -75,6 +75,15 @@ struct Add {
     /// Maximum number of replicas
     #[arg(long, value_name = "N", default_value_t = HostCapacity::default().databases)]
     databases: u16,
+    /// The memory for application instances and caches, in MiB [default: unlimited]
+    #[arg(long, value_name = "MIB")]
+    memory_mib: Option<u32>,
+    /// What may be placed on it: databases, applications or builds [default: all]
+    #[arg(long, value_delimiter = ',', value_parser = parse_role)]
+    role: Vec<HostRole>,
+    /// The zones whose workloads may be placed on it [default: all]
+    #[arg(long, value_delimiter = ',')]
+    zone: Vec<String>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
@@ -124,16 +133,23 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     operations::start(&spec, options, context)
 }
 
+fn parse_role(text: &str) -> serde_json::Result<HostRole> {
+    serde_json::from_value(text.into())
+}
+
 fn add(args: &Add, context: &Context) -> Result<(), Failure> {
     let name = &args.host;
     let capacity = HostCapacity {
         databases: args.databases,
+        memory_mib: args.memory_mib,
         ..HostCapacity::default()
     };
     let spec = HostSpec {
         dc: args.dc.clone(),
         address: args.address,
         control: args.control_host,
+        roles: args.role.iter().copied().collect(),
+        zones: args.zone.iter().cloned().collect(),
         capacity,
     };
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use dujiang_api::config::{AccessSpec, OidcConfig};
 use dujiang_api::host::{HostCapacity, HostSpec};
+use dujiang_api::instances::InstancePlacement;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Network};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, Document, HostId, PlatformId, UnitId};
@@ -85,6 +86,8 @@ pub(crate) fn simulated_host(dc: &DcId, network: Network, control: bool) -> Host
         dc: dc.clone(),
         address: network.host(1),
         control,
+        roles: [].into(),
+        zones: [].into(),
         capacity: HostCapacity::default(),
     }
 }
@@ -280,20 +283,18 @@ impl Manifest {
                 );
             }
 
-            for (name, app) in self
+            // A new host allocates the ports of instances in order.
+            let local = self
                 .applications
-                .iter()
-                .filter(|(_, app)| app.data_centers.contains(dc))
-            {
-                for index in
-                    (0..app.instances).filter(|&index| app.port.checked_add(index).is_some())
-                {
-                    add(
-                        dc,
-                        &format!("{name}-{index} instance"),
-                        &[spec.instance_address(app, index)],
-                    );
-                }
+                .values()
+                .filter(|application| application.data_centers.contains(dc));
+            let count: usize = local
+                .map(|application| {
+                    usize::from(application.instances) * InstancePlacement::PORTS_PER_INSTANCE + 1
+                })
+                .sum();
+            for port in HostSpec::PORTS_INSTANCES.take(count) {
+                add(dc, "application instances", &[spec.socket(port)]);
             }
         }
 

@@ -30,8 +30,8 @@ fn plus(lines: &str) -> String {
 }
 
 fn in_production(source: &str) -> String {
-    let auth = "port: 9000\n    auth: { issuer: 'https://login.example', audience: core, ca_file: /ca.pem }";
-    format!("production: true\n{}", source.replace("port: 9000", auth))
+    let auth = "sdk: true\n    auth: { issuer: 'https://login.example', audience: core, ca_file: /ca.pem }";
+    format!("production: true\n{}", source.replace("sdk: true", auth))
 }
 
 pub(crate) fn parse(source: &str) -> Manifest {
@@ -513,7 +513,7 @@ fn console_needs_loopback_or_certificate() {
 fn each_application_has_its_own_slots() {
     let source = with(
         "\nunits:",
-        "  - { name: lists, command: sh, data_centers: [chengdu-1, chengdu-2], instances: 1, port: 9100, \
+        "  - { name: lists, command: sh, data_centers: [chengdu-1, chengdu-2], instances: 1, \
          routes: [{ prefix: /v1/lists/, key: { in: segment, form: hash } }] }\nunits:\n  \
          - { name: unit-4, application: lists, home: chengdu-1, replicas: [chengdu-1, chengdu-2], \
          slots: [0-16383], durability: synchronous, port: 5404 }",

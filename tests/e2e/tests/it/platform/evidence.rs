@@ -200,7 +200,7 @@ async fn production_drill_requires_approval() {
     .unwrap();
     let auth = serde_json::json!({"issuer": provider.url, "audience": "core",
         "report_token_file": token, "drill_token_file": token});
-    let manifest = manifest.replace("port: 9000", &format!("port: 9000\n    auth: {auth}"));
+    let manifest = manifest.replace("sdk: true", &format!("sdk: true\n    auth: {auth}"));
     fs::write(cluster.manifest(), format!("production: true\n{manifest}")).unwrap();
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();

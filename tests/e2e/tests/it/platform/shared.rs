@@ -1,10 +1,12 @@
 //! Scenarios that take turns on one platform, because each start costs as much as a scenario.
 
 use dujiang_e2e::cluster::Cluster;
+use dujiang_fleet::conformance::Suite;
 use serde_json::Value;
 
 use super::authentication::guide_works_and_tokens_survive_control_outage;
 use super::runtimes::run_suite;
+use super::support::unit;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn imports_pipelines_and_authentication() {
@@ -25,6 +27,13 @@ async fn imports_pipelines_and_authentication() {
 
     run_suite(&cluster, "Imports", None);
     run_suite(&cluster, "Pipelines", None);
+
+    let hosts = Suite {
+        operator: &cluster.control().unwrap(),
+        unit: unit(1),
+    };
+    Box::pin(hosts.check_protocol()).await;
+    Box::pin(hosts.check_backups()).await;
 
     // This one comes last, because it freezes the control plane.
     guide_works_and_tokens_survive_control_outage(&cluster, &summary).await;

@@ -1,5 +1,6 @@
 //! The workflow engine in the server. Each service has a file of cases, into whose every step the harness injects faults.
 
+mod databases;
 pub(crate) mod harness;
 mod lifecycle;
 mod platform;
@@ -10,7 +11,7 @@ pub(crate) use self::lifecycle::Reserve;
 use crate::server::TestServer;
 
 /// The workflows that have a case.
-const COVERED: &[&[&str]] = &[platform::KINDS];
+const COVERED: &[&[&str]] = &[databases::KINDS, platform::KINDS];
 
 const UNCOVERED: &[&str] = &[
     // Cloud, delivery and waves.
@@ -24,22 +25,6 @@ const UNCOVERED: &[&str] = &[
     "lift-hold",
     "migrate-wave",
     "fall-back",
-    // Databases.
-    "grant-write-access",
-    "finalize-upgrade",
-    "migrate",
-    "roll-back-upgrade",
-    "rotate-credentials",
-    "split-unit",
-    "upgrade-database",
-    "activate-copy",
-    "backup",
-    "cancel-session",
-    "delete-copy",
-    "fleet",
-    "restore",
-    "update-database",
-    "verify-backup",
 ];
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Phase, UnitSpec};
-use dujiang_api::{AppId, ConditionStatus, Resource, ScopeLevel};
+use dujiang_api::{AppId, ConditionStatus, ScopeLevel};
 use dujiang_client::Client;
 use dujiang_install::{Failure, parse_duration};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
@@ -217,37 +217,14 @@ pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, 
 
 /// Creates or updates the application. Returns it, or the operation that awaits approval.
 async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value, Failure> {
-    let data_centers = client.resources::<DataCenterSpec>().list(None).await?;
-    let data_centers: Vec<_> = data_centers.iter().map(Resource::name).collect();
-    let mut port = free_port(client).await?;
     let fields = project::fields(project, dir)?;
-    loop {
-        let result = edit::<ApplicationSpec>(client, project.name.as_str(), |old| {
-            let base = old
-                .map(|old| json!(old.spec))
-                .or_else(|| Some(initial_spec(port?, &data_centers)));
-            let base =
-                base.ok_or_else(|| Failure::failed("no port is free for another application"))?;
-            serde_json::from_value(with_fields(base, &fields))
-                .map_err(|error| Failure::because("invalid project", &error))
-        });
 
-        let result = result.await;
-        // A concurrent deployment may have taken the port.
-        if result.is_ok() || std::mem::replace(&mut port, free_port(client).await?) == port {
-            return result;
-        }
-    }
-}
-
-async fn free_port(client: &Client) -> Result<Option<u16>, Failure> {
-    Ok(dujiang_release::project::free_port(
-        &client
-            .unscoped()
-            .resources::<ApplicationSpec>()
-            .list(None)
-            .await?,
-    ))
+    edit::<ApplicationSpec>(client, project.name.as_str(), |old| {
+        let base = old.map_or_else(initial_spec, |old| json!(old.spec));
+        serde_json::from_value(with_fields(base, &fields))
+            .map_err(|error| Failure::because("invalid project", &error))
+    })
+    .await
 }
 
 async fn follow_rollout(

@@ -3,28 +3,25 @@
 //! Usage: `fleet DUJIANG HOSTS`. Prints one JSON object.
 
 mod control_plane;
-mod host;
-mod model;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_client::{Client, Method};
-use dujiang_service::lock;
+use dujiang_fleet::{FakeHost, HostOptions, World};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::control_plane::ControlPlane;
-use crate::host::Host;
-use crate::model::{DATA_CENTERS, Fleet, POLL_INTERVAL, Result, VICTIM};
+use crate::control_plane::{ControlPlane, POLL_INTERVAL, Result};
 
+const DATA_CENTERS: [&str; 3] = ["a", "b", "c"];
+/// The data center that is lost.
+const VICTIM: &str = "a";
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Hosts start evenly over this period, so that their reports are not synchronized.
 const START_PERIOD: Duration = Duration::from_secs(5);
@@ -49,36 +46,35 @@ async fn main() -> Result<()> {
     wait_until("the control server leads", has_leader).await?;
 
     let names = create_resources(&operator, count).await?;
-    let fleet = Arc::new(Fleet::default());
+    let world = World::default();
     for unit in operator.resources::<UnitSpec>().list(None).await? {
-        lock(&fleet.units).insert(UnitId::new(unit.name())?, unit);
+        world
+            .state()
+            .units
+            .insert(UnitId::new(unit.id())?, Arc::new(unit));
     }
 
+    let dir = tempfile::tempdir()?;
     let mut hosts = Vec::new();
-    for name in names {
-        hosts.push(Host::connect(&control, &fleet, name).await?);
+    for (name, dc) in &names {
+        let client = |role| control.client(&format!("dc/{dc}/host/{name}/{role}"));
+        hosts.push(FakeHost::start(HostOptions {
+            name: name.clone(),
+            dc: dc.clone(),
+            agent: client("agent")?,
+            gateway: client("gateway")?,
+            dir: dir.path().join(name.as_str()),
+            world: world.clone(),
+        }));
+        sleep(START_PERIOD / count).await;
     }
 
-    let mut tasks = JoinSet::new();
-    for (number, host) in (0..).zip(hosts) {
-        tasks.spawn(async move {
-            sleep(START_PERIOD * number / count).await;
-            host.await
-        });
-    }
-
-    let failure = async {
-        while let Some(result) = tasks.join_next().await {
-            result??;
-        }
-        Err("all hosts have stopped".into())
-    };
-    let result: Result<Value> = tokio::select! {
-        result = measure(&control, &operator, &fleet) => result,
-        result = failure => result,
-    };
-
-    Ok(serde_json::to_writer(std::io::stdout(), &result?)?)
+    let victims = names
+        .into_iter()
+        .filter(|(_, dc)| dc.as_str() == VICTIM)
+        .map(|(name, _)| name);
+    let result = measure(&control, &operator, &world, victims.collect()).await?;
+    Ok(serde_json::to_writer(std::io::stdout(), &result)?)
 }
 
 async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) -> Result<()> {
@@ -110,7 +106,8 @@ async fn create_resources(client: &Client, count: u32) -> Result<Vec<(HostId, Dc
         put(format!("datacenters/{dc}"), spec).await?;
     }
 
-    let application = json!({"command": "shop", "data_centers": DATA_CENTERS, "instances": 1, "port": 9000, "routes": []});
+    let application =
+        json!({"command": "shop", "data_centers": DATA_CENTERS, "instances": 1, "routes": []});
     put("applications/shop".to_owned(), application).await?;
 
     let numbers = || (0..count).zip(DATA_CENTERS.iter().enumerate().cycle());
@@ -134,9 +131,15 @@ async fn create_resources(client: &Client, count: u32) -> Result<Vec<(HostId, Dc
     Ok(hosts)
 }
 
-async fn measure(control: &ControlPlane, operator: &Client, fleet: &Fleet) -> Result<Value> {
-    let all =
-        |condition: fn(&Unit) -> bool| async move || lock(&fleet.units).values().all(condition);
+async fn measure(
+    control: &ControlPlane,
+    operator: &Client,
+    world: &World,
+    victims: BTreeSet<HostId>,
+) -> Result<Value> {
+    let all = |condition: fn(&Unit) -> bool| {
+        async move || world.state().units.values().all(|unit| condition(unit))
+    };
     let is_replicated = |unit: &Unit| {
         let has_both_standbys = unit
             .status
@@ -145,7 +148,9 @@ async fn measure(control: &ControlPlane, operator: &Client, fleet: &Fleet) -> Re
         unit.status.phase == Phase::Serving && unit.status.claims.len() == 1 && has_both_standbys
     };
     wait_until("all units are replicated", all(is_replicated)).await?;
-    let before: BTreeMap<_, _> = lock(&fleet.units)
+    let before: BTreeMap<_, _> = world
+        .state()
+        .units
         .iter()
         .map(|(id, unit)| (id.clone(), unit.status.clone()))
         .collect();
@@ -172,7 +177,7 @@ async fn measure(control: &ControlPlane, operator: &Client, fleet: &Fleet) -> Re
     latencies.sort_unstable();
 
     let lost_at = Instant::now();
-    fleet.is_victim_lost.store(true, Ordering::Relaxed);
+    world.state().down = victims;
     wait_until(
         "all failovers are decided",
         all(|unit| unit.status.home.as_str() != VICTIM),
@@ -184,7 +189,7 @@ async fn measure(control: &ControlPlane, operator: &Client, fleet: &Fleet) -> Re
         all(|unit| unit.status.phase == Phase::Serving),
     )
     .await?;
-    let units = lock(&fleet.units);
+    let units = &world.state().units;
     let (affected, others): (Vec<_>, Vec<_>) = before
         .iter()
         .partition(|(_, old)| old.home.as_str() == VICTIM);

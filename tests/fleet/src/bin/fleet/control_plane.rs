@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dujiang_api::{DcId, PlatformId};
 use dujiang_client::Client;
@@ -14,7 +15,9 @@ use dujiang_pki::{
 use dujiang_service::ports::free_port;
 use tempfile::TempDir;
 
-use crate::model::Result;
+pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -94,7 +97,7 @@ impl ControlPlane {
 
         let etcd = Daemon::spawn(&mut etcd, &data.join("etcd.log"))?;
         while std::net::TcpStream::connect(client.trim_start_matches("https://")).is_err() {
-            std::thread::sleep(crate::model::POLL_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
 
         let mut server = Command::new(dujiang);

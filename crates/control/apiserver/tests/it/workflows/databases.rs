@@ -1,0 +1,306 @@
+//! Fault injection into the workflows of the database service, on fake hosts.
+
+use async_trait::async_trait;
+use dujiang_api::UnitId;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::unit::Unit;
+use dujiang_assignment::Work;
+use dujiang_cache::TASKS_PREFIX;
+use dujiang_database::command::{Command, TransferCommand};
+use dujiang_fleet::{Database, SESSION_PID, VERSIONS};
+use dujiang_pki::SigningRequest;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::harness::{Case, cases};
+use crate::fake_hosts::{self, FakeHosts};
+use crate::fleet::UNIT;
+use crate::server::{TestServer, application};
+
+const COPY: &str = "yesterday";
+const NEXT_MAJOR: &str = VERSIONS[2];
+
+cases! { setup:
+    activate_copy => "activate-copy",
+    backup => "backup",
+    cancel_session => "cancel-session",
+    delete_copy => "delete-copy",
+    finalize_upgrade => "finalize-upgrade",
+    fleet => "fleet",
+    grant_write_access => "grant-write-access",
+    migrate => "migrate",
+    restore => "restore",
+    roll_back_upgrade => "roll-back-upgrade",
+    rotate_credentials => "rotate-credentials",
+    split_unit => "split-unit",
+    update_database => "update-database",
+    upgrade_database => "upgrade-database",
+    verify_backup => "verify-backup",
+}
+
+struct DatabaseCase {
+    kind: String,
+    hosts: FakeHosts,
+    server: TestServer,
+}
+
+async fn setup(kind: &str) -> DatabaseCase {
+    let server = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&server).await;
+
+    match kind {
+        "activate-copy" | "delete-copy" | "restore" | "verify-backup" => {
+            hosts
+                .run(&server, "backup", json!({"database": UNIT}))
+                .await;
+        }
+        "finalize-upgrade" | "roll-back-upgrade" => {
+            hosts
+                .run(
+                    &server,
+                    "upgrade-database",
+                    json!({"database": UNIT, "version": NEXT_MAJOR}),
+                )
+                .await;
+        }
+        "split-unit" => {
+            let mut shop = application();
+            shop["spec"]["hooks"] =
+                json!({"split": {"prepare": "prepare_split", "cleanup": "clean_up_split"}});
+            server.put("/v1/applications/shop", &shop).await;
+        }
+        "migrate" => {
+            let migrations = [1, 2].map(|version| json!({"version": version, "sql": "SELECT 1"}));
+            server
+                .put(
+                    "/v1/migrationsets/shop",
+                    &json!({"spec": {"migrations": migrations}}),
+                )
+                .await;
+        }
+        _ => {}
+    }
+
+    DatabaseCase {
+        kind: kind.to_owned(),
+        hosts,
+        server,
+    }
+}
+
+fn unit_id() -> UnitId {
+    UNIT.parse().unwrap()
+}
+
+impl DatabaseCase {
+    fn unit(&self) -> Unit {
+        self.server.app().cache().units[&unit_id()].clone()
+    }
+
+    fn database<T>(&self, access: fn(&mut Database) -> T) -> T {
+        access(
+            self.hosts
+                .world
+                .state()
+                .databases
+                .entry(unit_id())
+                .or_default(),
+        )
+    }
+
+    /// Replaces all copies by a new one in `b`, and returns the time of its last commit.
+    async fn restore(&self) -> Value {
+        self.database(|database| database.copies.clear());
+        self.hosts.tick(&self.server).await;
+
+        let restored = self
+            .hosts
+            .run(
+                &self.server,
+                "restore",
+                json!({"database": UNIT, "copy": COPY, "dc": "b"}),
+            )
+            .await;
+        restored.status.result.unwrap()["copy"]["recovered_until"].take()
+    }
+
+    /// The commands of this run that must not be repeated, although steps were.
+    fn changes(&self) -> Vec<Command> {
+        let mut changes = Vec::new();
+        for (_, work) in &self.hosts.world.state().executed {
+            let Work::Database { command, .. } = work else {
+                continue;
+            };
+            let is_change = match command {
+                Command::Transfer { step, .. } => matches!(
+                    step,
+                    TransferCommand::Copy(_)
+                        | TransferCommand::Seal
+                        | TransferCommand::TakeOver { .. }
+                ),
+                Command::Backup { .. }
+                | Command::CancelSession { .. }
+                | Command::Migrate { .. }
+                | Command::Restore { .. }
+                | Command::Verify { .. } => true,
+                _ => false,
+            };
+
+            changes.extend(is_change.then(|| command.clone()));
+        }
+
+        changes
+    }
+
+    fn verify_success(&self) {
+        let changes = self.changes();
+        let expected = match self.kind.as_str() {
+            "backup" | "cancel-session" | "fleet" | "restore" | "verify-backup" => 1,
+            "migrate" => 2,
+            // Copy, backup, seal and takeover.
+            "roll-back-upgrade" | "split-unit" | "upgrade-database" => 4,
+            _ => 0,
+        };
+        assert_eq!(changes.len(), expected, "{changes:?}");
+
+        match self.kind.as_str() {
+            "delete-copy" => assert!(self.database(|database| database.copies.is_empty())),
+            "restore" => assert_eq!(self.database(|database| database.copies.len()), 1),
+            "verify-backup" => {
+                assert!(self.database(|database| database.backups[0].verified_at.is_some()))
+            }
+            "migrate" => assert_eq!(self.database(|database| database.schema.applied.len()), 2),
+            "rotate-credentials" => assert_eq!(self.unit().status.password_generation, 1),
+            "activate-copy" => assert_eq!(self.unit().status.epoch.0, 2),
+            "update-database" => {
+                let unit = self.unit();
+                let running = self.database(|database| database.versions.clone());
+                assert!(
+                    running
+                        .values()
+                        .all(|version| Some(version.as_str()) == unit.version()),
+                    "{running:?}"
+                );
+                assert_eq!(unit.status.home, unit.spec.home);
+            }
+            _ => {}
+        }
+    }
+}
+
+#[async_trait(?Send)]
+impl Case for DatabaseCase {
+    fn server(&self) -> &TestServer {
+        &self.server
+    }
+
+    async fn prepare(&mut self) -> Value {
+        let params = match self.kind.as_str() {
+            "activate-copy" => {
+                json!({"database": UNIT, "copy": COPY, "dc": "b", "as_of": self.restore().await})
+            }
+            "cancel-session" => json!({"database": UNIT, "pid": SESSION_PID}),
+            "delete-copy" => {
+                self.restore().await;
+                json!({"database": UNIT, "copy": COPY})
+            }
+            "fleet" => json!({"job": "backup", "wave_size": 1}),
+            "grant-write-access" => json!({"database": UNIT, "reason": "repair"}),
+            "migrate" => {
+                self.database(|database| database.schema.applied.clear());
+                let set = self.server.get("/v1/migrationsets/shop").await;
+                json!({"database": UNIT, "plan": {"application": "shop", "revision": set["metadata"]["revision"], "lock_timeout_ms": 100}})
+            }
+            "restore" => {
+                self.database(|database| database.copies.clear());
+                json!({"database": UNIT, "copy": COPY})
+            }
+            "update-database" => {
+                let running = self.database(|database| database.versions.values().next().cloned());
+                let other = usize::from(running.unwrap() == VERSIONS[0]);
+                json!({"database": UNIT, "change": {"version": VERSIONS[other]}})
+            }
+            "upgrade-database" => json!({"database": UNIT, "version": NEXT_MAJOR}),
+            "verify-backup" => {
+                self.database(|database| database.backups[0].verified_at = None);
+                json!({"database": UNIT})
+            }
+            _ => json!({"database": UNIT}),
+        };
+
+        self.hosts.until_replicated(&self.server).await;
+        self.hosts.world.state().executed.clear();
+        params
+    }
+
+    async fn tick(&mut self) {
+        self.hosts.tick(&self.server).await;
+    }
+
+    async fn effect(&self) -> Option<Value> {
+        let cache = self.server.app().cache();
+        let effect = match self.kind.as_str() {
+            "activate-copy" => json!(self.unit().status.activation),
+            "finalize-upgrade" => json!(cache.units.len()),
+            "rotate-credentials" => json!(self.unit().status.password_generation),
+            "roll-back-upgrade" | "split-unit" | "upgrade-database" => {
+                json!(self.unit().spec.slots)
+            }
+            "grant-write-access" => {
+                let body = json!({"request": SigningRequest::new().unwrap().pem()});
+                let request = self.server.request_as(
+                    "operator/test",
+                    Method::POST,
+                    &format!("/v1/units/{UNIT}/write-credentials"),
+                );
+                json!(request.json(&body).send().await.unwrap().status().as_u16())
+            }
+            // The others keep completed work after a failure, such as a backup. `verify` checks what the hosts have done.
+            _ => {
+                let is_success = |operation: &&Operation| {
+                    operation.spec.kind == self.kind
+                        && operation.status.state == OperationState::Succeeded
+                };
+                json!(cache.list::<OperationSpec>().filter(is_success).count())
+            }
+        };
+
+        Some(effect)
+    }
+
+    async fn verify(&mut self, operation: &Operation) {
+        self.hosts
+            .until(&self.server, "without tasks", &|cache| {
+                cache.records(TASKS_PREFIX).next().is_none()
+            })
+            .await;
+
+        // However the run has ended, every slot has one owner, which accepts requests.
+        let cache = self.server.app().cache();
+        let owners = cache
+            .units
+            .values()
+            .filter(|unit| !unit.spec.slots.is_empty());
+        let mut slots = Vec::new();
+        for unit in owners {
+            assert!(!unit.status.holds(), "{unit:?}");
+            slots.extend(unit.spec.slots.iter().map(ToString::to_string));
+        }
+
+        let has_succeeded = operation.status.state == OperationState::Succeeded;
+        let is_split = has_succeeded && self.kind == "split-unit";
+        assert_eq!(
+            slots.join(" "),
+            if is_split {
+                "0-8191 8192-16383"
+            } else {
+                "0-16383"
+            }
+        );
+
+        if has_succeeded {
+            self.verify_success();
+            assert!(self.hosts.assignment("a").await.tasks.is_empty());
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! What an agent downloads because it is too large or too secret for its assignment. That assignment is the authorization.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use dujiang_access::Action;
+use dujiang_api::{Code, HostId};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_assignment::Work;
+use dujiang_hosts::assigned_work;
+use dujiang_release::build::BuildRequest;
+use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET};
+use serde_json::json;
+use utoipa_axum::routes;
+
+use crate::{handlers, source};
+
+pub(crate) fn routes(all: &mut Routes) {
+    all.add(Action::AgentsReport, routes!(get_task_input));
+    all.add(Action::AgentsReport, routes!(download_assigned_release));
+}
+
+fn not_assigned(host: &HostId, id: &str) -> ApiError {
+    ApiError::new(
+        Code::Forbidden,
+        format!("{id} is not in the assignment of {host}"),
+    )
+}
+
+/// Returns the repository, secrets and standards for one of the host's pipeline tasks.
+#[utoipa::path(get, path = "/v1/agents/{host}/tasks/{id}/input", tag = "agents",
+    params(("host" = String, Path), ("id" = String, Path)), responses((status = 200, body = Object)))]
+async fn get_task_input(
+    State(app): State<App>,
+    Path((host, id)): Path<(HostId, String)>,
+) -> ApiResult<Response> {
+    // The agent may watch a server that is ahead of this one.
+    let cache = app.cache.linearizable().await?;
+
+    match assigned_work(&cache, &host, &id) {
+        Some(Work::ResolveBranch { pipeline }) => {
+            let pipeline = app.require::<PipelineSpec>(pipeline.as_str()).await?;
+            Ok(Json(source::repository(&app, &pipeline).await?).into_response())
+        }
+        Some(Work::Build {
+            pipeline, commit, ..
+        }) => {
+            let pipeline = app.require::<PipelineSpec>(pipeline.as_str()).await?;
+            Ok(Json(build_request(&app, pipeline, commit).await?).into_response())
+        }
+        _ => Err(not_assigned(&host, &id)),
+    }
+}
+
+async fn build_request(app: &App, pipeline: Pipeline, commit: String) -> ApiResult<BuildRequest> {
+    let repository = source::repository(app, &pipeline).await?;
+    let mut secrets = source::secrets(app, pipeline.id()).await?;
+    secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
+
+    let environment = pipeline
+        .spec
+        .stages
+        .last()
+        .map(|stage| stage.scope(pipeline.scope()));
+    Ok(BuildRequest {
+        repository,
+        commit,
+        secrets,
+        rulebook: json!(dujiang_compliance::rulebook(app, pipeline.scope()).await?),
+        environment,
+    })
+}
+
+/// Downloads the package of a release that one of the host's applications runs.
+#[utoipa::path(get, path = "/v1/agents/{host}/releases/{id}/content", tag = "agents",
+    params(("host" = String, Path), ("id" = String, Path)),
+    responses((status = 200, body = String, content_type = "application/octet-stream")))]
+async fn download_assigned_release(
+    State(app): State<App>,
+    Path((host, id)): Path<(HostId, String)>,
+) -> ApiResult<Response> {
+    let cache = app.cache.linearizable().await?;
+    let is_assigned = cache
+        .applications
+        .values()
+        .filter(|application| application.runs_on(&host))
+        .any(|application| {
+            let running = application
+                .status
+                .revisions
+                .iter()
+                .filter_map(|revision| revision.template.release.as_ref());
+            running
+                .chain(&application.spec.release)
+                .any(|release| release.name == id)
+        });
+
+    if !is_assigned {
+        return Err(not_assigned(&host, &id));
+    }
+    handlers::download_release(State(app), Path(id)).await
+}

@@ -1,0 +1,353 @@
+//! Derives a host's assignment from the cache. This file decides what a host may learn.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::host::{self, Host, HostSpec};
+use dujiang_api::instances::ApplicationStatus;
+use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
+use dujiang_api::protocol::Secret;
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{AppId, DcId, HostId, Kind as _, ObjectMeta, Revision, UnitId};
+use dujiang_assignment::{
+    Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section, Task, UnitSummary,
+    Work, replacement,
+};
+use dujiang_cache::{ResourceCache, TASKS_PREFIX};
+use dujiang_database::command::Command;
+use dujiang_pki::{Keyring, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
+
+use crate::records;
+
+/// The entries of one assignment that may be outdated. Its small sections are always compared.
+#[derive(Debug, Default)]
+pub(crate) struct Outdated {
+    pub(crate) everything: bool,
+    pub(crate) applications: BTreeSet<AppId>,
+    pub(crate) units: BTreeSet<UnitId>,
+}
+
+/// A snapshot of the cache, with the parts that many assignments share.
+pub(crate) struct Catalog {
+    pub(crate) cache: Arc<ResourceCache>,
+    /// The host of each data center's telemetry collector.
+    pub(crate) collectors: BTreeMap<DcId, HostId>,
+    keyring: Keyring,
+    platform: Arc<PlatformSummary>,
+    data_centers: Section<DcId, DataCenter>,
+    hosts: Section<HostId, Host>,
+    /// The wanted tasks by store key, each with its work as it is sent.
+    tasks: BTreeMap<String, (Task, Arc<Work>)>,
+}
+
+impl Catalog {
+    pub(crate) fn new(cache: &Arc<ResourceCache>, keyring: Keyring) -> Self {
+        let mut catalog = Self {
+            cache: Arc::clone(cache),
+            collectors: BTreeMap::new(),
+            keyring,
+            platform: Arc::default(),
+            data_centers: Section::new(),
+            hosts: Section::new(),
+            tasks: BTreeMap::new(),
+        };
+
+        catalog.load_platform();
+        for record in cache.records(TASKS_PREFIX) {
+            catalog.load_task(&record.entry.key);
+        }
+
+        catalog
+    }
+
+    /// Reads data centers, hosts and hostnames from the cache.
+    pub(crate) fn load_platform(&mut self) {
+        let cache = &self.cache;
+        let owned = cache
+            .applications
+            .values()
+            .flat_map(|application| application.spec.dns_names());
+        let published = cache
+            .apis
+            .values()
+            .filter_map(|api| api.spec.hostname.clone());
+        let collector = |dc: &DcId| {
+            let host = host::collector(cache.hosts.values(), dc)?;
+            Some((dc.clone(), HostId::new(host.id()).ok()?))
+        };
+
+        self.platform = Arc::new(PlatformSummary {
+            dns_names: owned.chain(published).collect(),
+            revoked_hosts: cache.revoked_hosts.len(),
+        });
+        self.collectors = cache.datacenters.keys().filter_map(collector).collect();
+        self.data_centers = cache
+            .datacenters
+            .iter()
+            .map(|(id, dc)| (id.clone(), Arc::new(dc.clone())))
+            .collect();
+        self.hosts = cache
+            .hosts
+            .iter()
+            .map(|(id, host)| (id.clone(), Arc::new(host.clone())))
+            .collect();
+    }
+
+    /// Reads one task from the cache. Returns the hosts that had it or have it now.
+    pub(crate) fn load_task(&mut self, key: &str) -> BTreeSet<HostId> {
+        let mut hosts = self
+            .tasks
+            .remove(key)
+            .map(|(task, _)| task.hosts)
+            .unwrap_or_default();
+        let task = self.cache.record(key).and_then(records::decode);
+
+        if let Some(task) = task.filter(|task| records::is_wanted(&self.cache, task)) {
+            let work = self.with_passwords(task.work.clone());
+            hosts.extend(task.hosts.iter().cloned());
+            self.tasks.insert(key.to_owned(), (task, Arc::new(work)));
+        }
+
+        hosts
+    }
+
+    fn with_passwords(&self, mut work: Work) -> Work {
+        if let Work::Database {
+            command: Command::Transfer { step, .. },
+            ..
+        } = &mut work
+            && let Some(publisher) = step.publisher_mut()
+        {
+            let password = |role| Secret(self.keyring.password(&publisher.unit, role));
+            publisher.replication_password = password(REPLICATION_DATABASE_ROLE);
+            publisher.maintenance_password = password(MAINTENANCE_DATABASE_ROLE);
+        }
+
+        work
+    }
+
+    /// Brings an assignment up to date, and returns the change.
+    pub(crate) fn update(
+        &self,
+        host: &HostId,
+        assignment: &mut Assignment,
+        outdated: &Outdated,
+    ) -> AssignmentPatch {
+        let mut units = outdated.units.clone();
+        let mut applications = outdated.applications.clone();
+        if outdated.everything {
+            let local = self
+                .cache
+                .referring::<UnitSpec>(&HostSpec::key(host.as_str()));
+            units.extend(local.filter_map(|unit| UnitId::new(unit.id()).ok()));
+            applications.extend(self.cache.applications.keys().cloned());
+        }
+
+        // Each part depends on the ones before it.
+        let mut change = assignment.apply(self.replicas(host, &units));
+        change.extend(assignment.apply(self.applications(host, assignment, &applications)));
+        change.extend(assignment.apply(self.unit_summaries(assignment, &change, &units)));
+        change.extend(assignment.apply(self.small_sections(host, assignment)));
+        if !applications.is_empty() {
+            change.extend(assignment.apply(self.pod_quotas(host, assignment)));
+        }
+
+        change
+    }
+
+    fn replicas(&self, host: &HostId, units: &BTreeSet<UnitId>) -> AssignmentPatch {
+        let mut patch = AssignmentPatch::default();
+        for id in units {
+            let unit = self
+                .cache
+                .units
+                .get(id)
+                .filter(|unit| unit.status.placement_on(host).is_some());
+            patch.units.insert(id.clone(), unit.cloned().map(Arc::new));
+        }
+
+        patch
+    }
+
+    fn applications(
+        &self,
+        host: &HostId,
+        assignment: &Assignment,
+        ids: &BTreeSet<AppId>,
+    ) -> AssignmentPatch {
+        let with_replicas: BTreeSet<&AppId> = assignment
+            .units
+            .values()
+            .map(|unit| &unit.spec.application)
+            .collect();
+
+        let mut patch = AssignmentPatch::default();
+        for id in ids {
+            let application = self.cache.applications.get(id);
+            let runs = application.is_some_and(|application| application.runs_on(host));
+
+            // A replica needs its application's hooks, even while that has no instances.
+            let record = application.filter(|_| runs || with_replicas.contains(id));
+            let config = self.cache.get::<ConfigSpec>(id.as_str()).filter(|_| runs);
+            let secret = self.cache.get::<SecretSpec>(id.as_str()).filter(|_| runs);
+            let scrape_job = application.and_then(|application| self.scrape_job(host, application));
+
+            patch.applications.insert(
+                id.clone(),
+                record.map(|record| Arc::new(share_of(record, Some(host)))),
+            );
+            patch.configs.insert(
+                id.clone(),
+                config.map(|config| Arc::new(config.spec.clone())),
+            );
+            patch.secrets.insert(
+                id.clone(),
+                secret.map(|secret| Arc::new(secret.spec.clone())),
+            );
+            patch
+                .scrape_jobs
+                .insert(id.clone(), scrape_job.map(Arc::new));
+        }
+
+        patch
+    }
+
+    /// The data center whose telemetry the host collects.
+    fn collected_by(&self, host: &HostId) -> Option<&DcId> {
+        self.collectors
+            .iter()
+            .find_map(|(dc, collector)| (collector == host).then_some(dc))
+    }
+
+    fn scrape_job(&self, host: &HostId, application: &Application) -> Option<ScrapeJob> {
+        let dc = self
+            .collected_by(host)
+            .filter(|_| application.is_active())?;
+        let placed = application
+            .status
+            .placement
+            .keys()
+            .filter_map(|id| self.cache.hosts.get(id));
+        let local: Vec<&Host> = placed.filter(|host| host.spec.dc == *dc).collect();
+
+        ScrapeJob::of(application, dc, &local)
+    }
+
+    fn unit_summaries(
+        &self,
+        assignment: &Assignment,
+        change: &AssignmentPatch,
+        units: &BTreeSet<UnitId>,
+    ) -> AssignmentPatch {
+        let mut units = units.clone();
+        for (id, application) in &change.applications {
+            // An application brings all its units when it arrives, and takes them along when it leaves.
+            if application.is_none() || assignment.units_of(id).next().is_none() {
+                let all = self
+                    .cache
+                    .referring::<UnitSpec>(&ApplicationSpec::key(id.as_str()));
+                units.extend(all.filter_map(|unit| UnitId::new(unit.id()).ok()));
+            }
+        }
+
+        let mut patch = AssignmentPatch::default();
+        for id in units {
+            let unit = self
+                .cache
+                .units
+                .get(&id)
+                .filter(|unit| assignment.applications.contains_key(&unit.spec.application));
+            patch
+                .application_units
+                .insert(id, unit.map(|unit| Arc::new(UnitSummary::from(unit))));
+        }
+
+        patch
+    }
+
+    fn small_sections(&self, host: &HostId, assignment: &Assignment) -> AssignmentPatch {
+        let mut peers: BTreeSet<&HostId> = self.collectors.values().chain([host]).collect();
+        if let Some(dc) = self.collected_by(host) {
+            peers.extend(
+                self.hosts
+                    .iter()
+                    .filter(|(_, other)| other.spec.dc == *dc)
+                    .map(|(id, _)| id),
+            );
+        }
+
+        let mut repositories = BTreeSet::new();
+        for unit in assignment.units.values() {
+            peers.extend(
+                unit.status
+                    .placement
+                    .values()
+                    .map(|placement| &placement.host),
+            );
+            repositories.insert(unit.spec.repository());
+        }
+
+        let hosts = peers
+            .into_iter()
+            .filter_map(|id| Some((id.clone(), Arc::clone(self.hosts.get(id)?))));
+        let repositories = repositories.into_iter().filter_map(|name| {
+            let repository = self.cache.get::<BackupRepositorySpec>(name)?;
+            Some((name.to_owned(), Arc::new(repository.clone())))
+        });
+        let tasks = self
+            .tasks
+            .values()
+            .filter(|(task, _)| task.hosts.contains(host))
+            .map(|(task, work)| (task.id.clone(), Arc::clone(work)));
+
+        AssignmentPatch {
+            platform: Some(Arc::clone(&self.platform)),
+            data_centers: replacement(&assignment.data_centers, self.data_centers.clone()),
+            hosts: replacement(&assignment.hosts, hosts.collect()),
+            repositories: replacement(&assignment.repositories, repositories.collect()),
+            tasks: replacement(&assignment.tasks, tasks.collect()),
+            ..AssignmentPatch::default()
+        }
+    }
+
+    fn pod_quotas(&self, host: &HostId, assignment: &Assignment) -> AssignmentPatch {
+        let mut quotas = Section::new();
+        for (_, application) in assignment.applications_on(host) {
+            if application.status.has_pods() {
+                let scope = application.scope();
+                quotas.entry(scope.clone()).or_insert_with(|| {
+                    Arc::new(PodQuota::of(self.cache.list_in::<ApplicationSpec>(scope)))
+                });
+            }
+        }
+
+        AssignmentPatch {
+            pod_quotas: replacement(&assignment.pod_quotas, quotas),
+            ..AssignmentPatch::default()
+        }
+    }
+}
+
+/// An application without what concerns other hosts, and without its revision, which changes with those parts too.
+pub(crate) fn share_of(application: &Application, host: Option<&HostId>) -> Application {
+    let status = &application.status;
+    let own = host.and_then(|host| Some((host.clone(), status.placement.get(host)?.clone())));
+
+    Application {
+        api_version: application.api_version.clone(),
+        kind: application.kind.clone(),
+        metadata: ObjectMeta {
+            revision: Revision(0),
+            ..application.metadata.clone()
+        },
+        spec: application.spec.clone(),
+        status: ApplicationStatus {
+            revisions: status.revisions.clone(),
+            data_centers: status.data_centers.clone(),
+            placement: own.into_iter().collect(),
+            ..ApplicationStatus::default()
+        },
+    }
+}

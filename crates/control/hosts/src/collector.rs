@@ -1,0 +1,75 @@
+//! The controller that removes tasks whose operation has ended or whose lifetime is over.
+
+use async_trait::async_trait;
+use dujiang_api::Kind as _;
+use dujiang_api::operation::OperationSpec;
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_cache::TASKS_PREFIX;
+
+use crate::records;
+
+/// Its keys are the store keys of tasks.
+#[derive(Debug)]
+pub(crate) struct TaskCollector;
+
+impl TaskCollector {
+    /// How it is registered.
+    pub(crate) const SETTINGS: Settings = Settings::new("host-tasks");
+}
+
+#[async_trait]
+impl Controller for TaskCollector {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        match event {
+            Event::Resync => queue.add_all(
+                cluster
+                    .cache()
+                    .records(TASKS_PREFIX)
+                    .map(|record| &record.entry.key),
+            ),
+            Event::Changed(change) if change.key.starts_with(TASKS_PREFIX) => {
+                queue.add(&change.key)
+            }
+            Event::Changed(change) if change.plural() == OperationSpec::PLURAL => {
+                let key = records::operation_key(change.id());
+                if cluster.cache().record(&key).is_some() {
+                    queue.add(key);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let count = u32::try_from(cache.records(TASKS_PREFIX).count()).unwrap_or(u32::MAX);
+        cluster.metrics.set_gauge(
+            "host_tasks",
+            "Tasks that are assigned to hosts and not yet acknowledged",
+            vec![(Vec::new(), count.into())],
+        );
+
+        let Some(record) = cache.record(key) else {
+            return Ok(Action::Done);
+        };
+
+        if let Some(task) = records::decode(record).filter(|task| records::is_wanted(&cache, task))
+        {
+            if task.operation.is_some() {
+                return Ok(Action::Done);
+            }
+
+            let remaining = cluster
+                .clock
+                .until(task.created_at + records::lifetime(&task));
+            if !remaining.is_zero() {
+                return Ok(Action::RequeueAfter(remaining));
+            }
+        }
+
+        records::remove(cluster, record).await?;
+        Ok(Action::Done)
+    }
+}

@@ -1,0 +1,149 @@
+//! Keeps the assignment of every watching host current, from one subscription to the cache.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+
+use dujiang_api::host::HostSpec;
+use dujiang_api::{HostId, Kind as _};
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_assignment::{Assignment, AssignmentPatch};
+use dujiang_cache::Change;
+use dujiang_pki::Keyring;
+use dujiang_service::lock;
+use tokio::sync::{Notify, mpsc};
+
+use crate::catalog::{Catalog, Outdated};
+use crate::interest::Interest;
+use crate::reports::WorkReports;
+
+/// A host that lags by more patches is disconnected, and starts over with a snapshot.
+const QUEUED_MAX: usize = 1_024;
+
+/// The handle through which hosts subscribe.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AssignmentFeed {
+    /// The watchers that have no snapshot yet.
+    new: Arc<Mutex<Vec<(HostId, Watcher)>>>,
+    subscribed: Arc<Notify>,
+}
+
+#[derive(Debug)]
+struct Watcher {
+    /// The result of all patches that it was sent.
+    assignment: Assignment,
+    patches: mpsc::Sender<Box<AssignmentPatch>>,
+}
+
+impl Watcher {
+    /// Sends what has changed. Returns whether the watcher is still connected.
+    fn update(
+        &mut self,
+        catalog: &Catalog,
+        host: &HostId,
+        outdated: &Outdated,
+        is_snapshot: bool,
+    ) -> bool {
+        let patch = catalog.update(host, &mut self.assignment, outdated);
+        if patch.is_empty() && !is_snapshot {
+            return !self.patches.is_closed();
+        }
+
+        self.patches.try_send(Box::new(patch)).is_ok()
+    }
+}
+
+impl AssignmentFeed {
+    /// A snapshot of the host's assignment, followed by its changes.
+    ///
+    /// The snapshot is at least as new as this call. A host that changes servers thus never sees an acknowledged task again.
+    pub(crate) async fn subscribe(
+        &self,
+        cluster: &Cluster,
+        host: HostId,
+    ) -> ApiResult<mpsc::Receiver<Box<AssignmentPatch>>> {
+        cluster.cache.linearizable().await?;
+
+        let (patches, receiver) = mpsc::channel(QUEUED_MAX);
+        let watcher = Watcher {
+            assignment: Assignment::default(),
+            patches,
+        };
+        lock(&self.new).push((host, watcher));
+        self.subscribed.notify_one();
+
+        Ok(receiver)
+    }
+
+    /// Serves the subscriptions. It runs on every server, and outside the controller runtime, because failovers wait for it.
+    pub(crate) async fn run(&self, cluster: &Cluster, keyring: Keyring) -> Infallible {
+        let mut subscription = cluster.cache.subscribe();
+        let mut catalog = Catalog::new(&subscription.snapshot(), keyring);
+        let mut watchers = BTreeMap::<HostId, Vec<Watcher>>::new();
+
+        loop {
+            // One snapshot at a time, so that a reconnecting fleet delays no change. It follows all changes before its request.
+            let new = lock(&self.new).pop();
+            let changes = if new.is_some() {
+                subscription.pending()
+            } else {
+                tokio::select! {
+                    changes = subscription.next() => changes,
+                    () = self.subscribed.notified() => continue,
+                }
+            };
+
+            let old = std::mem::replace(&mut catalog.cache, subscription.snapshot());
+            let interest = Interest::of(&mut catalog, &old, &changes);
+            publish(&catalog, interest, &mut watchers);
+            forget_removed_hosts(cluster, &changes, &mut watchers);
+
+            if let Some((host, mut watcher)) = new {
+                let outdated = Outdated {
+                    everything: true,
+                    ..Outdated::default()
+                };
+                watcher.update(&catalog, &host, &outdated, true);
+
+                let own = watchers.entry(host).or_default();
+                own.push(watcher);
+                own.retain(|watcher| !watcher.patches.is_closed());
+            }
+
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+fn publish(
+    catalog: &Catalog,
+    mut interest: Interest,
+    watchers: &mut BTreeMap<HostId, Vec<Watcher>>,
+) {
+    if interest.is_global {
+        for host in watchers.keys() {
+            interest.hosts.entry(host.clone()).or_default();
+        }
+    }
+
+    for (host, outdated) in &interest.hosts {
+        if let Some(own) = watchers.get_mut(host) {
+            own.retain_mut(|watcher| watcher.update(catalog, host, outdated, false));
+        }
+    }
+}
+
+/// Ends the watches of removed hosts. Their last patch has told them so.
+fn forget_removed_hosts(
+    cluster: &Cluster,
+    changes: &[Change],
+    watchers: &mut BTreeMap<HostId, Vec<Watcher>>,
+) {
+    for change in changes {
+        if change.plural() == HostSpec::PLURAL && change.new.is_none() {
+            watchers.retain(|host, _| host.as_str() != change.id());
+            cluster.extension::<WorkReports>().forget(change.id());
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The endpoints through which an agent watches its assignment and reports its work. It may call them only for its own host.
+
+use axum::body::Body;
+use axum::extract::{Extension, Path, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use dujiang_access::Action;
+use dujiang_api::HostId;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::stream::{Closed, respond};
+use dujiang_apiserver::{App, body};
+use dujiang_assignment::{PATCH_EVENT, SNAPSHOT_EVENT, WorkReport};
+use dujiang_service::http::Disconnect;
+use utoipa_axum::routes;
+
+use crate::feed::AssignmentFeed;
+use crate::reports::WorkReports;
+
+pub(crate) fn routes(all: &mut Routes) {
+    all.add(Action::AgentsReport, routes!(watch_assignment));
+    all.add(Action::AgentsReport, routes!(report_work));
+}
+
+/// Streams the host's assignment: a `snapshot` event, then a `patch` with the entries that each change has replaced or removed.
+#[utoipa::path(get, path = "/v1/agents/{host}/watch", tag = "agents", params(("host" = String, Path,)),
+    responses((status = 200, body = Object, content_type = "text/event-stream")))]
+async fn watch_assignment(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Extension(disconnect): Extension<Disconnect>,
+    Path(host): Path<HostId>,
+) -> ApiResult<Response> {
+    let mut patches = app
+        .extension::<AssignmentFeed>()
+        .subscribe(&app, host)
+        .await?;
+
+    respond(&app, &caller, disconnect, |sender| async move {
+        let mut event = SNAPSHOT_EVENT;
+        loop {
+            let patch = tokio::select! {
+                patch = patches.recv() => patch.ok_or(Closed)?,
+                () = sender.closed() => return Err(Closed),
+            };
+
+            sender.send_json(event, None, &patch).await?;
+            event = PATCH_EVENT;
+        }
+    })
+}
+
+/// Records the state of the host's tasks and databases. Unlike the report that renews leases, it is sent only when it changes.
+#[utoipa::path(post, path = "/v1/agents/{host}/work/report", tag = "agents", params(("host" = String, Path,)),
+    request_body = Object, responses((status = 204)))]
+async fn report_work(
+    State(app): State<App>,
+    Path(host): Path<HostId>,
+    content: Body,
+) -> ApiResult<StatusCode> {
+    // Only existing hosts may report, which bounds the memory.
+    if !app.cache().hosts.contains_key(&host) {
+        return Err(ApiError::not_found("Host", host.as_str()));
+    }
+
+    // Decoding a large outcome must not delay a failover.
+    let json = body::read_up_to(content, WorkReport::BYTES_MAX).await?;
+    let decoded = tokio::task::spawn_blocking(move || serde_json::from_slice(&json))
+        .await
+        .map_err(ApiError::internal)?;
+    let report =
+        decoded.map_err(|error| ApiError::invalid(format!("not a work report: {error}")))?;
+
+    app.extension::<WorkReports>().record(&app, &host, report);
+    Ok(StatusCode::NO_CONTENT)
+}

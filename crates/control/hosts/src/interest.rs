@@ -1,0 +1,164 @@
+//! Finds the hosts that a change concerns.
+//!
+//! A unit's status concerns only the hosts of its replicas. Updating all assignments for it would make the failover of a
+//! data center quadratic in the size of the fleet.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::host::HostSpec;
+use dujiang_api::operation::OperationSpec;
+use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
+use dujiang_api::publication::ApiSpec;
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{AppId, HostId, Kind as _, UnitId};
+use dujiang_assignment::UnitSummary;
+use dujiang_cache::{Change, REVOKED_HOSTS, ResourceCache, TASKS_PREFIX};
+
+use crate::catalog::{Catalog, Outdated, share_of};
+use crate::placement::replica_hosts;
+use crate::records;
+
+/// The assignments that a batch of changes may have outdated.
+#[derive(Debug, Default)]
+pub(crate) struct Interest {
+    /// Whether the small sections of all assignments may be outdated.
+    pub(crate) is_global: bool,
+    pub(crate) hosts: BTreeMap<HostId, Outdated>,
+}
+
+impl Interest {
+    /// Applies `changes`, which lead from `old` to the catalog's cache, to the rest of the catalog.
+    pub(crate) fn of(catalog: &mut Catalog, old: &ResourceCache, changes: &[Change]) -> Self {
+        let mut interest = Self::default();
+        for change in changes {
+            interest.add(catalog, old, change);
+        }
+
+        if interest.is_global {
+            let before = catalog.collectors.clone();
+            catalog.load_platform();
+
+            if catalog.collectors != before {
+                for host in before.values().chain(catalog.collectors.values()) {
+                    interest.host(host).everything = true;
+                }
+            }
+        }
+
+        interest
+    }
+
+    fn host(&mut self, host: &HostId) -> &mut Outdated {
+        self.hosts.entry(host.clone()).or_default()
+    }
+
+    fn add(&mut self, catalog: &mut Catalog, old: &ResourceCache, change: &Change) -> Option<()> {
+        let id = change.id();
+        match change.plural() {
+            UnitSpec::PLURAL => self.add_unit(old, &catalog.cache, &id.parse().ok()?),
+            ApplicationSpec::PLURAL => self.add_application(catalog, old, &id.parse().ok()?),
+            ConfigSpec::PLURAL | SecretSpec::PLURAL => {
+                let id: AppId = id.parse().ok()?;
+                for host in catalog.cache.applications.get(&id)?.status.placement.keys() {
+                    self.host(host).applications.insert(id.clone());
+                }
+            }
+            DataCenterSpec::PLURAL
+            | HostSpec::PLURAL
+            | ApiSpec::PLURAL
+            | BackupRepositorySpec::PLURAL
+            | REVOKED_HOSTS => self.is_global = true,
+            OperationSpec::PLURAL => self.add_task(catalog, &records::operation_key(id)),
+            _ if change.key.starts_with(TASKS_PREFIX) => self.add_task(catalog, &change.key),
+            _ => {}
+        }
+
+        Some(())
+    }
+
+    fn add_task(&mut self, catalog: &mut Catalog, key: &str) {
+        for host in catalog.load_task(key) {
+            self.host(&host);
+        }
+    }
+
+    fn add_unit(&mut self, old: &ResourceCache, new: &ResourceCache, id: &UnitId) {
+        let before = old.units.get(id);
+        let after = new.units.get(id);
+        let has_new_summary = before.map(UnitSummary::from) != after.map(UnitSummary::from);
+
+        for (cache, unit, other) in [(old, before, after), (new, after, before)] {
+            let Some(unit) = unit else { continue };
+            let application = &unit.spec.application;
+
+            for placement in unit.status.placement.values() {
+                let outdated = self.host(&placement.host);
+                outdated.units.insert(id.clone());
+
+                // The application arrives and leaves with its replicas.
+                if has_new_summary
+                    || other
+                        .is_none_or(|other| other.status.placement_on(&placement.host).is_none())
+                {
+                    outdated.applications.insert(application.clone());
+                }
+            }
+
+            if has_new_summary {
+                for host in hosts_of(cache, application) {
+                    self.host(host).units.insert(id.clone());
+                }
+            }
+        }
+    }
+
+    fn add_application(&mut self, catalog: &Catalog, old: &ResourceCache, id: &AppId) {
+        let new = &*catalog.cache;
+        let versions = [old, new].map(|cache| cache.applications.get(id));
+        let [old_names, new_names] = versions.map(|version| {
+            version
+                .map(|application| application.spec.dns_names())
+                .unwrap_or_default()
+        });
+        self.is_global |= old_names != new_names;
+
+        let mut hosts: BTreeSet<&HostId> = catalog.collectors.values().collect();
+        let [old_share, new_share] =
+            versions.map(|version| version.map(|application| share_of(application, None)));
+        if old_share != new_share {
+            hosts.extend(hosts_of(old, id));
+            hosts.extend(hosts_of(new, id));
+        }
+
+        for application in versions.into_iter().flatten() {
+            hosts.extend(application.status.placement.keys().filter(|host| {
+                let [before, after] = versions.map(|version| version?.status.placement.get(*host));
+                before != after
+            }));
+
+            // The Pods of an environment share one quota.
+            if application.status.has_pods() {
+                let neighbors = new
+                    .list_in::<ApplicationSpec>(application.scope())
+                    .filter(|neighbor| neighbor.status.has_pods());
+                hosts.extend(neighbors.flat_map(|neighbor| neighbor.status.placement.keys()));
+            }
+        }
+
+        for host in hosts {
+            self.host(host).applications.insert(id.clone());
+        }
+    }
+}
+
+/// The hosts with instances or replicas of an application.
+fn hosts_of<'a>(cache: &'a ResourceCache, id: &AppId) -> BTreeSet<&'a HostId> {
+    let mut hosts = replica_hosts(cache, id.as_str());
+    if let Some(application) = cache.applications.get(id) {
+        hosts.extend(application.status.placement.keys());
+    }
+
+    hosts
+}

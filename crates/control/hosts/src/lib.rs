@@ -1,0 +1,36 @@
+//! The control plane's side of host assignments: what each host is sent, the tasks that it runs, and where application
+//! instances are placed (ADR 0079).
+
+mod catalog;
+mod collector;
+mod feed;
+mod handlers;
+mod interest;
+pub mod placement;
+mod records;
+mod reports;
+pub mod tasks;
+
+use dujiang_apiserver::Extensions;
+use dujiang_pki::Keyring;
+
+use crate::collector::TaskCollector;
+use crate::feed::AssignmentFeed;
+use crate::placement::InstancePlacer;
+pub use crate::records::assigned_work;
+use crate::reports::WorkReports;
+pub use crate::reports::work_report;
+
+/// Adds the service to an API server.
+pub fn register(extensions: &mut Extensions) {
+    handlers::routes(&mut extensions.routes);
+    extensions.state(WorkReports::default());
+    extensions.state(AssignmentFeed::default());
+
+    extensions.controller(TaskCollector::SETTINGS, |_| TaskCollector);
+    extensions.controller(InstancePlacer::SETTINGS, |_| InstancePlacer::default());
+    extensions.task("assignment feed", |app| async move {
+        let keyring = Keyring::new(app.trust.secret.0.as_bytes());
+        match app.extension::<AssignmentFeed>().run(&app, keyring).await {}
+    });
+}

@@ -1,0 +1,306 @@
+//! The controller that places application instances on hosts, and replaces them when a host is drained or lost.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::host::{HostPhase, HostSpec};
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, HostId, Kind as _, Scope};
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_assignment::placement::{Candidate, HostLoad, Liveness, PlacementError, Plan, Planner};
+use dujiang_cache::{ResourceCache, Transaction};
+use dujiang_service::lock;
+
+const NAME: &str = "instance-placement";
+/// Longer than the restart of an agent or of the control plane. Gateways use other hosts meanwhile.
+pub const HOST_LOST_AFTER: Duration = Duration::from_secs(30);
+/// How often hosts are checked for having stopped reporting.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a replacement is checked for readiness.
+const REPLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
+/// How often instances without a host look for capacity that others have released.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The zone of the built-in environment, which has no record.
+const BUILT_IN_ZONE: &str = "internal";
+
+/// Its keys are the ids of applications, and [`SINGLETON`] for the check of all hosts.
+#[derive(Debug, Default)]
+pub(crate) struct InstancePlacer {
+    /// Each host's liveness at the last check.
+    liveness: Mutex<BTreeMap<HostId, Liveness>>,
+}
+
+impl InstancePlacer {
+    /// Nothing else allocates ports or capacity, so one application at a time cannot conflict with another.
+    pub(crate) const SETTINGS: Settings = Settings::new(NAME).concurrency(1);
+
+    /// Queues the applications of each data center in which the liveness of a host has changed.
+    fn sweep(&self, cluster: &Cluster) {
+        let cache = cluster.cache();
+        let current: BTreeMap<_, _> = cache
+            .hosts
+            .keys()
+            .map(|host| (host.clone(), liveness(cluster, host)))
+            .collect();
+        let last = std::mem::replace(&mut *lock(&self.liveness), current.clone());
+
+        let changed = cache
+            .hosts
+            .iter()
+            .filter(|(id, _)| last.get(*id) != current.get(*id));
+        let data_centers: BTreeSet<DcId> = changed.map(|(_, host)| host.spec.dc.clone()).collect();
+
+        let mut unplaced = 0_u32;
+        for application in cache.applications.values() {
+            unplaced += u32::from(application.status.placement_error.is_some());
+            if !application.spec.data_centers.is_disjoint(&data_centers) {
+                cluster.events.trigger(NAME, application.id());
+            }
+        }
+
+        cluster.metrics.set_gauge(
+            "applications_unplaced",
+            "Applications with instances that have no suitable host",
+            vec![(Vec::new(), unplaced.into())],
+        );
+    }
+}
+
+#[async_trait]
+impl Controller for InstancePlacer {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.affects(&[HostSpec::PLURAL]) {
+            queue.add(SINGLETON);
+            queue.add_all(cluster.cache().applications.values().map(Application::id));
+        }
+        if let Event::AgentReport(host) = event
+            && lock(&self.liveness).get(host) != Some(&Liveness::Reporting)
+        {
+            queue.add(SINGLETON);
+        }
+
+        queue.add_all(event.changed::<ApplicationSpec>());
+
+        let [before, after] = [event.previous::<UnitSpec>(), event.written::<UnitSpec>()]
+            .map(|unit| unit.map(|unit: &Unit| &unit.status.placement));
+        if before != after {
+            queue.add_all(
+                event
+                    .versions::<UnitSpec>()
+                    .map(|unit| unit.spec.application.as_str()),
+            );
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        if key == SINGLETON {
+            self.sweep(cluster);
+            return Ok(Action::RequeueAfter(SWEEP_INTERVAL));
+        }
+
+        Transaction::new().run(place(cluster, key)).await
+    }
+}
+
+async fn place(cluster: &Cluster, id: &str) -> ApiResult<Action> {
+    let reader = cluster.cache.read().await?;
+    let cache = cluster.cache();
+    let Some(application) = reader.get::<ApplicationSpec>(id) else {
+        return Ok(Action::Done);
+    };
+
+    // Its instances will follow its replicas. Another host would learn its secrets for nothing.
+    let status = &application.status;
+    if application.spec.database
+        && status.placement.is_empty()
+        && replica_hosts(&cache, id).is_empty()
+    {
+        return Ok(Action::Done);
+    }
+
+    let Plan {
+        placement,
+        leaving,
+        errors,
+    } = plan(cluster, &cache, application, None);
+    let error = (!errors.is_empty()).then(|| join(errors.values()));
+
+    if placement != status.placement || error != status.placement_error {
+        // Reading a new host makes the commit conflict with a drain of it that has begun meanwhile.
+        for host in placement
+            .keys()
+            .filter(|host| !status.placement.contains_key(*host))
+        {
+            reader.get::<HostSpec>(host.as_str());
+            tracing::info!(application = id, %host, "placing instances");
+        }
+
+        let mut application = application.clone();
+        application
+            .status
+            .endpoints
+            .retain(|endpoint| placement.contains_key(&endpoint.host));
+        application.status.placement = placement;
+        application.status.placement_error = error;
+        cluster.save(application).await?;
+    }
+
+    Ok(if !errors.is_empty() {
+        Action::RequeueAfter(RETRY_INTERVAL)
+    } else if !leaving.is_empty() {
+        Action::RequeueAfter(REPLACEMENT_INTERVAL)
+    } else {
+        Action::Done
+    })
+}
+
+/// The next placement, if need be on the assumption that the host `draining` is being drained.
+fn plan(
+    cluster: &Cluster,
+    cache: &ResourceCache,
+    application: &Application,
+    draining: Option<&HostId>,
+) -> Plan {
+    let with_replicas = replica_hosts(cache, application.id());
+    let hosts = cache
+        .hosts
+        .iter()
+        .filter(|(_, host)| application.spec.data_centers.contains(&host.spec.dc));
+    let candidates: Vec<Candidate> = hosts
+        .map(|(id, host)| Candidate {
+            id,
+            host,
+            phase: if draining == Some(id) {
+                HostPhase::Draining
+            } else {
+                host.status.phase
+            },
+            liveness: liveness(cluster, id),
+            has_replica: with_replicas.contains(id),
+            is_ready: is_ready(cluster, application, id),
+        })
+        .collect();
+
+    let loads = LazyCell::new(|| {
+        let mut loads = BTreeMap::<&HostId, HostLoad>::new();
+        for other in cache
+            .applications
+            .values()
+            .filter(|other| other.id() != application.id())
+        {
+            for (host, placement) in &other.status.placement {
+                loads.entry(host).or_default().add(&other.spec, placement);
+            }
+        }
+        loads
+    });
+
+    let planner = Planner {
+        application,
+        zone: zone_of(cache, application.scope()),
+        candidates: &candidates,
+        load: &|host| loads.get(host).cloned().unwrap_or_default(),
+    };
+    planner.plan()
+}
+
+/// Checks that an application would keep a host in the data center of `host`, if that were drained.
+pub fn check_drain(
+    cluster: &Cluster,
+    application: &Application,
+    host: &HostId,
+) -> Result<(), PlacementError> {
+    // Instances beside a replica go wherever that goes.
+    let Some(own) = application
+        .status
+        .placement
+        .get(host)
+        .filter(|own| !own.has_replica)
+    else {
+        return Ok(());
+    };
+
+    let mut plan = plan(cluster, &cluster.cache(), application, Some(host));
+    let has_other = plan
+        .placement
+        .iter()
+        .any(|(other, placement)| placement.dc == own.dc && !plan.leaving.contains(other));
+
+    match plan.errors.remove(&own.dc) {
+        Some(error) if !has_other => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The zone of an environment.
+pub fn zone_of<'a>(cache: &'a ResourceCache, environment: &Scope) -> &'a str {
+    let record = environment
+        .key()
+        .and_then(|key| cache.record(&key)?.document());
+    let zone = record.and_then(|record| record.spec["zone"].as_str());
+
+    // The zone of an unreadable environment matches only the hosts that accept any.
+    zone.unwrap_or(if environment.is_built_in() {
+        BUILT_IN_ZONE
+    } else {
+        ""
+    })
+}
+
+/// The hosts with a replica of one of an application's units.
+pub(crate) fn replica_hosts<'a>(
+    cache: &'a ResourceCache,
+    application: &str,
+) -> BTreeSet<&'a HostId> {
+    let units = cache.referring::<UnitSpec>(&ApplicationSpec::key(application));
+
+    units
+        .filter(|unit| unit.spec.application.as_str() == application)
+        .flat_map(|unit| unit.status.placement.values())
+        .map(|placement| &placement.host)
+        .collect()
+}
+
+fn liveness(cluster: &Cluster, host: &HostId) -> Liveness {
+    let reported_at = cluster.observed().agents.get(host).map(|seen| seen.at);
+    let age_ms = reported_at.map_or_else(|| cluster.now_ms(), |at| cluster.age_ms(at));
+
+    if cluster.is_reporting(host) {
+        Liveness::Reporting
+    } else if Duration::from_millis(age_ms) < HOST_LOST_AFTER {
+        Liveness::Unknown
+    } else {
+        Liveness::Lost
+    }
+}
+
+/// Whether the host has a fresh report in which one of the application's serving instances is ready.
+fn is_ready(cluster: &Cluster, application: &Application, host: &HostId) -> bool {
+    let Some(placement) = application
+        .status
+        .placement
+        .get(host)
+        .filter(|_| cluster.is_reporting(host))
+    else {
+        return false;
+    };
+
+    let serving = application.status.instances_in(&placement.dc).serving;
+    let observed = cluster.observed();
+
+    serving.numbers(application.spec.instances).any(|number| {
+        let name = format!("{}-{number}", application.id());
+        let report = observed
+            .agents
+            .get(host)
+            .and_then(|seen| seen.report.instances.get(&name));
+        report.is_some_and(|report| report.ready)
+    })
+}

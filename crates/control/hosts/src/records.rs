@@ -1,0 +1,83 @@
+//! Tasks in the store: their keys, their lifetimes, and how they are written.
+
+use std::time::Duration;
+
+use dujiang_api::HostId;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::{Cluster, UnfencedStore};
+use dujiang_assignment::{Task, Work};
+use dujiang_cache::{Record, ResourceCache, TASKS_PREFIX};
+use dujiang_store::Txn;
+
+/// Covers the longest test promotion, and the time to read its result.
+const PREFLIGHT_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// A caller withdraws its own task. This matters only if its server has died.
+const CALL_LIFETIME: Duration = Duration::from_secs(60);
+
+/// Commits a change of tasks, and waits until the cache has it or what it conflicts with. Returns whether it was committed.
+///
+/// It bypasses the fence and the current transaction: a follower also asks hosts, and a task must be stored before the step
+/// that waits for it commits. The request that has led to a task is audited itself.
+pub(crate) async fn commit(cluster: &Cluster, txn: Txn) -> ApiResult<bool> {
+    let UnfencedStore(store) = cluster.extension();
+    let outcome = store
+        .transact(txn)
+        .await
+        .map_err(|error| ApiError::of_write(&error))?;
+
+    match outcome.committed() {
+        Some(revision) => cluster.cache.reach(revision).await?,
+        None => cluster.cache.linearizable().await?,
+    };
+
+    Ok(outcome.committed().is_some())
+}
+
+/// Removes a task, unless it has been replaced.
+pub(crate) async fn remove(cluster: &Cluster, record: &Record) -> ApiResult<()> {
+    let key = &record.entry.key;
+    let txn = Txn::new().check(key, record.entry.revision).delete(key);
+
+    commit(cluster, txn).await.map(drop)
+}
+
+/// An operation has one task at a time, so storing the next one acknowledges the last.
+pub(crate) fn operation_key(operation: &str) -> String {
+    format!("{TASKS_PREFIX}operations/{operation}")
+}
+
+/// `None` for a corrupt record, which the collector removes.
+pub(crate) fn decode(record: &Record) -> Option<Task> {
+    serde_json::from_slice(&record.entry.value).ok()
+}
+
+/// How long a task without an operation is kept.
+pub(crate) fn lifetime(task: &Task) -> Duration {
+    match task.work {
+        Work::Preflight(_) => PREFLIGHT_LIFETIME,
+        _ => CALL_LIFETIME,
+    }
+}
+
+/// False from the revision at which the task's operation ends or begins to roll back. A host therefore never receives
+/// a step's task together with the one that undoes it.
+pub(crate) fn is_wanted(cache: &ResourceCache, task: &Task) -> bool {
+    let Some(id) = &task.operation else {
+        return true;
+    };
+
+    cache.operations.get(id).is_some_and(|operation| {
+        let status = &operation.status;
+        status.abort.is_none() || status.step.as_ref().is_some_and(|step| step.irreversible)
+    })
+}
+
+/// The work of the task `id`, if that is in the assignment of `host`.
+pub fn assigned_work(cache: &ResourceCache, host: &HostId, id: &str) -> Option<Work> {
+    let task = cache
+        .records(TASKS_PREFIX)
+        .filter_map(decode)
+        .find(|task| task.id == id)?;
+
+    (task.hosts.contains(host) && is_wanted(cache, &task)).then_some(task.work)
+}

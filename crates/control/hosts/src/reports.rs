@@ -1,0 +1,58 @@
+//! The latest work report of each host. Like all reports, they are in memory only, and hosts send them again after a restart.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dujiang_api::HostId;
+use dujiang_apiserver::Cluster;
+use dujiang_assignment::WorkReport;
+use tokio::sync::watch;
+
+type ByHost = BTreeMap<HostId, Arc<WorkReport>>;
+
+/// The reports, as an extension of the cluster.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct WorkReports(watch::Sender<ByHost>);
+
+impl WorkReports {
+    /// Records a report, unless a later one of its session has arrived.
+    pub(crate) fn record(&self, cluster: &Cluster, host: &HostId, report: WorkReport) {
+        self.0.send_if_modified(|reports| {
+            let is_newer = reports.get(host).is_none_or(|last| {
+                last.session != report.session || last.sequence < report.sequence
+            });
+            if is_newer {
+                cluster
+                    .observed()
+                    .work_sessions
+                    .insert(host.clone(), report.session.clone());
+                reports.insert(host.clone(), Arc::new(report));
+            }
+            is_newer
+        });
+
+        cluster.events.agent_reported(host);
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<ByHost> {
+        self.0.subscribe()
+    }
+
+    pub(crate) fn forget(&self, host: &str) {
+        self.0
+            .send_modify(|reports| reports.retain(|id, _| id.as_str() != host));
+    }
+
+    /// The latest report, however old. An outcome in it remains true.
+    pub(crate) fn last(&self, host: &HostId) -> Option<Arc<WorkReport>> {
+        self.0.borrow().get(host).cloned()
+    }
+}
+
+/// The host's work report; `None` unless the agent that sent it is still reporting.
+pub fn work_report(cluster: &Cluster, host: &HostId) -> Option<Arc<WorkReport>> {
+    let report = cluster.extension::<WorkReports>().last(host)?;
+    let is_same_agent = cluster.observed().agents.get(host)?.report.session == report.session;
+
+    (is_same_agent && cluster.is_reporting(host)).then_some(report)
+}

@@ -1,0 +1,246 @@
+//! How workflows and handlers give tasks to hosts, and learn their outcomes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::operation::Operation;
+use dujiang_api::readiness::PreflightCheck;
+use dujiang_api::{Code, HostId, OperationId, Problem, Revision};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::{Cluster, UnfencedStore};
+use dujiang_assignment::{Task, TaskState, Work};
+use dujiang_cache::TASKS_PREFIX;
+use dujiang_store::{Store, Txn};
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
+
+use crate::records;
+use crate::reports::{WorkReports, work_report};
+
+/// The reason why a task is blocked while its host does not report.
+pub const UNREACHABLE: &str = "the agent is unreachable";
+
+/// Most tasks are short, and clients wait for those of a cutover. The attempt that starts one waits this long for it.
+const FIRST_WAIT: Duration = Duration::from_secs(2);
+/// Shorter than the timeout of an API request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(18);
+/// How often a waiting caller checks that the host still reports.
+const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
+/// Concurrent calls about one unit or pipeline, so that no tenant can fill a host's assignment.
+const CALLS_MAX: usize = 16;
+const REPEAT_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+fn new_task(cluster: &Cluster, hosts: BTreeSet<HostId>, work: Work) -> Task {
+    Task {
+        id: Uuid::new_v4().simple().to_string(),
+        hosts,
+        work,
+        operation: None,
+        label: String::new(),
+        created_at: cluster.now(),
+    }
+}
+
+/// The transaction that replaces the version of `key` at `revision`, which is 0 if there is none.
+fn replace(key: &str, revision: Revision, task: &Task) -> ApiResult<Txn> {
+    let json = serde_json::to_vec(task).map_err(ApiError::internal)?;
+    Ok(Txn::new().check(key, revision).put(key, json))
+}
+
+/// The state of a task on a host. One that the host has yet to receive is running, without progress.
+pub fn state(cluster: &Cluster, host: &HostId, id: &str) -> TaskState {
+    let report = cluster.extension::<WorkReports>().last(host);
+
+    match report.as_ref().and_then(|report| report.tasks.get(id)) {
+        Some(outcome) if outcome.is_finished() => TaskState::clone(outcome),
+        _ if work_report(cluster, host).is_none() => TaskState::Blocked(UNREACHABLE.to_owned()),
+        Some(state) => TaskState::clone(state),
+        None => TaskState::Running(Value::Null),
+    }
+}
+
+/// Waits up to `limit` until a task has an outcome or progress, or is blocked. Returns its state then.
+pub async fn wait(cluster: &Cluster, host: &HostId, id: &str, limit: Duration) -> TaskState {
+    let deadline = Instant::now() + limit;
+    let mut reports = cluster.extension::<WorkReports>().subscribe();
+
+    loop {
+        let current = state(cluster, host, id);
+        if current != TaskState::Running(Value::Null) || Instant::now() >= deadline {
+            return current;
+        }
+
+        let _ = timeout(LIVENESS_INTERVAL, reports.changed()).await;
+    }
+}
+
+/// Makes `work` the operation's task, in place of any other. Returns its ID; `None` if `operation` is outdated.
+pub async fn assign(
+    cluster: &Cluster,
+    operation: &Operation,
+    label: &str,
+    hosts: BTreeSet<HostId>,
+    work: Work,
+) -> ApiResult<Option<String>> {
+    let key = records::operation_key(operation.id());
+    let cache = cluster.cache();
+    let record = cache.record(&key);
+    if let Some(task) = record.and_then(records::decode)
+        && task.label == label
+        && task.hosts == hosts
+    {
+        return Ok(Some(task.id));
+    }
+
+    let task = Task {
+        operation: Some(OperationId::new(operation.id()).map_err(ApiError::internal)?),
+        label: label.to_owned(),
+        ..new_task(cluster, hosts, work)
+    };
+
+    // The second check keeps a deposed leader from bringing back the task of an earlier step.
+    let revision = record.map_or(Revision(0), |record| record.entry.revision);
+    let txn = replace(&key, revision, &task)?.check(operation.key(), operation.metadata.revision);
+
+    Ok(records::commit(cluster, txn).await?.then_some(task.id))
+}
+
+/// Starts an operation's task unless it has one with this `label` and `host`, and returns the task's state.
+///
+/// The outcome stays the same, across leaders, until the operation starts another task, calls [`repeat`], rolls back or
+/// ends. Change `label` only when what the last outcome has led to is committed, as it is in the next step.
+pub async fn poll(
+    cluster: &Cluster,
+    operation: &Operation,
+    label: &str,
+    host: &HostId,
+    work: Work,
+) -> ApiResult<TaskState> {
+    let key = records::operation_key(operation.id());
+    let earlier = cluster.cache().record(&key).and_then(records::decode);
+
+    match assign(cluster, operation, label, [host.clone()].into(), work).await? {
+        Some(id) if earlier.is_some_and(|task| task.id == id) => Ok(state(cluster, host, &id)),
+        Some(id) => Ok(wait(cluster, host, &id, FIRST_WAIT).await),
+        None => Ok(TaskState::Running(Value::Null)),
+    }
+}
+
+/// Acknowledges the outcome of an operation's task, so that the next [`poll`] runs it again.
+///
+/// Each run costs two store writes. So it does nothing until a quarter of the step's age, or 30 seconds, has passed since the last.
+pub async fn repeat(cluster: &Cluster, operation: &Operation) -> ApiResult<()> {
+    let cache = cluster.cache();
+    let Some(record) = cache.record(&records::operation_key(operation.id())) else {
+        return Ok(());
+    };
+
+    if let Some(task) = records::decode(record)
+        && let Some(step) = &operation.status.step
+    {
+        let step_age = task.created_at.duration_since(step.since).unsigned_abs();
+        let task_age = cluster.now().duration_since(task.created_at).unsigned_abs();
+        if task_age < REPEAT_INTERVAL_MAX.min(step_age / 4) {
+            return Ok(());
+        }
+    }
+
+    records::remove(cluster, record).await
+}
+
+/// Takes an operation's task out of all assignments. A host that has not started it never will.
+pub async fn withdraw(cluster: &Cluster, operation: &Operation) -> ApiResult<()> {
+    let txn = Txn::new().delete(records::operation_key(operation.id()));
+    records::commit(cluster, txn).await.map(drop)
+}
+
+/// Runs a short task for a caller that waits, on any server. It suits questions, and work that is safe to repeat.
+///
+/// `subject` is the store key of the unit or pipeline. The state is `Running` if there is no outcome within 18 seconds.
+/// Fails with 503 while the subject has too many calls.
+pub async fn call(
+    cluster: &Cluster,
+    subject: &str,
+    host: &HostId,
+    work: Work,
+) -> ApiResult<TaskState> {
+    if work_report(cluster, host).is_none() {
+        return Ok(TaskState::Blocked(UNREACHABLE.to_owned()));
+    }
+
+    let prefix = format!("{TASKS_PREFIX}calls/{subject}/");
+    if cluster.cache().records(&prefix).count() >= CALLS_MAX {
+        let detail = format!("too many requests about {subject} are waiting for a host; try again");
+        return Err(ApiError(
+            Problem::new(Code::Overloaded, detail).with_retry_after(1),
+        ));
+    }
+
+    let task = new_task(cluster, [host.clone()].into(), work);
+    let stored = RemoveOnDrop {
+        store: Arc::clone(&cluster.extension::<UnfencedStore>().0),
+        key: format!("{prefix}{}", task.id),
+    };
+    records::commit(cluster, replace(&stored.key, Revision(0), &task)?).await?;
+
+    Ok(wait(cluster, host, &task.id, CALL_TIMEOUT).await)
+}
+
+/// Withdraws the task of a call, even if its caller is cancelled.
+struct RemoveOnDrop {
+    store: Arc<dyn Store>,
+    key: String,
+}
+
+impl Drop for RemoveOnDrop {
+    fn drop(&mut self) {
+        let store = Arc::clone(&self.store);
+        let txn = Txn::new().delete(&self.key);
+
+        // If this fails, the task expires.
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(async move { drop(store.transact(txn).await) });
+        }
+    }
+}
+
+fn preflight_key(host: &str) -> String {
+    format!("{TASKS_PREFIX}preflight-checks/{host}")
+}
+
+/// Gives a host a preflight check in place of its last one. Fails with 409 while that one is unfinished.
+pub async fn start_preflight(
+    cluster: &Cluster,
+    host: &HostId,
+    check: PreflightCheck,
+) -> ApiResult<Task> {
+    let key = preflight_key(host.as_str());
+    let cache = cluster.cache();
+    let record = cache.record(&key);
+    let revision = record.map_or(Revision(0), |record| record.entry.revision);
+    let is_busy = record
+        .and_then(records::decode)
+        .is_some_and(|last| !state(cluster, host, &last.id).is_finished());
+
+    let task = new_task(cluster, [host.clone()].into(), Work::Preflight(check));
+    if is_busy || !records::commit(cluster, replace(&key, revision, &task)?).await? {
+        let detail =
+            format!("{host} has an unfinished preflight check; try again when it has ended");
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+
+    Ok(task)
+}
+
+/// The preflight check with this ID, until it expires or its host gets another.
+pub async fn find_preflight(cluster: &Cluster, id: &str) -> ApiResult<Option<Task>> {
+    let cache = cluster.cache.linearizable().await?;
+    let mut checks = cache
+        .records(&preflight_key(""))
+        .filter_map(records::decode);
+
+    Ok(checks.find(|task| task.id == id))
+}

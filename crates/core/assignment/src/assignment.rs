@@ -1,0 +1,187 @@
+//! The one document that a host watches, and the patches that keep it current.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::host::{Host, HostSpec};
+use dujiang_api::platform::{Application, DataCenter};
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::unit::Unit;
+use dujiang_api::{AppId, DcId, HostId, Object, Scope, UnitId};
+use serde::{Deserialize, Serialize};
+
+use crate::derived::{PodQuota, ScrapeJob, UnitSummary};
+use crate::task::Work;
+
+/// The first event of a watch: an [`AssignmentPatch`] of the empty assignment.
+pub const SNAPSHOT_EVENT: &str = "snapshot";
+/// Every later event: an [`AssignmentPatch`] of the result so far.
+pub const PATCH_EVENT: &str = "patch";
+
+/// The entries of one part of an assignment. They are shared, because an agent copies its assignment for every report.
+pub type Section<K, V> = BTreeMap<K, Arc<V>>;
+/// The changed entries of a [`Section`]. `None` removes one.
+pub type SectionPatch<K, V> = BTreeMap<K, Option<Arc<V>>>;
+
+/// What the certificates of every host depend on.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlatformSummary {
+    /// The hostnames under which clients reach any gateway.
+    pub dns_names: BTreeSet<String>,
+    /// The number of removed hosts. When it changes, databases need a new revocation list.
+    pub revoked_hosts: usize,
+}
+
+macro_rules! sections {
+    ($($(#[$doc:meta])* $name:ident: $key:ty => $value:ty,)*) => {
+        /// Everything that one host runs or needs for that, at one store revision.
+        #[derive(Debug, Clone, Default, PartialEq)]
+        pub struct Assignment {
+            /// The part that is the same for all hosts.
+            pub platform: Arc<PlatformSummary>,
+            $($(#[$doc])* pub $name: Section<$key, $value>,)*
+        }
+
+        /// An atomic change of an [`Assignment`]. What it omits is unchanged.
+        #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+        #[serde(default)]
+        pub struct AssignmentPatch {
+            /// The part that is the same for all hosts.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            pub platform: Option<Arc<PlatformSummary>>,
+            $(
+                $(#[$doc])*
+                #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+                pub $name: SectionPatch<$key, $value>,
+            )*
+        }
+
+        impl Assignment {
+            /// Applies a patch, and returns the part of it that has changed something.
+            pub fn apply(&mut self, mut patch: AssignmentPatch) -> AssignmentPatch {
+                patch.platform.take_if(|platform| *platform == self.platform);
+                if let Some(platform) = &patch.platform {
+                    self.platform = Arc::clone(platform);
+                }
+
+                $(apply_section(&mut self.$name, &mut patch.$name);)*
+                patch
+            }
+        }
+
+        impl AssignmentPatch {
+            /// Whether it changes nothing.
+            pub fn is_empty(&self) -> bool {
+                self.platform.is_none() $(&& self.$name.is_empty())*
+            }
+
+            /// Adds the changes of a later patch.
+            pub fn extend(&mut self, later: Self) {
+                self.platform = later.platform.or(self.platform.take());
+                $(self.$name.extend(later.$name);)*
+            }
+        }
+    };
+}
+
+sections! {
+    /// All data centers.
+    data_centers: DcId => DataCenter,
+    /// The host itself and those that it connects to: the hosts of its units' replicas, the telemetry collectors, and for
+    /// a collector all hosts of its data center.
+    hosts: HostId => Host,
+    /// The units with a replica on the host.
+    units: UnitId => Unit,
+    /// The backup repositories of those units, by name.
+    repositories: String => Object<BackupRepositorySpec>,
+    /// The applications with instances or replicas on the host. Their placement names no other host.
+    applications: AppId => Application,
+    /// All units of those applications, wherever their replicas are.
+    application_units: UnitId => UnitSummary,
+    /// The configuration of the applications with instances on the host.
+    configs: AppId => ConfigSpec,
+    /// Their secrets, encrypted with their keys.
+    secrets: AppId => SecretSpec,
+    /// The quota of each environment in which the host manages Pods.
+    pod_quotas: Scope => PodQuota,
+    /// For a telemetry collector, the instances in its data center.
+    scrape_jobs: AppId => ScrapeJob,
+    /// The tasks by ID. The removal of one acknowledges its outcome, or withdraws it.
+    tasks: String => Work,
+}
+
+fn apply_section<K: Ord + Clone, V: PartialEq>(
+    section: &mut Section<K, V>,
+    patch: &mut SectionPatch<K, V>,
+) {
+    patch.retain(|key, value| match value {
+        None => section.remove(key).is_some(),
+        Some(new) => {
+            let old = section.insert(key.clone(), Arc::clone(new));
+            old.is_none_or(|old| !Arc::ptr_eq(&old, new) && old != *new)
+        }
+    });
+}
+
+/// The patch that replaces all entries of a section.
+pub fn replacement<K: Ord + Clone, V>(
+    old: &Section<K, V>,
+    new: Section<K, V>,
+) -> SectionPatch<K, V> {
+    let mut patch = SectionPatch::new();
+    for key in old.keys() {
+        patch.insert(key.clone(), None);
+    }
+    for (key, value) in new {
+        patch.insert(key, Some(value));
+    }
+
+    patch
+}
+
+impl Assignment {
+    /// The unit, if it has a replica on `host`.
+    pub fn unit_on(&self, name: &UnitId, host: &HostId) -> Option<&Arc<Unit>> {
+        self.units
+            .get(name)
+            .filter(|unit| unit.status.placement_on(host).is_some())
+    }
+
+    /// The units with a replica on `host`.
+    pub fn units_on(&self, host: &HostId) -> impl Iterator<Item = (&UnitId, &Arc<Unit>)> {
+        self.units
+            .iter()
+            .filter(move |(_, unit)| unit.status.placement_on(host).is_some())
+    }
+
+    /// The applications with instances on `host`.
+    pub fn applications_on(
+        &self,
+        host: &HostId,
+    ) -> impl Iterator<Item = (&AppId, &Arc<Application>)> {
+        self.applications
+            .iter()
+            .filter(move |(_, application)| application.runs_on(host))
+    }
+
+    /// All units of one of the host's applications.
+    pub fn units_of(
+        &self,
+        application: &AppId,
+    ) -> impl Iterator<Item = (&UnitId, &Arc<UnitSummary>)> {
+        self.application_units
+            .iter()
+            .filter(move |(_, unit)| unit.application == *application)
+    }
+
+    /// The host of a unit's replica in `dc`, and the address of that replica.
+    pub fn replica(&self, unit: &UnitId, dc: &DcId) -> Option<(&HostSpec, SocketAddr)> {
+        let placement = self.units.get(unit)?.status.placement.get(dc)?;
+        let host = &self.hosts.get(&placement.host)?.spec;
+
+        Some((host, host.socket(placement.port)))
+    }
+}

@@ -1,0 +1,123 @@
+//! The little that a host learns about workloads on other hosts, in place of their records.
+
+use std::net::SocketAddr;
+
+use dujiang_api::host::{Host, instance_addresses};
+use dujiang_api::platform::Application;
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{AppId, DcId, Scope, SlotRange};
+use serde::{Deserialize, Serialize};
+
+/// What an application's instances need to know of a unit. A move or a failover does not change it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnitSummary {
+    /// The unit's application.
+    pub application: AppId,
+    /// The slots that it owns.
+    pub slots: Vec<SlotRange>,
+    /// Whether its database exists.
+    pub is_initialized: bool,
+    /// How often the application's password was rotated.
+    pub password_generation: u32,
+}
+
+impl From<&Unit> for UnitSummary {
+    fn from(unit: &Unit) -> Self {
+        Self {
+            application: unit.spec.application.clone(),
+            slots: unit.spec.slots.clone(),
+            is_initialized: unit.status.phase != Phase::Initializing,
+            password_generation: unit.status.password_generation,
+        }
+    }
+}
+
+/// An application's instances in one data center, for its telemetry collector.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScrapeJob {
+    /// The application's environment.
+    pub scope: Scope,
+    /// The application's UID.
+    pub uid: String,
+    /// Whether some are Pods, whose certificates do not list their addresses.
+    pub has_pods: bool,
+    /// The canary's instances, then the serving ones.
+    pub targets: Vec<ScrapeTarget>,
+}
+
+/// One instance of a [`ScrapeJob`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScrapeTarget {
+    /// Where it serves its metrics.
+    pub address: SocketAddr,
+    /// The application's revision that it runs.
+    pub revision: u64,
+}
+
+impl ScrapeJob {
+    /// The instances on `hosts`, which are in `dc`; `None` if there are none.
+    pub fn of(application: &Application, dc: &DcId, hosts: &[&Host]) -> Option<Self> {
+        let serving = application.status.instances_in(dc).serving;
+        let canary = application
+            .status
+            .canary_in(dc)
+            .filter(|set| *set != serving);
+
+        let mut targets = Vec::new();
+        for set in canary.into_iter().chain([serving]) {
+            for host in hosts {
+                for address in instance_addresses(application, set, host) {
+                    targets.push(ScrapeTarget {
+                        address,
+                        revision: set.revision,
+                    });
+                }
+            }
+        }
+
+        (!targets.is_empty()).then(|| Self {
+            scope: application.scope().clone(),
+            uid: application.metadata.uid.clone(),
+            has_pods: !application.status.endpoints.is_empty(),
+            targets,
+        })
+    }
+}
+
+/// What admission has granted to the Pods of one environment, on all hosts together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodQuota {
+    /// The number of Pods.
+    pub pods: u64,
+    /// The sum of their programs' memory limits in MiB; `None` if one has no limit.
+    pub memory_mib: Option<u64>,
+}
+
+impl PodQuota {
+    /// Sums up the applications of an environment.
+    pub fn of<'a>(applications: impl Iterator<Item = &'a Application>) -> Self {
+        let mut quota = Self {
+            pods: 0,
+            memory_mib: Some(0),
+        };
+
+        for application in applications.filter(|application| application.status.has_pods()) {
+            let status = &application.status;
+            let pods = status.placement.len() as u64 * u64::from(application.spec.instances);
+
+            // The serving revision may have a higher limit than the spec.
+            let limit = status.revisions.iter().try_fold(0, |highest, revision| {
+                Some(revision.template.memory_mib?.max(highest))
+            });
+
+            quota.pods += pods;
+            quota.memory_mib = quota
+                .memory_mib
+                .zip(limit)
+                .map(|(sum, limit)| sum + pods * u64::from(limit));
+        }
+
+        quota
+    }
+}

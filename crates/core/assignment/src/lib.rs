@@ -1,0 +1,16 @@
+//! What a host runs: its [`Assignment`], the [`Task`]s in it, and the placement of application instances (ADR 0079).
+//!
+//! A host watches its assignment and answers with two reports. The small one renews leases. The [`WorkReport`] carries
+//! everything that can be large or slow, so that it never delays a renewal.
+
+mod assignment;
+mod derived;
+pub mod placement;
+mod task;
+
+pub use assignment::{
+    Assignment, AssignmentPatch, PATCH_EVENT, PlatformSummary, SNAPSHOT_EVENT, Section,
+    SectionPatch, replacement,
+};
+pub use derived::{PodQuota, ScrapeJob, ScrapeTarget, UnitSummary};
+pub use task::{Task, TaskState, Work, WorkReport};

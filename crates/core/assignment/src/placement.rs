@@ -1,0 +1,479 @@
+//! Chooses the hosts and ports of an application's instances.
+//!
+//! A unit's requests are served on the host of its primary, so instances follow the replicas. Further hosts are chosen as
+//! for a replica: by zone, role and free capacity. Instances leave a host only when others can take their requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::host::{Host, HostPhase, HostRole, HostSpec};
+use dujiang_api::instances::InstancePlacement;
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::{DcId, HostId};
+
+/// Whether a host's agent reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Liveness {
+    /// Its last report is fresh.
+    Reporting,
+    /// It has not reported for a short time. Its instances stay.
+    Unknown,
+    /// It has not reported for so long that its instances are replaced.
+    Lost,
+}
+
+/// A host, as it concerns one application.
+#[derive(Debug, Clone, Copy)]
+pub struct Candidate<'a> {
+    /// Its name.
+    pub id: &'a HostId,
+    /// Its record.
+    pub host: &'a Host,
+    /// Its maintenance phase, which a forecast may change.
+    pub phase: HostPhase,
+    /// Whether its agent reports.
+    pub liveness: Liveness,
+    /// Whether it holds a replica of one of the application's units.
+    pub has_replica: bool,
+    /// Whether it reports a serving instance of the application as ready.
+    pub is_ready: bool,
+}
+
+/// What applications take of one host.
+#[derive(Debug, Clone, Default)]
+pub struct HostLoad {
+    instances: u64,
+    memory_mib: u64,
+    ports: BTreeSet<u16>,
+}
+
+impl HostLoad {
+    /// Accounts for an application.
+    pub fn add(&mut self, spec: &ApplicationSpec, placement: &InstancePlacement) {
+        let (instances, memory_mib) = demand(spec);
+
+        self.instances += instances;
+        self.memory_mib += memory_mib;
+        self.ports.insert(placement.cache_port);
+        self.ports.extend(&placement.ports);
+    }
+}
+
+/// The processes and the MiB that an application takes of a host. Kubernetes finds the room for Pods.
+fn demand(spec: &ApplicationSpec) -> (u64, u64) {
+    let instances = if spec.image.is_some() {
+        0
+    } else {
+        u64::from(spec.instances)
+    };
+    let instance_mib = u64::from(spec.memory_mib.unwrap_or_default());
+    let cache_mib = spec.cache.map_or(0, |cache| u64::from(cache.memory_mib));
+
+    (instances, instances * instance_mib + cache_mib)
+}
+
+/// Why instances have no suitable host. Tenants read the message, so it names no host.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PlacementError {
+    /// No further host is active, reports, and accepts applications of the zone.
+    #[error(
+        "{dc} has too few active, reporting hosts for applications in the zone {zone}; an operator can add or uncordon one"
+    )]
+    NoHost {
+        /// The data center.
+        dc: DcId,
+        /// The application's zone.
+        zone: String,
+    },
+    /// The suitable hosts are full.
+    #[error(
+        "no host in {0} has free capacity; an operator can add a host, or raise a host's spec.capacity"
+    )]
+    NoCapacity(DcId),
+}
+
+/// The placement that an application should have next.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// The hosts that run it.
+    pub placement: BTreeMap<HostId, InstancePlacement>,
+    /// Those of them that only wait for a replacement.
+    pub leaving: BTreeSet<HostId>,
+    /// The data centers in which it gets less than it asks for.
+    pub errors: BTreeMap<DcId, PlacementError>,
+}
+
+/// The inputs of one placement decision.
+pub struct Planner<'a> {
+    /// The application, with its current placement.
+    pub application: &'a Application,
+    /// Its zone.
+    pub zone: &'a str,
+    /// The hosts of its data centers.
+    pub candidates: &'a [Candidate<'a>],
+    /// What all **other** applications take of a host. It is called only when instances are added.
+    pub load: &'a dyn Fn(&HostId) -> HostLoad,
+}
+
+impl Planner<'_> {
+    /// Decides. Repeating it on the result changes nothing until a host or the application changes.
+    pub fn plan(&self) -> Plan {
+        let mut plan = Plan::default();
+        if self.application.is_active() {
+            for dc in &self.application.spec.data_centers {
+                self.plan_data_center(dc, &mut plan);
+            }
+        }
+
+        plan
+    }
+
+    fn plan_data_center(&self, dc: &DcId, plan: &mut Plan) {
+        let local: Vec<&Candidate> = self
+            .candidates
+            .iter()
+            .filter(|candidate| candidate.host.spec.dc == *dc)
+            .collect();
+        let (chosen, error) = self.choose(dc, &local);
+        if let Some(error) = error {
+            plan.errors.insert(dc.clone(), error);
+        }
+
+        for candidate in chosen
+            .iter()
+            .chain(local.iter().filter(|candidate| candidate.has_replica))
+        {
+            match self.allocate(candidate) {
+                Some(placement) => {
+                    plan.placement.insert(candidate.id.clone(), placement);
+                }
+                None => {
+                    plan.errors
+                        .insert(dc.clone(), PlacementError::NoCapacity(dc.clone()));
+                }
+            }
+        }
+
+        let is_replaced = chosen.iter().all(|candidate| candidate.is_ready);
+        for candidate in local {
+            let may_serve = candidate.is_ready || candidate.liveness == Liveness::Unknown;
+            let must_stay = candidate.has_replica || chosen.is_empty() || may_serve && !is_replaced;
+            if let Some(current) = self.current(candidate)
+                && must_stay
+                && !plan.placement.contains_key(candidate.id)
+            {
+                let placement = InstancePlacement {
+                    has_replica: candidate.has_replica,
+                    ..current.clone()
+                };
+                plan.placement.insert(candidate.id.clone(), placement);
+                plan.leaving.insert(candidate.id.clone());
+            }
+        }
+    }
+
+    /// The hosts that count toward the wanted number: those with replicas, then the current ones, then new ones.
+    fn choose<'c>(
+        &self,
+        dc: &DcId,
+        local: &[&'c Candidate<'c>],
+    ) -> (Vec<&'c Candidate<'c>>, Option<PlacementError>) {
+        let wanted = self.application.spec.hosts_wanted();
+        let is_first = local
+            .iter()
+            .all(|candidate| !candidate.has_replica && self.current(candidate).is_none());
+
+        let mut chosen: Vec<_> = local
+            .iter()
+            .copied()
+            .filter(|candidate| candidate.has_replica && candidate.liveness != Liveness::Lost)
+            .collect();
+        let (mut current, new): (Vec<_>, Vec<_>) = local
+            .iter()
+            .copied()
+            .filter(|candidate| !candidate.has_replica && self.is_eligible(candidate, is_first))
+            .partition(|candidate| self.current(candidate).is_some());
+        let eligible = chosen.len() + current.len() + new.len();
+
+        // Capacity is checked only when instances are added, so lowering it evicts nothing.
+        current.retain(|candidate| {
+            !self.needs_ports(candidate) || self.utilization(candidate).is_some()
+        });
+        current.sort_by_key(|candidate| !candidate.is_ready);
+        current.truncate(wanted.saturating_sub(chosen.len()));
+        chosen.extend(current);
+        if chosen.len() >= wanted {
+            return (chosen, None);
+        }
+
+        let mut fitting: Vec<_> = new
+            .into_iter()
+            .filter_map(|candidate| Some((self.utilization(candidate)?, candidate)))
+            .collect();
+        fitting.sort_by_key(|(utilization, candidate)| (candidate.liveness, *utilization));
+        fitting.truncate(wanted - chosen.len());
+        chosen.extend(fitting.into_iter().map(|(_, candidate)| candidate));
+
+        let error = if chosen.len() == wanted {
+            None
+        } else if chosen.len() < eligible {
+            Some(PlacementError::NoCapacity(dc.clone()))
+        } else {
+            Some(PlacementError::NoHost {
+                dc: dc.clone(),
+                zone: self.zone.to_owned(),
+            })
+        };
+
+        (chosen, error)
+    }
+
+    /// As with replicas, only the first placement in a data center may wait for a host that has yet to join.
+    fn is_eligible(&self, candidate: &Candidate, is_first: bool) -> bool {
+        if !candidate
+            .host
+            .spec
+            .accepts(HostRole::Applications, self.zone)
+        {
+            return false;
+        }
+        if self.current(candidate).is_some() {
+            return candidate.phase.accepts_clients() && candidate.liveness != Liveness::Lost;
+        }
+
+        let may_wait = is_first && candidate.host.status.joined_at.is_none();
+        candidate.phase == HostPhase::Active
+            && (candidate.liveness == Liveness::Reporting || may_wait)
+    }
+
+    fn current(&self, candidate: &Candidate) -> Option<&InstancePlacement> {
+        self.application.status.placement.get(candidate.id)
+    }
+
+    fn port_count(&self) -> usize {
+        usize::from(self.application.spec.instances) * InstancePlacement::PORTS_PER_INSTANCE
+    }
+
+    fn needs_ports(&self, candidate: &Candidate) -> bool {
+        self.current(candidate)
+            .is_none_or(|current| current.ports.len() < self.port_count())
+    }
+
+    /// The use of the host's scarcest resource with the application on it, in millionths. `None` if it does not fit.
+    fn utilization(&self, candidate: &Candidate) -> Option<u64> {
+        let share =
+            |used: u64, limit: u64| (used <= limit).then(|| used * 1_000_000 / limit.max(1));
+        let capacity = candidate.host.spec.capacity;
+        let load = (self.load)(candidate.id);
+        let (instances, memory_mib) = demand(&self.application.spec);
+        let ports = load.ports.len() + self.port_count() + 1;
+
+        let ports = share(ports as u64, HostSpec::PORTS_INSTANCES.len() as u64)?;
+        let instances = share(load.instances + instances, capacity.instances.into())?;
+        let memory = match capacity.memory_mib {
+            Some(limit) => share(load.memory_mib + memory_mib, limit.into())?,
+            None => 0,
+        };
+
+        Some(ports.max(instances).max(memory))
+    }
+
+    /// Keeps the ports of running instances, and gives new ones the lowest free ports. `None` if too few are left.
+    fn allocate(&self, candidate: &Candidate) -> Option<InstancePlacement> {
+        let current = self.current(candidate);
+        let mut load = if self.needs_ports(candidate) {
+            (self.load)(candidate.id)
+        } else {
+            HostLoad::default()
+        };
+        if let Some(current) = current {
+            load.add(&self.application.spec, current);
+        }
+
+        let mut free = HostSpec::PORTS_INSTANCES.filter(|port| !load.ports.contains(port));
+        let mut ports = current
+            .map(|current| current.ports.clone())
+            .unwrap_or_default();
+        ports.truncate(self.port_count());
+        while ports.len() < self.port_count() {
+            ports.push(free.next()?);
+        }
+
+        Some(InstancePlacement {
+            dc: candidate.host.spec.dc.clone(),
+            has_replica: candidate.has_replica,
+            cache_port: current
+                .map(|current| current.cache_port)
+                .or_else(|| free.next())?,
+            ports,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::{Kind, Object};
+    use jiff::Timestamp;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn resource<K: Kind>(name: &str, spec: Value) -> Object<K> {
+        let spec: K = serde_json::from_value(spec).unwrap();
+        let status = spec.initial_status(Timestamp::UNIX_EPOCH);
+        Object::<K>::new(name, spec, status)
+    }
+
+    fn application() -> Application {
+        let spec = json!({"command": "web", "data_centers": ["a"], "instances": 1, "memory_mib": 100, "routes": []});
+        resource("web", spec)
+    }
+
+    fn host(name: &str, mut spec: Value) -> (HostId, Host) {
+        spec["dc"] = json!("a");
+        spec["address"] = json!("10.0.0.1");
+        (name.parse().unwrap(), resource(name, spec))
+    }
+
+    fn candidate((id, host): &(HostId, Host)) -> Candidate<'_> {
+        Candidate {
+            id,
+            host,
+            phase: HostPhase::Active,
+            liveness: Liveness::Reporting,
+            has_replica: false,
+            is_ready: false,
+        }
+    }
+
+    fn plan(application: &Application, candidates: &[Candidate], load: &HostLoad) -> Plan {
+        let planner = Planner {
+            application,
+            zone: "internal",
+            candidates,
+            load: &|_| load.clone(),
+        };
+        planner.plan()
+    }
+
+    /// Stores the next placement, checks that it is stable, and returns its hosts.
+    fn place(application: &mut Application, candidates: &[Candidate]) -> Vec<String> {
+        let idle = HostLoad::default();
+        application.status.placement = plan(application, candidates, &idle).placement;
+        assert_eq!(
+            plan(application, candidates, &idle).placement,
+            application.status.placement
+        );
+
+        application
+            .status
+            .placement
+            .keys()
+            .map(HostId::to_string)
+            .collect()
+    }
+
+    #[test]
+    fn respects_zone_role_and_capacity() {
+        let hosts = [
+            host("dmz", json!({"zones": ["dmz"]})),
+            host("database", json!({"roles": ["databases"]})),
+            host("small", json!({"capacity": {"memory_mib": 99}})),
+            host(
+                "suitable",
+                json!({"zones": ["internal"], "roles": ["applications"]}),
+            ),
+        ];
+        let candidates = hosts.each_ref().map(candidate);
+        let error = |candidates| {
+            plan(&application(), candidates, &HostLoad::default())
+                .errors
+                .into_values()
+                .next()
+        };
+
+        assert_eq!(place(&mut application(), &candidates), ["suitable"]);
+        assert!(matches!(
+            error(&candidates[..3]),
+            Some(PlacementError::NoCapacity(_))
+        ));
+        assert!(matches!(
+            error(&candidates[..2]),
+            Some(PlacementError::NoHost { .. })
+        ));
+    }
+
+    #[test]
+    fn leaves_a_host_once_the_replacement_is_ready() {
+        let hosts = ["first", "second"].map(|name| host(name, json!({})));
+        let causes: [fn(&mut [Candidate]); 2] = [
+            |candidates| candidates[0].phase = HostPhase::Draining,
+            |candidates| candidates[1].has_replica = true,
+        ];
+
+        for cause in causes {
+            let mut candidates = hosts.each_ref().map(candidate);
+            let mut web = application();
+            assert_eq!(place(&mut web, &candidates), ["first"]);
+
+            candidates[0].is_ready = true;
+            cause(&mut candidates);
+            assert_eq!(place(&mut web, &candidates), ["first", "second"]);
+
+            candidates[1].is_ready = true;
+            assert_eq!(place(&mut web, &candidates), ["second"]);
+        }
+    }
+
+    #[test]
+    fn replaces_a_lost_host_only_by_a_reporting_one() {
+        use Liveness::{Lost, Reporting, Unknown};
+
+        let hosts = ["first", "second"].map(|name| host(name, json!({})));
+        let mut candidates = hosts.each_ref().map(candidate);
+        let mut web = application();
+
+        for (first, second, expected) in [
+            (Reporting, Reporting, "first"),
+            (Unknown, Reporting, "first"),
+            (Lost, Unknown, "first"),
+            (Lost, Reporting, "second"),
+            (Reporting, Reporting, "second"),
+        ] {
+            candidates[0].liveness = first;
+            candidates[1].liveness = second;
+            assert_eq!(place(&mut web, &candidates), [expected]);
+        }
+    }
+
+    #[test]
+    fn scaling_keeps_the_ports_of_running_instances() {
+        let only = host("only", json!({}));
+        let mut web = application();
+        place(&mut web, &[candidate(&only)]);
+
+        web.spec.instances = 2;
+        place(&mut web, &[candidate(&only)]);
+
+        let placement = &web.status.placement[&only.0];
+        assert_eq!(placement.cache_port, 12_002);
+        assert_eq!(
+            [0, 32, 1, 33].map(|number| placement.port(number).unwrap()),
+            [12_000, 12_001, 12_003, 12_004]
+        );
+    }
+
+    #[test]
+    fn one_host_has_distinct_ports_for_hundreds_of_applications() {
+        const COUNT: usize = 300;
+        let only = host("only", json!({}));
+        let web = application();
+
+        let mut load = HostLoad::default();
+        for _ in 0..COUNT {
+            let next = plan(&web, &[candidate(&only)], &load);
+            load.add(&web.spec, &next.placement[&only.0]);
+        }
+
+        assert_eq!(load.ports.len(), 3 * COUNT);
+    }
+}

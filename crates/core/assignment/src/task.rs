@@ -1,0 +1,118 @@
+//! Tasks: the only way in which the control plane makes a host do something once.
+//!
+//! A task is stored before a host sees it. The host starts it once, and reports its outcome until the task leaves its
+//! assignment. A lost message or a new leader therefore neither repeats the work nor loses the outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dujiang_api::drill::HostFault;
+use dujiang_api::readiness::PreflightCheck;
+use dujiang_api::{AppId, HostId, OperationId, UnitId};
+use dujiang_database::command::Command;
+use dujiang_database::report::DatabaseReport;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The stored record of a task. It contains no secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    /// Identifies this execution. A retry has another ID.
+    pub id: String,
+    /// The hosts that run it.
+    pub hosts: BTreeSet<HostId>,
+    /// What each of them does.
+    pub work: Work,
+    /// The operation with whose end or rollback the task ends. Without one, it expires.
+    pub operation: Option<OperationId>,
+    /// Tells the successive tasks of an operation apart, such as by their steps.
+    pub label: String,
+    /// When it was stored.
+    pub created_at: Timestamp,
+}
+
+/// What a task does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Work {
+    /// Runs a command on a replica. The command's documentation gives the result.
+    Database {
+        /// The replica's unit.
+        unit: UnitId,
+        /// The command.
+        command: Command,
+    },
+    /// Runs a preflight check. Its progress is a sentence, and its result the `Findings`.
+    Preflight(PreflightCheck),
+    /// Injects a drill's fault.
+    Fault(HostFault),
+    /// Returns the commit at the head of a pipeline's branch. The task's input is the `Repository`.
+    ResolveBranch {
+        /// The pipeline.
+        pipeline: AppId,
+    },
+    /// Builds a commit. The task's input is a `BuildRequest`, and both its progress and its result are a `BuildProgress`.
+    Build {
+        /// The pipeline.
+        pipeline: AppId,
+        /// The run.
+        run: OperationId,
+        /// The commit.
+        commit: String,
+    },
+}
+
+impl Work {
+    /// Whether it starts over if the agent restarts before it has an outcome. Otherwise it then fails.
+    pub fn is_repeatable(&self) -> bool {
+        match self {
+            // By then, the process ID may be that of another session.
+            Self::Database { command, .. } => !matches!(command, Command::CancelSession { .. }),
+            Self::Preflight(_) | Self::Fault(_) => false,
+            // The runner recognizes a run that it has started before.
+            Self::ResolveBranch { .. } | Self::Build { .. } => true,
+        }
+    }
+}
+
+/// The state of a task on one host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TaskState {
+    /// It cannot start yet, for this reason.
+    Blocked(String),
+    /// It is running, with its progress or null.
+    Running(Value),
+    /// It has finished, with its result.
+    Succeeded(Value),
+    /// It has failed, with the root cause.
+    Failed(String),
+}
+
+impl TaskState {
+    /// Whether this is the outcome, which never changes again.
+    pub fn is_finished(&self) -> bool {
+        matches!(self, Self::Succeeded(_) | Self::Failed(_))
+    }
+}
+
+/// Body of `POST /v1/agents/{host}/work/report`, which an agent sends to every control server when it changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkReport {
+    /// The session of the agent's other reports. This one counts only while those are fresh.
+    pub session: String,
+    /// Sequence number within the session. Reordered reports are ignored.
+    pub sequence: u64,
+    /// The assigned tasks that the agent has received, by ID.
+    pub tasks: BTreeMap<String, Arc<TaskState>>,
+    /// The open replicas. They reflect the effects of all finished `tasks`.
+    pub databases: BTreeMap<UnitId, DatabaseReport>,
+}
+
+impl WorkReport {
+    /// Maximum size of one task's outcome as JSON. The largest is a database's `Activity`.
+    pub const OUTCOME_BYTES_MAX: usize = 24 << 20;
+    /// Maximum size of a report as JSON.
+    pub const BYTES_MAX: usize = 64 << 20;
+}

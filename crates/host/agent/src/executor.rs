@@ -1,0 +1,131 @@
+//! Carries out the tasks of the host's assignment.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::UnitId;
+use dujiang_assignment::Work;
+use dujiang_database::command::Command;
+use dujiang_database::report::DatabaseReport;
+use dujiang_tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
+use futures_util::future::BoxFuture;
+use serde_json::{Value, to_value};
+use tokio::sync::watch;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
+
+use crate::cache::ResourceCache;
+use crate::shared::Shared;
+use crate::{builds, faults, preflight};
+
+/// How often a command looks for its replica while that is not open.
+const REPLICA_POLL: Duration = Duration::from_millis(100);
+
+/// Runs and reports tasks until the cache closes. It shares neither a thread nor a connection with lease renewal.
+pub(crate) async fn run(shared: Arc<Shared>, mut resources: watch::Receiver<ResourceCache>) {
+    let executor = HostExecutor {
+        shared: Arc::clone(&shared),
+        resources: resources.clone(),
+    };
+    let mut runner = TaskRunner::new(Arc::new(executor), shared.options.dir().join("tasks"));
+
+    let mut reporters = JoinSet::new();
+    for (client, server) in shared
+        .control
+        .per_endpoint()
+        .into_iter()
+        .zip(&shared.servers)
+    {
+        let reporter = WorkReporter::new(&runner, client, &shared.options.host, &shared.session);
+        reporters.spawn(reporter.run(Arc::clone(&server.needs_work_report)));
+    }
+
+    loop {
+        let current = resources.borrow_and_update().clone();
+        if current.synced {
+            runner.apply(&current.tasks).await;
+        }
+
+        if resources.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+struct HostExecutor {
+    shared: Arc<Shared>,
+    resources: watch::Receiver<ResourceCache>,
+}
+
+impl Executor for HostExecutor {
+    fn execute<'a>(
+        &'a self,
+        work: &'a Work,
+        task: &'a TaskHandle,
+    ) -> BoxFuture<'a, Result<Value, TaskError>> {
+        match work {
+            Work::Database { unit, command } => Box::pin(self.run_command(unit, command, task)),
+            Work::ResolveBranch { pipeline } => {
+                Box::pin(builds::resolve(&self.shared, pipeline, task))
+            }
+            Work::Build { pipeline, run, .. } => {
+                Box::pin(builds::build(&self.shared, pipeline, run, task))
+            }
+            Work::Preflight(check) => Box::pin(async move {
+                let findings = Box::pin(preflight::run_check(
+                    &self.shared,
+                    &self.resources,
+                    check,
+                    task,
+                ));
+                Ok(to_value(findings.await)?)
+            }),
+            Work::Fault(fault) => Box::pin(async move {
+                let shared = Arc::clone(&self.shared);
+                let fault = fault.clone();
+                let id = task.id().to_owned();
+
+                spawn_blocking(move || faults::inject(&shared.options, id, fault)).await??;
+                Ok(Value::Null)
+            }),
+        }
+    }
+
+    fn databases(&self) -> BTreeMap<UnitId, DatabaseReport> {
+        let handles = self.shared.handles().into_iter();
+        handles
+            .filter_map(|(unit, handle)| Some((unit, handle.maintenance()?.report()?)))
+            .collect()
+    }
+}
+
+impl HostExecutor {
+    /// Runs a command once its replica is open, and again if the replica closes meanwhile.
+    async fn run_command(
+        &self,
+        unit: &UnitId,
+        command: &Command,
+        task: &TaskHandle,
+    ) -> Result<Value, TaskError> {
+        while task.is_assigned() {
+            let maintenance = self
+                .shared
+                .handles()
+                .get(unit)
+                .and_then(|handle| handle.maintenance());
+            if let Some(maintenance) = maintenance {
+                task.set_progress(Value::Null);
+                match maintenance.start_job(command.clone()).await {
+                    Err(error) if error.is_cancelled() => {}
+                    result => return Ok(result??),
+                }
+            }
+
+            task.set_blocked("the replica is not open".to_owned());
+            sleep(REPLICA_POLL).await;
+        }
+
+        Err("the task was withdrawn".into())
+    }
+}

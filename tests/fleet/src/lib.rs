@@ -1,0 +1,13 @@
+//! A fake host: an agent and a gateway that speak the real protocol, over models that complete every step at once.
+//!
+//! It runs tasks with the agent's own runner. [`conformance`] holds both to the same behavior.
+
+pub mod conformance;
+mod database;
+mod host;
+mod replica;
+mod world;
+
+pub use host::{FakeHost, HostOptions};
+pub use replica::replica_report;
+pub use world::{Database, SESSION_PID, VERSIONS, World, WorldState};

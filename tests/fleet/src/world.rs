@@ -1,0 +1,65 @@
+//! What lies behind all fake hosts: the databases, their backups and the Git server. Tests set and inspect it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use dujiang_api::canary::CanarySample;
+use dujiang_api::unit::Unit;
+use dujiang_api::{AppId, HostId, UnitId};
+use dujiang_assignment::Work;
+use dujiang_database::report::DatabaseCopy;
+use dujiang_database::schema::SchemaState;
+use dujiang_database::series::Backup;
+use dujiang_service::lock;
+
+/// The installed releases of PostgreSQL. The first is the default.
+pub const VERSIONS: [&str; 3] = ["17.1", "17.2", "18.1"];
+/// The process ID of the one client session that every database has.
+pub const SESSION_PID: i32 = 7;
+
+/// A handle of the shared state.
+#[derive(Debug, Clone, Default)]
+pub struct World(Arc<Mutex<WorldState>>);
+
+impl World {
+    /// Locks the state.
+    pub fn state(&self) -> MutexGuard<'_, WorldState> {
+        lock(&self.0)
+    }
+}
+
+/// The shared state.
+#[derive(Debug, Default)]
+pub struct WorldState {
+    /// The hosts that send no reports, and whose replicas do not stream.
+    pub down: BTreeSet<HostId>,
+    /// The newest record of each unit that any host has received.
+    pub units: BTreeMap<UnitId, Arc<Unit>>,
+    /// The content of each unit's database.
+    pub databases: BTreeMap<UnitId, Database>,
+    /// The head of every pipeline's branch.
+    pub commit: String,
+    /// The package that every build produces.
+    pub package: Vec<u8>,
+    /// What every gateway reports about canaries.
+    pub canaries: BTreeMap<AppId, CanarySample>,
+    /// Every task that a host has started, in order.
+    pub executed: Vec<(HostId, Work)>,
+}
+
+/// One unit's database.
+#[derive(Debug, Default)]
+pub struct Database {
+    /// The backups in its repository, oldest first.
+    pub backups: Vec<Backup>,
+    /// Its schema.
+    pub schema: SchemaState,
+    /// The copies beside its replicas, by host and name.
+    pub copies: BTreeMap<(HostId, String), DatabaseCopy>,
+    /// The release with which each replica has last started.
+    pub versions: BTreeMap<HostId, String>,
+    /// Whether it publishes its tables.
+    pub is_published: bool,
+    /// The generation of the fence under which it was last sealed.
+    pub sealed: Option<u64>,
+}
