@@ -7,15 +7,17 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Extension, Path, Query, State};
 use axum::http::{StatusCode, header};
 use bytes::Bytes;
 use dujiang_access::Action;
 use dujiang_api::{Code, Kind};
 use dujiang_apiserver::App;
+use dujiang_apiserver::approval::{works_alone, zone_has_approval};
+use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
-use dujiang_iaas::kinds::{ImageSpec, MachineSpec, MachineType};
+use dujiang_iaas::kinds::{ImageSpec, MachineSpec, MachineType, PoolSpec};
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use reqwest::Method;
@@ -67,12 +69,27 @@ struct UploadQuery {
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 204, description = "Stored")))]
 async fn upload_image(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Query(query): Query<UploadQuery>,
     body: Body,
 ) -> ApiResult<StatusCode> {
     let image = app.require::<ImageSpec>(&name).await?;
-    let incus = Incus::of_pool(&app, &query.pool).await?;
+    let pool = app.require::<PoolSpec>(&query.pool).await?.spec;
+
+    // An upload cannot wait for approval, and would change what approved machines run.
+    if image.status.pools.contains_key(&query.pool)
+        && zone_has_approval(&app, &pool.zone).await?
+        && !works_alone(&app, &caller).await?
+    {
+        let detail = format!(
+            "the zone {} requires approval, so {name} cannot be replaced; add the image under a new name",
+            pool.zone
+        );
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+
+    let incus = Incus::connect(&app, &pool.incus)?;
     let fingerprint = upload(&incus, image.spec.kind, true, IMAGE_GIB_MAX, body).await?;
     commit::<ImageSpec>(&app, &incus, &image, &fingerprint, |image| {
         Ok(image

@@ -260,6 +260,15 @@ impl Cloud {
 
 #[test]
 #[ignore = "engines: needs root to run Incus"]
+fn incus_conforms() {
+    with_cluster(async |cloud| {
+        run(&mut Command::new(cloud.dir.join("join")));
+        crate::incus_conformance::check(&cloud.server).await;
+    });
+}
+
+#[test]
+#[ignore = "engines: needs root to run Incus"]
 fn incus_machine_lifecycle() {
     with_cluster(async |mut cloud| {
         cloud.booted(WEB).await;

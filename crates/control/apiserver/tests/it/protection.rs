@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::approvals::{approval, approve_as_another, expect_awaiting};
 use crate::browser::signed_in;
 use crate::drills::set_access;
+use crate::fake_incus;
 use crate::server::{TestServer, problem};
 use crate::tenants::make_cloud;
 
@@ -270,4 +271,93 @@ async fn approval_covers_only_what_was_shown() {
         refused.detail.contains("metadata.labels.tier has changed"),
         "{refused}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn zone_decides_on_approval() {
+    let mut server = TestServer::with_platform().await;
+    make_cloud(&server).await;
+    let machine =
+        |flavor: &str, power: &str| json!({"flavor": flavor, "image": "linux", "power": power});
+    for (environment, zone) in [("dev", "dev-test"), ("prod", "internal")] {
+        fake_incus::add_pool(&server, zone).await;
+        server
+            .put(
+                &format!("/v1/environments/{environment}?scope=emei/web"),
+                &json!({"spec": {"zone": zone}}),
+            )
+            .await;
+        server
+            .put(
+                &format!("/v1/machines/web?scope=emei/web/{environment}"),
+                &json!({"spec": machine("small", "running")}),
+            )
+            .await;
+    }
+    add_approver(&mut server).await;
+
+    // `null` is a deletion.
+    let rule =
+        |from: &str| json!({"from": from, "to": "emei/web/dev", "ports": [80], "reason": "test"});
+    for (key, scope, spec, status) in [
+        (
+            "machines/db",
+            "emei/web/dev",
+            machine("small", "running"),
+            201,
+        ),
+        (
+            "machines/db",
+            "emei/web/prod",
+            machine("small", "running"),
+            202,
+        ),
+        (
+            "machines/web",
+            "emei/web/prod",
+            machine("large", "stopped"),
+            202,
+        ),
+        (
+            "machines/web",
+            "emei/web/prod",
+            machine("small", "stopped"),
+            200,
+        ),
+        (
+            "environments/test",
+            "emei/web",
+            json!({"zone": "dev-test"}),
+            201,
+        ),
+        (
+            "environments/edge",
+            "emei/web",
+            json!({"zone": "internal"}),
+            202,
+        ),
+        ("flowrules/a", "emei/web/dev", rule("emei/web/test"), 201),
+        ("flowrules/b", "emei/web/dev", rule("emei/web/prod"), 202),
+        ("flowrules/c", "emei/web/dev", rule("emeishan/web/dev"), 202),
+        ("machines/web", "emei/web/dev", Value::Null, 200),
+        ("machines/web", "emei/web/prod", Value::Null, 202),
+        ("environments/dev", "emeishan/web", Value::Null, 200),
+    ] {
+        let path = format!("/v1/{key}?scope={scope}");
+        let response = if spec.is_null() {
+            server.request(Method::DELETE, &path).send().await.unwrap()
+        } else {
+            server.try_put(&path, &json!({"spec": spec})).await
+        };
+        assert_eq!(
+            response.status(),
+            status,
+            "{path}: {}",
+            response.text().await.unwrap()
+        );
+    }
+
+    let replacement = server.request(Method::PUT, "/v1/images/linux/content?pool=internal");
+    let refused = problem(replacement.send().await.unwrap()).await;
+    assert!(refused.detail.contains("under a new name"), "{refused}");
 }

@@ -33,7 +33,7 @@ pub(crate) const TIME_STEP: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ANY_PORT: &str = "127.0.0.1:0";
 
-static ENGINE_IDENTITY: LazyLock<EngineIdentity> =
+pub(crate) static ENGINE_IDENTITY: LazyLock<EngineIdentity> =
     LazyLock::new(|| EngineIdentity::generate().unwrap());
 
 fn signing() -> Signing {

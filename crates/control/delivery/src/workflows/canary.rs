@@ -365,7 +365,7 @@ pub(super) async fn analyze(
             .map(|()| Progress::Waiting);
         }
 
-        tokio::time::sleep(ANALYSIS_INTERVAL).await;
+        ctx.retry_after = Some(ANALYSIS_INTERVAL);
         let seen = observe(app, records, revision, current.window()).await?;
         match current.evaluate(
             &records.stage.analysis,

@@ -1,16 +1,11 @@
 //! Undoes a failed first rollout. There is no stable version to return to, and the failed one must not keep running.
 
-use std::time::Duration;
-
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::{Code, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::{App, admission};
 use dujiang_release::operation::RolloutProgress;
-
-/// Agents report at about this interval.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Stages the suspension of the application, and withdraws its routes. It skips admission, which must not refuse an undo.
 pub(super) async fn suspend(ctx: &mut Context, release: &str) -> ApiResult<()> {
@@ -37,7 +32,6 @@ pub(super) async fn remove(ctx: &Context, release: &str) -> ApiResult<()> {
 
     // A new application of this name starts at the same revision, and would take these instances for its own.
     if !application.status.revisions.is_empty() || has_instances(&ctx.app, name) {
-        tokio::time::sleep(RETRY_DELAY).await;
         return Err(ApiError::new(
             Code::UnitUnavailable,
             format!("the instances of {name} are stopping"),

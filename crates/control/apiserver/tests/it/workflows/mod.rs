@@ -1,9 +1,12 @@
 //! The workflow engine in the server. Each service has a file of cases, into whose every step the harness injects faults.
 
+mod cloud;
 mod databases;
+mod delivery;
 pub(crate) mod harness;
 mod lifecycle;
 mod platform;
+mod waves;
 
 use dujiang_api::operation::WorkflowInfo;
 
@@ -11,20 +14,12 @@ pub(crate) use self::lifecycle::Reserve;
 use crate::server::TestServer;
 
 /// The workflows that have a case.
-const COVERED: &[&[&str]] = &[databases::KINDS, platform::KINDS];
-
-const UNCOVERED: &[&str] = &[
-    // Cloud, delivery and waves.
-    "restore-snapshot",
-    "drain-member",
-    "undrain-member",
-    "pipeline-run",
-    "rollout",
-    "emergency-rollout",
-    "rollback",
-    "lift-hold",
-    "migrate-wave",
-    "fall-back",
+const COVERED: &[&[&str]] = &[
+    cloud::KINDS,
+    databases::KINDS,
+    delivery::KINDS,
+    platform::KINDS,
+    waves::KINDS,
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,9 +40,8 @@ async fn every_workflow_has_a_schema_and_a_case() {
         assert!(schema["properties"].is_object(), "{kind}");
 
         // Another process runs a workflow that has no steps in the server.
-        let is_exempt = steps.is_empty() || UNCOVERED.contains(&kind.as_str());
         assert!(
-            is_exempt || covered.contains(&kind.as_str()),
+            steps.is_empty() || covered.contains(&kind.as_str()),
             "add a case for the workflow {kind}"
         );
     }

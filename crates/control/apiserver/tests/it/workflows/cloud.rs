@@ -1,0 +1,118 @@
+//! Fault injection into the workflows of the cloud service, on a fake Incus.
+
+use async_trait::async_trait;
+use dujiang_api::operation::Operation;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::harness::{Case, cases};
+use crate::fake_incus;
+use crate::incus_conformance::Engine;
+use crate::server::TestServer;
+use crate::tenants::{id, make_cloud};
+
+const MACHINE: &str = "/v1/machines/web?scope=emei/web/dev";
+/// A setting that the platform does not manage, and that stands for the content of the machine's disk.
+const CONTENT: &str = "user.content";
+
+cases! { setup:
+    drain_member => "drain-member",
+    restore_snapshot => "restore-snapshot",
+    undrain_member => "undrain-member",
+}
+
+struct CloudCase {
+    server: TestServer,
+    engine: Engine,
+    params: Value,
+}
+
+fn instance_path() -> String {
+    format!("/instances/{}", id("emei/web/dev/web"))
+}
+
+async fn provision(server: &TestServer, path: &str, spec: &Value) -> Value {
+    server.put(path, &json!({"spec": spec})).await;
+    server
+        .wait_for(path, |resource| {
+            resource["status"]["conditions"][0]["status"] == "True"
+        })
+        .await
+}
+
+async fn setup(kind: &str) -> CloudCase {
+    let server = TestServer::paused().await;
+    make_cloud(&server).await;
+    fake_incus::add_pool(&server, "dev-test").await;
+    let engine = Engine::connect(&server).await;
+
+    let power = if kind == "restore-snapshot" {
+        "stopped"
+    } else {
+        "running"
+    };
+    let machine = provision(
+        &server,
+        MACHINE,
+        &json!({"flavor": "small", "image": "linux", "power": power}),
+    )
+    .await;
+    let member = machine["status"]["member"].as_str().unwrap();
+
+    let mut params = json!({"pool": "dev-test", "member": member});
+    if kind == "restore-snapshot" {
+        provision(
+            &server,
+            "/v1/snapshots/first?scope=emei/web/dev",
+            &json!({"machine": "web"}),
+        )
+        .await;
+        engine
+            .accepts(
+                Method::PATCH,
+                &instance_path(),
+                &json!({"config": {CONTENT: "damaged"}}),
+            )
+            .await;
+        params = json!({"snapshot": id("emei/web/dev/first")});
+    } else if kind == "undrain-member" {
+        engine
+            .accepts(
+                Method::POST,
+                &format!("/cluster/members/{member}/state"),
+                &json!({"action": "evacuate"}),
+            )
+            .await;
+    }
+
+    CloudCase {
+        server,
+        engine,
+        params,
+    }
+}
+
+#[async_trait(?Send)]
+impl Case for CloudCase {
+    fn server(&self) -> &TestServer {
+        &self.server
+    }
+
+    async fn prepare(&mut self) -> Value {
+        self.params.clone()
+    }
+
+    async fn effect(&self) -> Option<Value> {
+        let instance = self.engine.get(&instance_path()).await;
+        Some(json!([instance["location"], instance["config"][CONTENT]]))
+    }
+
+    async fn verify(&mut self, _: &Operation) {
+        let instance = self.engine.get(&instance_path()).await;
+        let has_followed = |machine: &Value| {
+            machine["status"]["member"] == instance["location"]
+                && machine["status"]["state"] == machine["spec"]["power"]
+        };
+        self.server.wait_for(MACHINE, has_followed).await;
+    }
+}

@@ -1,0 +1,103 @@
+//! Fault injection into the cutover of a wave and its fallback, while customers keep changing its record.
+
+use async_trait::async_trait;
+use dujiang_api::operation::Operation;
+use reqwest::Method;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+
+use super::harness::{Case, cases};
+use crate::approvals::approve_as_another;
+use crate::fake_hosts::{self, FakeHosts};
+use crate::fake_migration::{FakeMigration, mapping};
+use crate::server::{TestServer, application, data_center};
+
+const WAVE: &str = "/v1/waves/first";
+
+cases! { setup:
+    fall_back => "fall-back",
+    migrate_wave => "migrate-wave",
+}
+
+struct WaveCase {
+    hosts: FakeHosts,
+    server: TestServer,
+    fake: FakeMigration,
+    params: Value,
+    _token: NamedTempFile,
+}
+
+async fn setup(kind: &str) -> WaveCase {
+    let server = TestServer::paused().await;
+    let fake = FakeMigration::default();
+
+    // The fake takes the place of each data center's gateway.
+    for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
+        let gateway = fake.listen(&format!("127.0.{number}.1")).await;
+        let mut data_center = data_center(number);
+        data_center["spec"]["gateway"] =
+            json!({"port": gateway.port(), "threads": 1, "plain_http": true});
+        server
+            .put(&format!("/v1/datacenters/{name}"), &data_center)
+            .await;
+    }
+
+    let token = NamedTempFile::new().unwrap();
+    std::fs::write(&token, "e30.e30.e30").unwrap();
+    let mut shop = application();
+    shop["spec"]["hooks"] = json!({"import": {"token_file": token.path()}});
+    server.put("/v1/applications/shop", &shop).await;
+    let hosts = fake_hosts::with_unit(&server).await;
+
+    let adapter = fake.listen("127.0.0.2").await;
+    let system = json!({"address": adapter.ip(), "health_port": adapter.port(), "backend": {"port": adapter.port(), "legacy_of": "shop"}});
+    server
+        .put("/v1/externalsystems/legacy", &json!({"spec": system}))
+        .await;
+
+    let wave =
+        json!({"application": "shop", "source": "legacy", "selector": "all", "mapping": mapping()});
+    let metadata = server.put(WAVE, &json!({"spec": wave})).await["metadata"].take();
+    let params =
+        json!({"wave": "first", "uid": metadata["uid"], "generation": metadata["generation"]});
+
+    if kind == "fall-back" {
+        let request = server
+            .request(Method::POST, "/v1/operations")
+            .json(&json!({"type": "migrate-wave", "params": params}));
+        approve_as_another(&server, request.send().await.unwrap()).await;
+        hosts.until_replicated(&server).await;
+    }
+
+    WaveCase {
+        hosts,
+        server,
+        fake,
+        params,
+        _token: token,
+    }
+}
+
+#[async_trait(?Send)]
+impl Case for WaveCase {
+    fn server(&self) -> &TestServer {
+        &self.server
+    }
+
+    async fn prepare(&mut self) -> Value {
+        self.params.clone()
+    }
+
+    async fn tick(&mut self) {
+        self.hosts.tick(&self.server).await;
+    }
+
+    async fn effect(&self) -> Option<Value> {
+        Some(self.server.get(WAVE).await["status"]["phase"].take())
+    }
+
+    async fn verify(&mut self, operation: &Operation) {
+        let is_migrated = self.effect().await == Some(json!("migrated"));
+        assert_eq!(self.fake.systems().check(), is_migrated, "{operation:?}");
+    }
+}
