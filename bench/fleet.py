@@ -12,11 +12,13 @@ PANELS = {"server_millicores": "CPU (millicores)", "server_peak_mib": "Peak memo
           "decided_s": "All failovers decided (s)"}
 
 
+def run(scenario):
+    """Runs a number of hosts, or one scenario of admission, against a new control server."""
+    return json.loads(subprocess.run([RELEASE / "fleet", RELEASE / "dujiang", str(scenario)], check=True, stdout=subprocess.PIPE).stdout)
+
+
 def measure():
     """Returns the measurements of each size."""
-    def run(hosts):
-        return json.loads(subprocess.run([RELEASE / "fleet", RELEASE / "dujiang", str(hosts)], check=True, stdout=subprocess.PIPE).stdout)
-
     return [{"hosts": hosts, **run(hosts)} for hosts in SIZES]
 
 

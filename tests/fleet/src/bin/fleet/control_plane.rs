@@ -55,6 +55,7 @@ pub(crate) struct ControlPlane {
     pub(crate) server: Daemon,
     pub(crate) etcd: Daemon,
     url: String,
+    console: String,
     ca: Arc<CertificateAuthority>,
     _dir: TempDir,
 }
@@ -100,9 +101,12 @@ impl ControlPlane {
             std::thread::sleep(POLL_INTERVAL);
         }
 
+        let console = format!("{LOOPBACK}:{}", free_port());
         let mut server = Command::new(dujiang);
         server.args([
             "control",
+            "--console",
+            &console,
             "--listen",
             url.trim_start_matches("https://"),
             "--store",
@@ -114,9 +118,20 @@ impl ControlPlane {
             server,
             etcd,
             url,
+            console,
             ca: Arc::new(authorities.platform()?),
             _dir: dir,
         })
+    }
+
+    /// A client of the console listener that authenticates with an API token.
+    pub(crate) fn token_client(&self, token: &str) -> Result<Client> {
+        let url = format!("http://{}", self.console);
+        Ok(Client::with_token(
+            &url,
+            token,
+            dujiang_pki::plain_http_client(),
+        )?)
     }
 
     /// A client with its own connections, and a certificate for a SPIFFE path such as `operator/li`.

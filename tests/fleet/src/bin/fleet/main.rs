@@ -1,41 +1,37 @@
 //! Measures the real control plane on etcd with simulated hosts, and as many units with three replicas each.
 //!
-//! Usage: `fleet DUJIANG HOSTS`. Prints one JSON object.
+//! Usage: `fleet DUJIANG HOSTS`, or `fleet DUJIANG writes|units|flood` for admission. Prints JSON.
 
+mod admission;
 mod control_plane;
+mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
 
+use dujiang_api::HostId;
 use dujiang_api::status::Status;
-use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_api::{DcId, HostId, UnitId};
-use dujiang_client::{Client, Method};
-use dujiang_fleet::{FakeHost, HostOptions, World};
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_client::Client;
+use dujiang_fleet::World;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use crate::control_plane::{ControlPlane, POLL_INTERVAL, Result};
+use crate::setup::{create_hosts, create_unit, start_hosts, wait_until, wait_until_replicated};
 
-const DATA_CENTERS: [&str; 3] = ["a", "b", "c"];
 /// The data center that is lost.
 const VICTIM: &str = "a";
-const TIMEOUT: Duration = Duration::from_secs(120);
-/// Hosts start evenly over this period, so that their reports are not synchronized.
-const START_PERIOD: Duration = Duration::from_secs(5);
 /// API requests in the steady state, one every [`POLL_INTERVAL`].
 const SAMPLES: u32 = 1_000;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let [_, dujiang, count] = &std::env::args().collect::<Vec<_>>()[..] else {
-        return Err("usage: fleet DUJIANG HOSTS".into());
+    let [_, dujiang, scenario] = &std::env::args().collect::<Vec<_>>()[..] else {
+        return Err("usage: fleet DUJIANG HOSTS|writes|units|flood".into());
     };
 
     let control = ControlPlane::start(dujiang.as_ref())?;
-    let count = count.parse::<u32>()?;
     let operator = control.client("operator/bench")?;
     let has_leader = async || {
         operator
@@ -45,90 +41,29 @@ async fn main() -> Result<()> {
     };
     wait_until("the control server leads", has_leader).await?;
 
-    let names = create_resources(&operator, count).await?;
-    let world = World::default();
-    for unit in operator.resources::<UnitSpec>().list(None).await? {
-        world
-            .state()
-            .units
-            .insert(UnitId::new(unit.id())?, Arc::new(unit));
+    let result = match scenario.as_str() {
+        "writes" => admission::writes(&operator).await?,
+        "units" => admission::units(&operator).await?,
+        "flood" => admission::flood(&control, &operator).await?,
+        hosts => lose_data_center(&control, &operator, hosts.parse()?).await?,
+    };
+    Ok(serde_json::to_writer(std::io::stdout(), &result)?)
+}
+
+async fn lose_data_center(control: &ControlPlane, operator: &Client, count: u32) -> Result<Value> {
+    let names = create_hosts(operator, count).await?;
+    for number in 0..count {
+        create_unit(operator, number).await?;
     }
 
-    let dir = tempfile::tempdir()?;
-    let mut hosts = Vec::new();
-    for (name, dc) in &names {
-        let client = |role| control.client(&format!("dc/{dc}/host/{name}/{role}"));
-        hosts.push(FakeHost::start(HostOptions {
-            name: name.clone(),
-            dc: dc.clone(),
-            agent: client("agent")?,
-            gateway: client("gateway")?,
-            dir: dir.path().join(name.as_str()),
-            world: world.clone(),
-        }));
-        sleep(START_PERIOD / count).await;
-    }
+    let world = World::default();
+    let _hosts = start_hosts(control, operator, &world, &names).await?;
 
     let victims = names
         .into_iter()
         .filter(|(_, dc)| dc.as_str() == VICTIM)
         .map(|(name, _)| name);
-    let result = measure(&control, &operator, &world, victims.collect()).await?;
-    Ok(serde_json::to_writer(std::io::stdout(), &result)?)
-}
-
-async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) -> Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition().await {
-        if Instant::now() > deadline {
-            return Err(format!("timed out waiting until {what}").into());
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-
-    Ok(())
-}
-
-/// Creates everything through the API, and returns each host with its data center.
-async fn create_resources(client: &Client, count: u32) -> Result<Vec<(HostId, DcId)>> {
-    let put = async |key: String, spec: Value| {
-        client
-            .request(Method::PUT, &format!("/v1/{key}"))
-            .body(&json!({"spec": spec}))
-            .send()
-            .await
-    };
-
-    for (index, dc) in DATA_CENTERS.iter().enumerate() {
-        let gateway = json!({"port": 8443, "threads": 1});
-        let spec =
-            json!({"region": "r", "network": format!("10.{index}.0.0/16"), "gateway": gateway});
-        put(format!("datacenters/{dc}"), spec).await?;
-    }
-
-    let application =
-        json!({"command": "shop", "data_centers": DATA_CENTERS, "instances": 1, "routes": []});
-    put("applications/shop".to_owned(), application).await?;
-
-    let numbers = || (0..count).zip(DATA_CENTERS.iter().enumerate().cycle());
-    let mut hosts = Vec::new();
-    for (number, (index, dc)) in numbers() {
-        let address = format!("10.{index}.{}.{}", number / 200, number % 200 + 1);
-        put(
-            format!("hosts/h{number}"),
-            json!({"dc": dc, "address": address}),
-        )
-        .await?;
-        hosts.push((HostId::new(format!("h{number}"))?, DcId::new(*dc)?));
-    }
-
-    for (number, (_, home)) in numbers() {
-        let spec = json!({"application": "shop", "home": home, "replicas": DATA_CENTERS,
-            "slots": [format!("{number}-{number}")], "durability": "synchronous"});
-        put(format!("units/u{number}"), spec).await?;
-    }
-
-    Ok(hosts)
+    measure(control, operator, &world, victims.collect()).await
 }
 
 async fn measure(
@@ -140,14 +75,7 @@ async fn measure(
     let all = |condition: fn(&Unit) -> bool| {
         async move || world.state().units.values().all(|unit| condition(unit))
     };
-    let is_replicated = |unit: &Unit| {
-        let has_both_standbys = unit
-            .status
-            .desired_set()
-            .is_some_and(|set| set.members.len() == 2);
-        unit.status.phase == Phase::Serving && unit.status.claims.len() == 1 && has_both_standbys
-    };
-    wait_until("all units are replicated", all(is_replicated)).await?;
+    wait_until_replicated(world).await?;
     let before: BTreeMap<_, _> = world
         .state()
         .units
