@@ -3,8 +3,8 @@
 use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
 use dujiang_api::host::{Host, instance_addresses, serving_addresses};
-use dujiang_api::platform::{ANY_HOST, Application};
-use dujiang_api::publication::SubscriptionSpec;
+use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
+use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::{AppId, HostId};
 use dujiang_routing::table::{ApplicationRoute, CanaryRoute, Grant};
@@ -12,7 +12,7 @@ use dujiang_routing::{Mode, RoutingTable, UnitRoute};
 
 use crate::cache::ResourceCache;
 
-/// Builds the table, with the cache's revision as its version. It reads only what `has_same_routes` compares.
+/// Builds the table, with the cache's revision as its version. It reads only what [`may_differ`] compares.
 pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
     let units = cache
         .units
@@ -92,8 +92,7 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         .keys()
         .filter_map(|host| cache.hosts.get_key_value(host));
     let apis = cache
-        .apis
-        .values()
+        .referring::<ApiSpec>(&application.key())
         .filter(|api| api.spec.application.as_str() == name);
 
     let canary_instances = hosts.clone().filter_map(|(name, host)| {
@@ -134,7 +133,10 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
 fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
     let name = application.id();
     let environment = application.scope();
-    let subscribers = cache.subscriptions.values().filter_map(|subscription| {
+    let subscriptions = cache
+        .referring::<ApiSpec>(&application.key())
+        .flat_map(|api| cache.referring::<SubscriptionSpec>(&api.key()));
+    let subscribers = subscriptions.filter_map(|subscription| {
         let SubscriptionSpec {
             application,
             key_sha256,
@@ -164,22 +166,24 @@ fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
     });
 
     // The built-in environment is the default of unrelated teams, so calls within it need a subscription too.
-    let neighbors = cache.applications.values().filter(|other| {
-        !environment.is_built_in()
-            && other.scope() == environment
-            && other
-                .spec
-                .services
-                .iter()
-                .any(|service| service.as_str() == application.name())
-    });
+    let mut neighbors = Vec::new();
+    if !environment.is_built_in() {
+        let is_this = |service: &AppId| service.as_str() == application.name();
+        neighbors.extend(
+            cache
+                .list_in::<ApplicationSpec>(environment)
+                .filter(|other| other.spec.services.iter().any(is_this)),
+        );
+    }
 
     let everything = |other: &Application| Grant {
         caller: other.id().to_owned(),
         prefixes: vec!["/".to_owned()],
         ..Grant::default()
     };
-    subscribers.chain(neighbors.map(everything)).collect()
+    subscribers
+        .chain(neighbors.into_iter().map(everything))
+        .collect()
 }
 
 /// Builds the DNS table. Validation allows only one application to have DNS names.
@@ -208,6 +212,36 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
         gateways,
         serial: application.metadata.revision,
     })
+}
+
+/// Whether two snapshots can have different tables. Most writes change no route, and must not pay for building one.
+pub(crate) fn may_differ(old: &ResourceCache, new: &ResourceCache) -> bool {
+    let keeps_routes = |id: &AppId| {
+        let (Some(before), Some(after)) = (old.applications.get(id), new.applications.get(id))
+        else {
+            return false;
+        };
+
+        // Its revision is the serial of its DNS zone, and its services are grants in the routes of others.
+        before.spec.dns.is_none()
+            && after.spec.dns.is_none()
+            && before.spec.services == after.spec.services
+            && application_route(old, before) == application_route(new, after)
+    };
+
+    let is_same = new.datacenters.is_same(&old.datacenters)
+        && new.hosts.is_same(&old.hosts)
+        && new.units.is_same(&old.units)
+        && new.apis.is_same(&old.apis)
+        && new.subscriptions.is_same(&old.subscriptions)
+        && new.backends.is_same(&old.backends)
+        && new.revoked_hosts == old.revoked_hosts
+        && new
+            .applications
+            .changed_keys(&old.applications)
+            .into_iter()
+            .all(keeps_routes);
+    !is_same
 }
 
 /// The table to publish after a change, if a new one is needed.

@@ -19,7 +19,7 @@ const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 /// Keeps the cache and the routing table current. Returns only after a lasting store failure.
 pub(crate) async fn sync_cache(app: App) -> dujiang_store::Error {
     let update_routes = |old: &ResourceCache, new: &ResourceCache| {
-        if !new.has_same_routes(old) {
+        if crate::routing::may_differ(old, new) {
             app.update_routes(new);
         }
     };

@@ -218,18 +218,6 @@ impl ResourceCache {
             .collect()
     }
 
-    /// Whether the views from which the routing table is derived are unchanged since `older`.
-    pub fn has_same_routes(&self, older: &Self) -> bool {
-        self.datacenters.is_same(&older.datacenters)
-            && self.hosts.is_same(&older.hosts)
-            && self.applications.is_same(&older.applications)
-            && self.units.is_same(&older.units)
-            && self.apis.is_same(&older.apis)
-            && self.subscriptions.is_same(&older.subscriptions)
-            && self.backends.is_same(&older.backends)
-            && self.revoked_hosts == older.revoked_hosts
-    }
-
     pub(crate) fn has_same_records(&self, other: &Self) -> bool {
         self.by_key.is_same(&other.by_key)
     }
