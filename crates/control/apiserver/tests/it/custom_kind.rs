@@ -346,7 +346,7 @@ async fn is_restricted_by_default() {
 }
 
 #[tokio::test]
-async fn reads_only_related_kinds() {
+async fn writes_list_nothing_from_the_store() {
     // Controllers list their kinds on their own schedule, so this server runs none.
     let server = start_with(|extensions| {
         *extensions = Extensions::default();

@@ -36,6 +36,7 @@ mod openapi;
 mod openapi_fuzz;
 mod pipelines;
 mod protection;
+mod races;
 mod readiness;
 mod recording_store;
 mod releases;

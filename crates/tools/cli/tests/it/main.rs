@@ -9,4 +9,5 @@ mod json;
 mod login;
 mod operator;
 mod resources;
+mod sandbox;
 mod support;
