@@ -2,7 +2,7 @@
 import type { Resource, ResourceDraft } from '../model/resource';
 import { queryString } from '../model/routes';
 import { idOf, pathOf } from '../model/scope';
-import type { Operation, OperationResponse } from './generated';
+import type { Dependents, Operation, OperationResponse } from './generated';
 import { ApiError, apiPath, get, precondition, send } from './http';
 
 const dryRunQuery = (dryRun: boolean) => (dryRun ? '?dry_run=true' : '');
@@ -30,8 +30,12 @@ export function putResource(plural: string, draft: ResourceDraft, original: Reso
 }
 
 /** Returns nothing if deleted, an operation if approval is required, or the resource if it has finalizers. */
-export const deleteResource = (plural: string, { metadata }: Resource, dryRun: boolean) =>
-  send<Resource | undefined>('DELETE', apiPath(plural, idOf(metadata)) + dryRunQuery(dryRun), undefined, precondition(metadata.revision));
+export function deleteResource(plural: string, { metadata }: Resource, dryRun: boolean, cascade: boolean) {
+  const path = `${apiPath(plural, idOf(metadata))}?dry_run=${dryRun}&cascade=${cascade}`;
+  return send<Resource | undefined>('DELETE', path, undefined, precondition(metadata.revision));
+}
+
+export const getDependents = (plural: string, { metadata }: Resource) => get<Dependents>(apiPath(plural, idOf(metadata), 'dependents'));
 
 /** Starts operations for one dialog. Resubmitting the same parameters reuses the idempotency key. */
 export class OperationStarter {

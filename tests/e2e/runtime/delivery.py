@@ -54,7 +54,7 @@ class Pipelines(unittest.TestCase):
         cluster.apply("Pipeline", "core", stages=[{"name": "production", "application": "bank"}])
         dujiang("user", "create", "team", "--service", "--role", "application-team")
         token = json.loads(dujiang("user", "token", "create", "team", "-o", "json"))["secret"]
-        request = urllib.request.Request(f"http://{cluster.PREFIX}.1.1:7080/v1/pipelines/core", None, {"Authorization": f"Bearer {token}"}, method="DELETE")
+        request = urllib.request.Request(f"http://{cluster.PREFIX}.1.1:7080/v1/pipelines/core?cascade=true", None, {"Authorization": f"Bearer {token}"}, method="DELETE")
         with self.assertRaises(urllib.error.HTTPError) as denied:
             urllib.request.urlopen(request)
         self.assertIn("approval", denied.exception.read().decode())

@@ -28,7 +28,7 @@
     delivery: ['pipelines', 'releases', 'rollouts', 'freezewindows', 'pipelinesecrets', 'registries'],
     architecture: ['standards', 'tenantstandards', 'waivers'],
     cloud: ['machines', 'volumes', 'snapshots', 'networks', 'flowrules', 'externalsystems', 'environments', 'projects', 'tenants', 'pools'],
-    catalog: ['flavors', 'images', 'templates', 'zones'],
+    catalog: ['flavors', 'images', 'templates', 'zones', 'domains', 'tombstones'],
     billing: ['invoices', 'adjustments', 'pricelists'],
   };
 

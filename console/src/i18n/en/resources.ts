@@ -127,6 +127,8 @@ export const messages = {
     valid: 'Dry run succeeded. Nothing was changed.',
     manifest: 'The platform manifest is not updated. Make the same change there to keep it.',
     delete: 'Delete',
+    deletedParts: (hours: number) => `These are deleted with it. Everything can be undeleted for ${hours} hours.`,
+    noFinalBackup: 'No final backup: it has no backup repository',
     deleteWarning: 'Deletion cannot be undone.',
     confirmName: (name: string) => `Type ${name} to confirm`,
     terminating: 'Terminating',

@@ -127,6 +127,8 @@ export const messages = {
     valid: '试运行通过，未做任何变更。',
     manifest: '此操作不会更新平台清单。如需保留变更，请同步修改清单。',
     delete: '删除',
+    deletedParts: (hours: number) => `以下资源将一并删除，${hours} 小时内可撤销删除。`,
+    noFinalBackup: '未配置备份仓库，不会进行最终备份',
     deleteWarning: '删除后无法恢复。',
     confirmName: (name: string) => `请输入 ${name} 以确认`,
     terminating: '删除中',

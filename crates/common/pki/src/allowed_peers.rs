@@ -27,6 +27,13 @@ impl AllowedPeers {
         }
     }
 
+    /// Like [`Self::any`], without applications, which are untrusted.
+    pub fn platform() -> Self {
+        let mut peers = Self::any();
+        peers.roles.retain(|role| *role != Role::Application);
+        peers
+    }
+
     /// The given roles, in any data center.
     pub fn roles(roles: &[Role]) -> Self {
         Self {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use data_encoding::{BASE64, HEXLOWER};
+use dujiang_api::ObjectMeta;
 use dujiang_api::protocol::Secret;
 use dujiang_api::settings::ENCRYPTED_PREFIX;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -16,6 +17,18 @@ use crate::error::Error;
 pub struct ApplicationKey(pub Secret);
 
 impl ApplicationKey {
+    /// The key of an application or pipeline: HMAC-SHA-256 of its scope and UID under the platform secret.
+    ///
+    /// A restored store yields the same key, and a later resource with the same name another.
+    pub fn of(platform_secret: &Secret, owner: &ObjectMeta) -> Self {
+        let key = hmac::Key::new(HMAC_SHA256, platform_secret.0.as_bytes().trim_ascii());
+        let label = format!("dujiang application {} {}", owner.scope, owner.uid);
+
+        Self(Secret(
+            HEXLOWER.encode(hmac::sign(&key, label.as_bytes()).as_ref()),
+        ))
+    }
+
     fn derive(&self, label: &str) -> hmac::Tag {
         hmac::sign(
             &hmac::Key::new(HMAC_SHA256, self.0.0.as_bytes()),
@@ -37,6 +50,11 @@ impl ApplicationKey {
     /// The password that only a cache of this generation accepts.
     pub fn cache_password(&self, generation: &str) -> String {
         HEXLOWER.encode(self.derive(&format!("cache/{generation}")).as_ref())
+    }
+
+    /// The key that signs the messages between the application's units, in hexadecimal.
+    pub fn message_key(&self) -> Secret {
+        Secret(HEXLOWER.encode(self.derive("messages").as_ref()))
     }
 
     fn cipher(&self) -> LessSafeKey {

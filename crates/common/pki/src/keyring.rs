@@ -155,18 +155,13 @@ impl Keyring {
         self.password(unit, BACKUP_ROLE)
     }
 
-    /// The key of an application, if the keyring has it.
-    pub fn application_key(&self, application: &AppId) -> Option<ApplicationKey> {
+    /// The key of the application with this UID, if a host's keyring lists it. See [`ApplicationKey::of`].
+    pub fn application_key(&self, uid: &str) -> Option<ApplicationKey> {
         match &self.passwords {
-            Passwords::Derived(key) => {
-                let tag = hmac::sign(key, format!("dujiang application {application}").as_bytes());
-                Some(ApplicationKey(Secret(HEXLOWER.encode(tag.as_ref()))))
+            Passwords::Derived(_) => None,
+            Passwords::Listed(keys, _) => {
+                keys.application_keys.get(uid).cloned().map(ApplicationKey)
             }
-            Passwords::Listed(keys, _) => keys
-                .application_keys
-                .get(application)
-                .cloned()
-                .map(ApplicationKey),
         }
     }
 
@@ -187,7 +182,7 @@ impl Keyring {
         });
         HostKeys {
             passwords: passwords.collect(),
-            ..self.export([])
+            ..HostKeys::default()
         }
     }
 
@@ -215,8 +210,7 @@ impl Keyring {
         });
         HostKeys {
             passwords: passwords.collect(),
-            application_keys: [].into(),
-            message_key: Secret(HEXLOWER.encode(&self.message_key)),
+            ..HostKeys::default()
         }
     }
 
@@ -280,7 +274,10 @@ mod tests {
         let host = Keyring::read(&path).unwrap();
         assert_eq!(host.password(&own, "app"), master.password(&own, "app"));
         assert_eq!(host.password(&other, "app"), "");
-        assert!(master.verify(b"body", &host.sign(b"body")));
+        assert!(
+            !master.verify(b"body", &host.sign(b"body")),
+            "message keys belong to applications"
+        );
 
         fs::write(
             &path,

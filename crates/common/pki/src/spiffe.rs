@@ -96,7 +96,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// A SPIFFE ID: `spiffe://PLATFORM[/dc/DC[/host/HOST]]/ROLE[/SUBJECT]`. The host is omitted if it is named after its
+/// A SPIFFE ID: `spiffe://PLATFORM[/dc/DC[/host/HOST]]/ROLE[/SUBJECT[/uid/UID]]`. The host is omitted if it is named after its
 /// data center.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -106,6 +106,8 @@ pub struct SpiffeId {
     host: Option<HostId>,
     role: Role,
     subject: Option<AppId>,
+    /// The UID of an application. Empty for other roles.
+    uid: String,
 }
 
 impl SpiffeId {
@@ -117,6 +119,7 @@ impl SpiffeId {
             host: Some(dc.into()),
             role,
             subject: None,
+            uid: String::new(),
         }
     }
 
@@ -136,6 +139,7 @@ impl SpiffeId {
             host: None,
             role: Role::Control,
             subject: None,
+            uid: String::new(),
         }
     }
 
@@ -164,6 +168,7 @@ impl SpiffeId {
             host: None,
             role: Role::Operator,
             subject: Some(name),
+            uid: String::new(),
         })
     }
 
@@ -174,6 +179,20 @@ impl SpiffeId {
             subject: Some(token),
             ..Self::in_dc(platform, dc, Role::Joiner)
         })
+    }
+
+    /// Binds an application's identity to its UID, so that it is not that of a later application with the same name.
+    #[must_use]
+    pub fn with_uid(self, uid: &str) -> Self {
+        Self {
+            uid: uid.to_owned(),
+            ..self
+        }
+    }
+
+    /// The application's UID. If it is empty, the identity matches no stored application.
+    pub fn uid(&self) -> &str {
+        &self.uid
     }
 
     /// The same process on another host of its data center.
@@ -241,9 +260,14 @@ impl fmt::Display for SpiffeId {
         }
 
         write!(f, "/{}", self.role)?;
-        self.subject
-            .as_ref()
-            .map_or(Ok(()), |name| write!(f, "/{name}"))
+        if let Some(subject) = &self.subject {
+            write!(f, "/{subject}")?;
+        }
+        if !self.uid.is_empty() {
+            write!(f, "/uid/{}", self.uid)?;
+        }
+
+        Ok(())
     }
 }
 
@@ -296,6 +320,14 @@ impl FromStr for SpiffeId {
             .transpose()
             .map_err(|_| invalid())?;
 
+        let uid = match segments.next_if(|segment| role == Role::Application && *segment == "uid") {
+            Some(_) => segments
+                .next()
+                .filter(|uid| !uid.is_empty())
+                .ok_or_else(invalid)?,
+            None => "",
+        };
+
         let needs_subject = matches!(role, Role::Application | Role::Operator | Role::Joiner);
         let needs_dc = !matches!(
             role,
@@ -318,6 +350,7 @@ impl FromStr for SpiffeId {
             host,
             role,
             subject: name,
+            uid: uid.to_owned(),
         })
     }
 }
@@ -345,6 +378,7 @@ mod tests {
             "spiffe://demo/dc/a/agent",
             "spiffe://demo/dc/a/application/app",
             "spiffe://demo/dc/a/host/a-2/application/app",
+            "spiffe://demo/dc/a/application/app/uid/0190f3-7c",
             "spiffe://demo/control",
             "spiffe://demo/dc/a/control",
             "spiffe://demo/operator/zhang",
@@ -367,6 +401,8 @@ mod tests {
             "spiffe://demo/dc/a/agent/x",
             "spiffe://demo/dc/a/application",
             "spiffe://demo/dc/a/application/app/more",
+            "spiffe://demo/dc/a/application/app/uid",
+            "spiffe://demo/operator/li/uid/0190f3-7c",
             "spiffe://demo/dc/a/operator/zhang",
             "spiffe://demo/operator",
             "spiffe://demo/joiner/t-0190f3b2",

@@ -252,6 +252,7 @@ impl Kind for TenantStandardSpec {
     const RELATED: &'static [&'static str] = &["tenants", "projects", "environments", Self::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Any;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
+    const PART_OF: &'static [&'static str] = &["environments"];
     const DELETABLE_IF_CORRUPT: bool = true;
 
     fn initial_status(&self, _: Timestamp) -> Empty {

@@ -56,6 +56,8 @@ pub struct AdmissionRequest<'a> {
     pub warnings: Vec<String>,
     /// The body of a `PUT`, from which the first step builds `new`.
     input: Option<&'a Value>,
+    /// For a deletion, the resource as validation has marked it.
+    marked: Option<Document>,
 }
 
 impl<'a> AdmissionRequest<'a> {
@@ -94,6 +96,7 @@ impl<'a> AdmissionRequest<'a> {
             by_controller: false,
             warnings: Vec::new(),
             input: None,
+            marked: None,
         }
     }
 
@@ -151,9 +154,16 @@ impl<'a> AdmissionRequest<'a> {
             .map(|old| format!("{}/{}", old.metadata.uid, old.metadata.generation))
     }
 
+    /// Fails with 409 if the request deletes other resources too.
+    pub(crate) fn require_no_parts(&self, app: &App) -> ApiResult<()> {
+        self.marked
+            .as_ref()
+            .map_or(Ok(()), |marked| deletion::require_no_parts(app, marked))
+    }
+
     /// The admitted resource and the transaction that stores or removes it.
     pub(crate) fn into_txn(self) -> ApiResult<(Document, Txn)> {
-        let new = self.new.or_else(|| self.old.map(deletion::mark));
+        let new = self.new.or(self.marked);
         let new =
             new.ok_or_else(|| ApiError::new(Code::Internal, "admission produced no resource"))?;
         let mut txn = deletion::store_or_remove(self.kind, &new)?;
@@ -276,6 +286,7 @@ async fn prepare_write(
     request.approved = true;
     request.by_controller = true;
     admit(app, &mut request).await?;
+    request.require_no_parts(app)?;
     Ok(request.into_txn()?.1)
 }
 
@@ -392,10 +403,10 @@ impl AdmissionStep for Validation {
         let AdmissionRequest {
             kind,
             name,
-            old,
-            new,
+            ref old,
+            ref new,
             ..
-        } = &*request;
+        } = *request;
 
         if let Some(new) = new {
             if old.is_none() {
@@ -404,13 +415,22 @@ impl AdmissionStep for Validation {
 
             let others = app.cache.others(kind.key(name)).await?;
             app.kinds.validate(kind, new, old.as_ref(), &others)?;
+
+            let may_skip_backup =
+                request.caller.has_certificate() || request.approved && !request.by_controller;
+            deletion::admit_write(app, new, old.as_ref(), may_skip_backup)?;
         }
 
-        match old {
-            Some(old) if new.as_ref().is_none_or(deletion::is_complete) => {
-                deletion::validate(app, kind, old).await
+        if let Some(old) = old
+            && new.as_ref().is_none_or(deletion::is_complete)
+        {
+            let marked = deletion::admit_deletion(app, kind, old)?;
+            if deletion::is_complete(new.as_ref().unwrap_or(&marked)) {
+                deletion::reserve_name(app, &marked, &mut request.txn)?;
             }
-            _ => Ok(()),
+            request.marked = Some(marked);
         }
+
+        Ok(())
     }
 }

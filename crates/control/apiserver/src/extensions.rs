@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use crate::admission::AdmissionStep;
 use crate::controller::{Controller, Settings};
+use crate::deletion::GarbageCollector;
 use crate::flow_control::FlowControl;
 use crate::operations::{self, Workflows};
 use crate::revocation::HostRevocation;
@@ -55,6 +56,9 @@ impl Default for Extensions {
         extensions.controller(everywhere("store-size"), store_size::monitor);
         extensions.controller(everywhere(status::PUBLISHER), |app| {
             status::Publisher(app.clone())
+        });
+        extensions.controller(Settings::new("garbage-collector"), |app| GarbageCollector {
+            app: app.clone(),
         });
         extensions.controller(operations::Runner::SETTINGS, operations::Runner::new);
         extensions.controller(Settings::new("operation-retention"), |_| {

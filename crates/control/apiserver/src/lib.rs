@@ -16,7 +16,7 @@ pub mod clock;
 pub mod codec;
 mod console;
 pub mod controller;
-mod deletion;
+pub mod deletion;
 pub mod error;
 pub mod events;
 mod extensions;

@@ -107,7 +107,8 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
     });
 
     let canary = application.status.canary.as_ref();
-    ApplicationRoute {
+    let route = ApplicationRoute {
+        uid: application.metadata.uid.clone(),
         routes: spec.routes.clone(),
         canary: canary.map(|canary| CanaryRoute {
             traffic: canary.traffic.clone(),
@@ -126,6 +127,17 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         is_private: !spec.shares_default_host(),
         has_sidecars: !spec.sdk,
         grants: grants(cache, application),
+    };
+    if application.metadata.deleted_at.is_none() {
+        return route;
+    }
+
+    // Its certificates match no UID any more. It keeps its hostnames, whose requests must not reach another application.
+    ApplicationRoute {
+        hostnames: route.hostnames,
+        api_hostnames: route.api_hostnames,
+        is_private: true,
+        ..ApplicationRoute::default()
     }
 }
 

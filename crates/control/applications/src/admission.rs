@@ -14,7 +14,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::applications::admit_api_use;
 use dujiang_iaas::kinds::EnvironmentSpec;
-use dujiang_pki::{ApplicationKey, Keyring};
+use dujiang_pki::ApplicationKey;
 use jiff::Timestamp;
 
 pub(crate) struct ApplicationAdmission;
@@ -109,15 +109,6 @@ pub async fn zones(app: &App, applications: &[&str]) -> ApiResult<Inventory> {
     Ok(inventory)
 }
 
-/// The key of the application with this name.
-pub fn application_key(app: &App, name: &str) -> ApiResult<ApplicationKey> {
-    let keyring = Keyring::new(app.trust.secret.0.as_bytes());
-    AppId::new(name)
-        .ok()
-        .and_then(|id| keyring.application_key(&id))
-        .ok_or_else(|| ApiError::not_found("Application", name))
-}
-
 /// What a change of an application can need beyond the permission to write it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Privilege {
@@ -172,7 +163,12 @@ fn check_privileges(
 }
 
 fn encrypt(app: &App, mut secret: Object<SecretSpec>) -> ApiResult<Object<SecretSpec>> {
-    let key = application_key(app, secret.id())?;
+    let resources = app.cache.reader();
+    let application = resources
+        .get::<ApplicationSpec>(secret.id())
+        .ok_or_else(|| ApiError::not_found(ApplicationSpec::KIND, secret.id()))?;
+
+    let key = ApplicationKey::of(&app.trust.secret, &application.metadata);
     encrypt_values(&key, &mut secret.spec.secrets).map(|()| secret)
 }
 

@@ -16,7 +16,7 @@ use dujiang_api::{Condition, ConditionStatus, DcId, Kind as _};
 use dujiang_apiserver::Cluster;
 use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::{App, admission};
+use dujiang_apiserver::{App, admission, deletion};
 use dujiang_cache::transaction;
 use dujiang_service::lock;
 use jiff::Timestamp;
@@ -59,7 +59,7 @@ impl Rollouts {
             .referring::<UnitSpec>(&application.key())
             .next()
             .is_some();
-        if application.spec.database && !has_unit && !application.spec.suspended {
+        if application.spec.database && !has_unit && application.is_active() {
             match create_unit(&self.app, application).await {
                 Ok(()) => {}
                 Err(error) if error.0.status >= 500 => return Err(error),
@@ -120,7 +120,7 @@ impl Controller for Rollouts {
             return Ok(Action::Done);
         }
 
-        let action = if stored.spec.suspended && !has_canary {
+        let action = if !stored.is_active() && !has_canary {
             Action::Done
         } else {
             lock(&self.waiting).insert(id.to_owned());
@@ -168,25 +168,60 @@ fn without_database(application: &Application, cause: &str, now: Timestamp) -> A
     status
 }
 
-/// Creates the application's only unit, unless the cache is outdated and it has one.
+/// Creates the application's only unit, unless it has one.
 async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
-    let name = application.id();
     let replicas = &application.spec.data_centers;
-    transaction(|| async {
-    if app
-        .resources
-        .list::<UnitSpec>()
-        .await?
-        .iter()
-        .any(|unit| unit.spec.application.as_str() == name)
-    {
-        return Ok(());
-    }
+    let input = json!({
+        "metadata": {"scope": application.scope()},
+        "spec": {
+            "application": application.id(),
+            "home": replicas.first(),
+            "replicas": replicas,
+            "slots": ["0-16383"],
+            "durability": "synchronous",
+        },
+    });
 
-    let spec = json!({"application": name, "home": replicas.first(), "replicas": replicas, "slots": ["0-16383"], "durability": "synchronous"});
-    admission::create(app, UnitSpec::PLURAL, name, &json!({"metadata": {"scope": application.scope()}, "spec": spec})).await
+    transaction(|| async {
+        let has_unit = app
+            .cache
+            .reader()
+            .referring::<UnitSpec>(&application.key())
+            .next()
+            .is_some();
+        if has_unit {
+            return Ok(());
+        }
+
+        admission::create(
+            app,
+            UnitSpec::PLURAL,
+            &unused_unit_id(app, application),
+            &input,
+        )
+        .await
     })
     .await
+}
+
+/// The id of the first of `NAME`, `NAME-2`, `NAME-3` and so on that no unit has ever had.
+fn unused_unit_id(app: &App, application: &Application) -> String {
+    let resources = app.cache.reader();
+    let is_used = |id: &str| {
+        let key = UnitSpec::key(id);
+        resources.record(&key).is_some() || deletion::is_reserved(app, &key)
+    };
+
+    let mut id = application.id().to_owned();
+    let mut number = 1_u64;
+    while is_used(&id) {
+        number += 1;
+        id = application
+            .scope()
+            .id_of(&format!("{}-{number}", application.name()));
+    }
+
+    id
 }
 
 /// The application's reporting hosts by data center, each with its instances.

@@ -15,10 +15,10 @@ use dujiang_apiserver::body::Json;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_iaas::applications::DEV_TEST;
-use dujiang_pki::{Keyring, SpiffeId, credential_name};
+use dujiang_pki::{ApplicationKey, Keyring, SpiffeId, credential_name};
 use utoipa_axum::routes;
 
-use crate::admission::{application_key, zones};
+use crate::admission::zones;
 
 /// One working day.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(8 * 3600);
@@ -63,9 +63,11 @@ async fn bind(
         .ok_or_else(|| ApiError::new(Code::Rejected, format!("no host of {name} is reporting")))?;
     let ca = &app.trust.ca;
     let keyring = Keyring::new(app.trust.secret.0.as_bytes());
-    let key = application_key(&app, &name)?;
+    let key = ApplicationKey::of(&app.trust.secret, &stored.metadata);
     let application = AppId::new(&name).map_err(ApiError::internal)?;
-    let identity = SpiffeId::application(ca.platform(), &host.spec.dc, &application).on(id);
+    let identity = SpiffeId::application(ca.platform(), &host.spec.dc, &application)
+        .on(id)
+        .with_uid(&stored.metadata.uid);
     let certificate = ca.sign_for(&body.request, &identity, &[], CERTIFICATE_LIFETIME);
 
     let secrets = app

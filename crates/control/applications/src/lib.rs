@@ -4,10 +4,11 @@ mod admission;
 mod autoscaler;
 mod canary;
 mod controller;
+mod domains;
 mod handlers;
 mod rollout;
 
-pub use admission::{Privilege, application_key, encrypt_values, required_privileges, zones};
+pub use admission::{Privilege, encrypt_values, required_privileges, zones};
 use dujiang_apiserver::Extensions;
 use dujiang_apiserver::controller::Settings;
 
@@ -16,6 +17,9 @@ pub fn register(extensions: &mut Extensions) {
     extensions
         .admission
         .push(Box::new(admission::ApplicationAdmission));
+    extensions
+        .admission
+        .push(Box::new(domains::DomainAdmission));
     handlers::routes(&mut extensions.routes);
     extensions.controller(Settings::new("rollouts"), controller::Rollouts::new);
     extensions.controller(Settings::new("autoscaler"), autoscaler::Autoscaling::new);

@@ -45,7 +45,7 @@ pub(crate) fn advance(
     hosts: &BTreeMap<DcId, Vec<HostState>>,
     now: Timestamp,
 ) -> ApplicationStatus {
-    if application.spec.suspended {
+    if !application.is_active() {
         return suspended(application, now);
     }
 
@@ -145,7 +145,12 @@ pub(crate) fn advance(
 
 /// The status of a suspended application. It has no revisions, so that only the next spec runs when it resumes.
 fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
-    let reason = "the application is suspended; deploy it, or promote a release".to_owned();
+    let reason = if application.metadata.deleted_at.is_some() {
+        "the application is deleted; `dujiang undelete` restores it"
+    } else {
+        "the application is suspended; deploy it, or promote a release"
+    }
+    .to_owned();
     let previous = application
         .status
         .conditions

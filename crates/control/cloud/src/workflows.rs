@@ -2,12 +2,15 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
-use dujiang_api::{Code, Kind as _};
+use dujiang_api::{Code, Document, Kind as _};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, Workflows};
+use dujiang_apiserver::{App, deletion};
 use dujiang_iaas::admission::undelete;
-use dujiang_iaas::kinds::{MemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready};
+use dujiang_iaas::kinds::{
+    EnvironmentSpec, MemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready,
+};
 use dujiang_iaas::requests::{DrainMember, RestoreSnapshot, Undelete, UndrainMember};
 use dujiang_store::{Txn, resources};
 use dujiang_workflow::{Progress, Step};
@@ -158,6 +161,22 @@ impl Workflow for RestoreWorkflow {
     }
 }
 
+/// The resource with its deletion cancelled.
+async fn restored(app: &App, plural: &str, id: &str) -> ApiResult<Document> {
+    let stored = app.cache.reader().document(plural, id).cloned();
+    let cascades = app.kinds.get(plural).is_some_and(|kind| kind.cascades);
+    if cascades {
+        let stored = stored.ok_or_else(|| ApiError::not_found(plural, id))?;
+        deletion::check_restorable(app, &stored)?;
+        if stored.kind != EnvironmentSpec::KIND {
+            return deletion::restore(stored);
+        }
+    }
+
+    // The cloud's own controller purges these by the clock.
+    undelete(&inventory(app).await?, plural, id, Timestamp::now()).map_err(ApiError)
+}
+
 struct UndeleteWorkflow;
 
 impl Workflow for UndeleteWorkflow {
@@ -174,7 +193,7 @@ impl Workflow for UndeleteWorkflow {
         _: &Caller,
         Undelete { kind, object }: &Undelete,
     ) -> ApiResult<Admission> {
-        undelete(&inventory(&ctx.app).await?, kind, object, Timestamp::now()).map_err(ApiError)?;
+        restored(&ctx.app, kind, object).await?;
         Ok(Admission::new(format!(
             "cancel the deletion of {kind}/{object}"
         )))
@@ -186,8 +205,7 @@ impl Workflow for UndeleteWorkflow {
         (): (),
         _: &mut Operation,
     ) -> ApiResult<Progress> {
-        let document = undelete(&inventory(&ctx.app).await?, kind, object, Timestamp::now())
-            .map_err(ApiError)?;
+        let document = restored(&ctx.app, kind, object).await?;
         let key = format!("{kind}/{object}");
         ctx.txn = Txn::new()
             .check(&*key, document.metadata.revision)

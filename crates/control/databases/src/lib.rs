@@ -7,6 +7,7 @@ mod admission;
 mod agents;
 mod applied;
 mod discard;
+mod final_backup;
 mod handlers;
 mod scheduler;
 mod workflows;
@@ -25,5 +26,8 @@ pub fn register(extensions: &mut Extensions) {
     workflows::register(&mut extensions.workflows);
     extensions.controller(Settings::new("test-restores"), |_| {
         scheduler::TestRestores::default()
+    });
+    extensions.controller(Settings::new("final-backups"), |_| {
+        final_backup::FinalBackups
     });
 }

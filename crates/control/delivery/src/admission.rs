@@ -54,7 +54,10 @@ impl AdmissionStep for DeliveryAdmission {
                 if let Some(mut secret) = typed::<PipelineSecretSpec>(new) {
                     // Secrets are the environment of the build, and a variable such as `LD_PRELOAD` runs code in it.
                     check_may_change(request, &pipeline)?;
-                    encrypt_values(&pipeline_key(app, request.name)?, &mut secret.spec.secrets)?;
+                    encrypt_values(
+                        &pipeline_key(app, request.name).await?,
+                        &mut secret.spec.secrets,
+                    )?;
                     request.new = Some(secret.to_document());
                 }
 

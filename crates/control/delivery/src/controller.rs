@@ -62,7 +62,9 @@ impl Controller for Promotions {
             return Ok(Action::RequeueAfter(METRICS_INTERVAL));
         }
 
-        if let Some(pipeline) = cache.get::<PipelineSpec>(key) {
+        if let Some(pipeline) = cache.get::<PipelineSpec>(key)
+            && pipeline.metadata.deleted_at.is_none()
+        {
             let releases: Vec<Release> = cache
                 .list::<ReleaseSpec>()
                 .filter(|release| release.spec.pipeline == key)

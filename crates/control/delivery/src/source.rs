@@ -37,11 +37,20 @@ pub(crate) async fn secrets(app: &App, pipeline: &str) -> ApiResult<BTreeMap<Str
         .await?
         .map(|secret| secret.spec)
         .unwrap_or_default();
-    Ok(pipeline_key(app, pipeline)?.decrypt_all(&stored.secrets))
+    Ok(pipeline_key(app, pipeline)
+        .await?
+        .decrypt_all(&stored.secrets))
 }
 
 /// The repository, if agents may run its code.
 pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repository> {
+    if pipeline.metadata.deleted_at.is_some() {
+        return Err(rejected(format!(
+            "{} is deleted; `dujiang undelete` restores it",
+            pipeline.name()
+        )));
+    }
+
     let name = pipeline.id();
     let source = pipeline.spec.source.clone().ok_or_else(|| {
         rejected(format!(
@@ -56,6 +65,7 @@ pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repo
     }
 
     Ok(Repository {
+        pipeline_uid: pipeline.metadata.uid.clone(),
         pipeline: name.to_owned(),
         source,
         token: secrets(app, name).await?.remove(GIT_TOKEN),

@@ -11,6 +11,7 @@ use dujiang_apiserver::{App, approval};
 use dujiang_compliance::team_and_zone;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::ApplicationKey;
+use dujiang_release::pipeline::PipelineSpec;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -34,9 +35,10 @@ pub(crate) async fn is_production(app: &App, environment: &Scope) -> ApiResult<b
     Ok(zone != DEV_TEST || approval::zone_has_approval(app, &zone).await?)
 }
 
-/// The key of a pipeline's secrets. No application can have a name with this prefix.
-pub(crate) fn pipeline_key(app: &App, pipeline: &str) -> ApiResult<ApplicationKey> {
-    dujiang_applications::application_key(app, &format!("dujiang-{pipeline}"))
+/// The key of a pipeline's secrets.
+pub(crate) async fn pipeline_key(app: &App, id: &str) -> ApiResult<ApplicationKey> {
+    let pipeline = app.require::<PipelineSpec>(id).await?;
+    Ok(ApplicationKey::of(&app.trust.secret, &pipeline.metadata))
 }
 
 /// An operation's result, or the default before it has one.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::instances::ApplicationStatus;
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
@@ -20,6 +21,9 @@ use dujiang_database::command::Command;
 use dujiang_pki::{Keyring, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
 
 use crate::records;
+
+/// A host that is down while more units are purged keeps their files. No unit can open them.
+const PURGED_UNITS_MAX: usize = 256;
 
 /// The entries of one assignment that may be outdated. Its small sections are always compared.
 #[derive(Debug, Default)]
@@ -81,6 +85,7 @@ impl Catalog {
         self.platform = Arc::new(PlatformSummary {
             dns_names: owned.chain(published).collect(),
             revoked_hosts: cache.revoked_hosts.len(),
+            purged_units: purged_units(cache),
         });
         self.collectors = cache.datacenters.keys().filter_map(collector).collect();
         self.data_centers = cache
@@ -328,6 +333,22 @@ impl Catalog {
             ..AssignmentPatch::default()
         }
     }
+}
+
+/// See [`PlatformSummary::purged_units`].
+fn purged_units(cache: &ResourceCache) -> BTreeSet<String> {
+    let mut purged: Vec<_> = cache
+        .list::<TombstoneSpec>()
+        .filter(|tombstone| tombstone.spec.application_uid.is_none())
+        .collect();
+    purged.sort_by_key(|tombstone| tombstone.metadata.revision);
+
+    purged
+        .iter()
+        .rev()
+        .take(PURGED_UNITS_MAX)
+        .map(|tombstone| tombstone.id().to_owned())
+        .collect()
 }
 
 /// An application without what concerns other hosts, and without its revision, which changes with those parts too.

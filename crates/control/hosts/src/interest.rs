@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
@@ -69,6 +70,7 @@ impl Interest {
             | HostSpec::PLURAL
             | ApiSpec::PLURAL
             | BackupRepositorySpec::PLURAL
+            | TombstoneSpec::PLURAL
             | REVOKED_HOSTS => self.is_global = true,
             OperationSpec::PLURAL => self.add_task(catalog, &records::operation_key(id)),
             _ if change.key.starts_with(TASKS_PREFIX) => self.add_task(catalog, &change.key),

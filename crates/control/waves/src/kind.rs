@@ -76,6 +76,7 @@ impl Kind for WaveSpec {
     ];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Platform;
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
 
     fn initial_status(&self, _: Timestamp) -> WaveStatus {
         WaveStatus::default()

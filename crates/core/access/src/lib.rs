@@ -14,6 +14,7 @@ pub mod lockout;
 pub mod member;
 pub mod password;
 pub mod policy;
+pub mod promql;
 pub mod quota;
 pub mod role;
 pub mod totp;

@@ -53,6 +53,13 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     const WRITABLE: bool = true;
     /// Whether deleting a resource destroys data, so that clients ask for confirmation.
     const HOLDS_DATA: bool = false;
+    /// Whether its parts are deleted with it. They are all kept for a retention period, in which they can be restored.
+    const CASCADES: bool = false;
+    /// Plurals of the kinds of which it is a part, if it refers to or lies within a resource of theirs in its own scope.
+    /// They must form no cycle. A part is purged with its owner, without [`Self::check_deletion`].
+    const PART_OF: &'static [&'static str] = &[];
+    /// Whether it is a record of the past, which remains when its scope is deleted.
+    const OUTLIVES_SCOPE: bool = false;
     /// Whether a resource that cannot be decoded may be deleted, which skips [`Self::check_deletion`].
     const DELETABLE_IF_CORRUPT: bool = false;
 

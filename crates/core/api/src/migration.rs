@@ -66,6 +66,7 @@ impl Kind for MigrationSetSpec {
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Platform;
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     /// Storing a migration runs nothing. The operation that applies it is approved for one revision of the set.
     const HARMLESS: &'static [Harmless] = &[Harmless::Creation, Harmless::Field("spec.migrations")];
 

@@ -143,6 +143,7 @@ impl Kind for OperationSpec {
     const RELATED: &'static [&'static str] = &[UnitSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Any;
     const ACCESS: AccessClass = AccessClass::Platform;
+    const OUTLIVES_SCOPE: bool = true;
     const WRITABLE: bool = false;
     const DELETABLE_IF_CORRUPT: bool = true;
 

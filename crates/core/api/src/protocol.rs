@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::host::HostSpec;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
-use crate::{AppId, DcId, Epoch, Revision, UnitId};
+use crate::{DcId, Epoch, Revision, UnitId};
 
 /// Header carrying the unit a request was routed to.
 pub const HEADER_UNIT: &str = "dujiang-unit";
@@ -197,10 +197,10 @@ pub struct JoinReply {
 pub struct HostKeys {
     /// Database passwords by unit and role, for the units with a replica on the host.
     pub passwords: BTreeMap<UnitId, BTreeMap<String, Secret>>,
-    /// The keys of the applications that the host runs, in hexadecimal.
+    /// The keys of the host's applications by UID, in hexadecimal.
     #[serde(default)]
-    pub application_keys: BTreeMap<AppId, Secret>,
-    /// The key that signs messages between units, in hexadecimal.
+    pub application_keys: BTreeMap<String, Secret>,
+    /// In an instance's keyring, the key that signs messages between its application's units, in hexadecimal.
     pub message_key: Secret,
 }
 

@@ -80,6 +80,21 @@ impl Resource<SubscriptionSpec, Empty> {
     }
 }
 
+/// Whether `name` is a lowercase DNS name with at least two labels (RFC 1123, section 2.1).
+pub(crate) fn is_dns_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+        (1..=63).contains(&label.len())
+            && label.bytes().all(is_allowed)
+            && label.trim_matches('-') == label
+    };
+    let has_domain = name
+        .rsplit_once('.')
+        .is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
+
+    has_domain && name.len() <= 253 && name.split('.').all(is_label)
+}
+
 /// Checks that `hostname` is a DNS name that no application other than `owner` has, and no API of another.
 pub(crate) fn check_hostname(
     hostname: &str,
@@ -87,17 +102,7 @@ pub(crate) fn check_hostname(
     scope: &Scope,
     others: &ResourceSet,
 ) -> Result<(), String> {
-    let is_label = |label: &str| {
-        let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-        (1..=63).contains(&label.len())
-            && label.bytes().all(is_allowed)
-            && label.trim_matches('-') == label
-    };
-    let has_domain = hostname
-        .rsplit_once('.')
-        .is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
-
-    if !(has_domain && hostname.len() <= 253 && hostname.split('.').all(is_label)) {
+    if !is_dns_name(hostname) {
         return Err(format!(
             "{hostname:?} is not a lowercase DNS name, such as shop.example"
         ));
@@ -136,6 +141,7 @@ impl Kind for ApiSpec {
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, Self::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.description")];
 
     fn initial_status(&self, _: Timestamp) -> Empty {
@@ -234,6 +240,7 @@ impl Kind for SubscriptionSpec {
         &[ApplicationSpec::PLURAL, ApiSpec::PLURAL, "environments"];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL, ApiSpec::PLURAL];
 
     fn initial_status(&self, _: Timestamp) -> Empty {
         Empty {}

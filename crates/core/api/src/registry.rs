@@ -46,6 +46,12 @@ pub struct DynKind {
     pub access: AccessClass,
     /// See [`Kind::RELATED`].
     pub related: &'static [&'static str],
+    /// See [`Kind::CASCADES`].
+    pub cascades: bool,
+    /// See [`Kind::PART_OF`].
+    pub part_of: &'static [&'static str],
+    /// See [`Kind::OUTLIVES_SCOPE`].
+    pub outlives_scope: bool,
     /// See [`Kind::PRIVILEGED_FIELDS`].
     pub privileged_fields: &'static [&'static str],
     /// See [`Kind::HARMLESS`].
@@ -62,7 +68,8 @@ pub struct DynKind {
     validate:
         fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
     references: fn(&Document) -> Vec<Reference>,
-    check_deletion: fn(&Document) -> Result<(), String>,
+    /// See [`Kind::check_deletion`].
+    pub check_deletion: fn(&Document) -> Result<(), String>,
 }
 
 impl DynKind {
@@ -87,6 +94,9 @@ impl DynKind {
             },
             access: K::ACCESS,
             related: K::RELATED,
+            cascades: K::CASCADES,
+            part_of: K::PART_OF,
+            outlives_scope: K::OUTLIVES_SCOPE,
             privileged_fields: K::PRIVILEGED_FIELDS,
             harmless: K::HARMLESS,
             secret_fields: K::SECRET_FIELDS,
@@ -375,13 +385,6 @@ impl Registry {
             .collect()
     }
 
-    /// The kinds whose resources can depend on those of `kind`.
-    pub fn dependent_kinds(&self, kind: &DynKind) -> Vec<&DynKind> {
-        self.iter()
-            .filter(|other| other.related.contains(&kind.info.plural.as_str()))
-            .collect()
-    }
-
     /// Validates the metadata, references and spec of `new`. `others` must not contain `old`.
     pub fn validate(
         &self,
@@ -480,50 +483,6 @@ impl Registry {
         scope
             .truncate(level.unwrap_or_default())
             .qualify(&owner.name)
-    }
-
-    /// Fails if the kind forbids the deletion, or if one of `others` refers to `target` or is owned by it.
-    pub fn validate_deletion(
-        &self,
-        kind: &DynKind,
-        target: &Document,
-        others: &ResourceSet,
-    ) -> Result<(), String> {
-        (kind.check_deletion)(target)?;
-        let is_target =
-            |other_kind: &str, name: &str| other_kind == kind.info.kind && name == target.id();
-        let reader = target.inner_scope();
-        let mut dependents = Vec::new();
-        for dependent in self.dependent_kinds(kind) {
-            for other in others.documents(&dependent.info.kind) {
-                if (dependent.references)(other)
-                    .iter()
-                    .any(|to| is_target(to.kind, &to.name))
-                    || other
-                        .metadata
-                        .owners
-                        .iter()
-                        .any(|owner| is_target(&owner.kind, &self.owner_id(other.scope(), owner)))
-                {
-                    let name = other.name_for(&reader);
-                    dependents.push(if other.is_foreign_to(&reader) {
-                        name
-                    } else {
-                        dependent.key(&name)
-                    });
-                }
-            }
-        }
-
-        if dependents.is_empty() {
-            return Ok(());
-        }
-
-        Err(format!(
-            "{} is in use by {}; change or delete those first",
-            target.name(),
-            join(dependents)
-        ))
     }
 
     /// Offline admission: decodes a document, validates it against `set` and inserts it. An invalid document is

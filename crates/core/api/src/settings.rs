@@ -114,6 +114,7 @@ impl Kind for ConfigSpec {
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
 
     fn initial_status(&self, _: Timestamp) -> ConfigStatus {
         ConfigStatus::default()
@@ -149,6 +150,7 @@ impl Kind for SecretSpec {
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const HOLDS_DATA: bool = true;
     const SECRET_FIELDS: &'static [&'static str] = &["spec.secrets"];
 

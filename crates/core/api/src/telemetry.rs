@@ -1,15 +1,57 @@
 //! Telemetry configuration (export destinations and alert receivers), log queries and service level
 //! objectives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 /// Severity of the always-firing alert that serves as a dead man's switch.
 pub const HEARTBEAT: &str = "heartbeat";
+
+/// The label by which series are filtered for tenants. Collectors set it to an application's UID on the series that it
+/// exposes, and to a store key on the platform's series about a resource.
+pub const OWNER_LABEL: &str = "dujiang_owner";
+/// The labels that hold a resource's id, each with the plural of its kind. The last one present determines the owner.
+pub const RESOURCE_LABELS: [(&str, &str); 5] = [
+    ("process", "applications"),
+    ("application", "applications"),
+    ("service", "applications"),
+    ("pipeline", "pipelines"),
+    ("unit", "units"),
+];
+/// The values of the `process` label that are not applications. No application can have one as its name.
+pub const PLATFORM_PROCESSES: [&str; 12] = [
+    "agent",
+    "alertmanager",
+    "control",
+    "datacenters",
+    "drill",
+    "etcd",
+    "gateway",
+    "history",
+    "postgres",
+    "prometheus",
+    "supervisor",
+    "telemetry",
+];
+
+/// The applications and units to which the API server restricts a log query.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogSources {
+    /// Creation times by id. Older lines are those of an earlier application with the same name.
+    pub applications: BTreeMap<String, Timestamp>,
+    /// Ids, which never pass to another application.
+    pub units: BTreeSet<String>,
+}
+
+impl LogSources {
+    /// The query parameter that carries it, as JSON.
+    pub const PARAMETER: &str = "sources";
+}
 
 /// External destinations of a data center's telemetry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -106,6 +148,8 @@ pub struct LogQuery {
     pub level: Option<String>,
     /// Trace ID: 32 hexadecimal digits.
     pub trace: Option<String>,
+    /// Set by the API server for a caller who may read only some applications.
+    pub sources: Option<String>,
 }
 
 /// An application's service level objectives, evaluated per unit over [`SLO_WINDOW_DAYS`].

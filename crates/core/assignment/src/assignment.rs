@@ -25,7 +25,7 @@ pub type Section<K, V> = BTreeMap<K, Arc<V>>;
 /// The changed entries of a [`Section`]. `None` removes one.
 pub type SectionPatch<K, V> = BTreeMap<K, Option<Arc<V>>>;
 
-/// What the certificates of every host depend on.
+/// What every host needs to know.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlatformSummary {
@@ -33,6 +33,8 @@ pub struct PlatformSummary {
     pub dns_names: BTreeSet<String>,
     /// The number of removed hosts. When it changes, databases need a new revocation list.
     pub revoked_hosts: usize,
+    /// The names of the tombstones of recently purged units, whose files any host may still have.
+    pub purged_units: BTreeSet<String>,
 }
 
 macro_rules! sections {

@@ -3,6 +3,7 @@
 //! The API server calls [`admit`] and [`admit_deletion`] in a serializable transaction, so two requests cannot both take the last
 //! unit of a quota, an address or a host.
 
+use dujiang_api::deletion::RETENTION_FINALIZER;
 use dujiang_api::scope::is_name;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::validation::join;
@@ -14,8 +15,8 @@ use jiff::{SignedDuration, Timestamp};
 use crate::allocation::{Allocation, Quota};
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    DEFAULT_NETWORK, Endpoint, EnvironmentSpec, ExternalSystemSpec, FINALIZER, FlowRuleSpec,
-    ImageSpec, MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionState,
+    DEFAULT_NETWORK, Endpoint, EnvironmentSpec, ExternalSystemSpec, FlowRuleSpec, ImageSpec,
+    MachineSpec, NetworkSpec, PoolSpec, PriceListSpec, ProjectSpec, ProvisionState,
     ProvisionStatus, SnapshotSpec, TenantSpec, VolumeSpec, network_of, set_ready,
 };
 use crate::placement::{self, Needs};
@@ -132,10 +133,7 @@ pub fn admit_deletion(
                 .map(Resource::name)
                 .collect()
         }
-        EnvironmentSpec::KIND if inventory.applications_in(scope).next().is_some() => inventory
-            .applications_in(scope)
-            .map(Resource::name)
-            .collect(),
+
         EnvironmentSpec::KIND if approval => inventory
             .contents(scope)
             .into_iter()
@@ -366,7 +364,7 @@ impl<'a> Plan<'a> {
         let is_content = [FlowRuleSpec::KIND, ExternalSystemSpec::KIND].contains(&&*new.kind)
             || FINALIZED_KINDS[..4].contains(&&*new.kind);
         if FINALIZED_KINDS.contains(&&*new.kind) {
-            new.metadata.finalizers = [FINALIZER.to_owned()].into();
+            new.metadata.finalizers = [RETENTION_FINALIZER.to_owned()].into();
         } else if is_scope || is_content {
             new.metadata.finalizers.clear();
         }

@@ -13,7 +13,7 @@ dujiang_api::params! {
         /// The snapshot.
         pub snapshot: String,
     }
-    /// Cancels the deletion of an environment, machine, volume, snapshot or network within its retention period.
+    /// Cancels the deletion of a resource within its retention period.
     Undelete = "undelete", |params| Target::new(&params.kind, &params.object), {
         /// The plural of its kind.
         pub kind: String,

@@ -16,6 +16,8 @@ use crate::release::TestSummary;
 pub struct Repository {
     /// The pipeline.
     pub pipeline: String,
+    /// Its UID.
+    pub pipeline_uid: String,
     /// The branch.
     pub source: GitSource,
     /// The password for HTTP authentication.

@@ -246,6 +246,8 @@ impl Kind for PipelineSpec {
     const RELATED: &'static [&'static str] = &[Self::PLURAL, "environments"];
     const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
+    const HOLDS_DATA: bool = true;
+    const CASCADES: bool = true;
 
     fn initial_status(&self, _: Timestamp) -> PipelineStatus {
         PipelineStatus::default()
@@ -445,6 +447,7 @@ impl Kind for PipelineSecretSpec {
     const RELATED: &'static [&'static str] = &[PipelineSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
+    const PART_OF: &'static [&'static str] = &[PipelineSpec::PLURAL];
     const HOLDS_DATA: bool = true;
     const SECRET_FIELDS: &'static [&'static str] = &["spec.secrets"];
 

@@ -6,7 +6,9 @@ use dujiang_api::instances::ReleaseRef;
 use dujiang_api::kind::Harmless;
 use dujiang_api::platform::Empty;
 use dujiang_api::scope::{name_of, sibling_id};
-use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet, Scope, ScopeLevel};
+use dujiang_api::{
+    AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
+};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -186,10 +188,20 @@ impl Kind for ReleaseSpec {
     ];
     const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Platform;
+    const RELATED: &'static [&'static str] = &["pipelines"];
+    const PART_OF: &'static [&'static str] = &["pipelines"];
     const WRITABLE: bool = false;
 
     fn initial_status(&self, _: Timestamp) -> ReleaseStatus {
         ReleaseStatus::default()
+    }
+
+    fn references(release: &Release) -> Vec<Reference> {
+        vec![Reference {
+            field: "spec.pipeline",
+            kind: "Pipeline",
+            name: release.spec.pipeline.clone(),
+        }]
     }
 }
 

@@ -90,6 +90,7 @@ pub struct CompiledApplication {
     pub grants: Vec<Grant>,
     /// Whether it runs behind sidecars.
     pub has_sidecars: bool,
+    uid: String,
     is_private: bool,
     routes: Vec<RouteRule>,
     /// Index into [`CompiledTable::units`] by slot.
@@ -117,6 +118,7 @@ impl CompiledApplication {
         };
         Self {
             id: id.clone(),
+            uid: route.uid.clone(),
             instances: route.instances.get(host).cloned().unwrap_or_default(),
             canary: route.canary.as_ref().map(|canary| canary.traffic.clone()),
             canary_instances: route
@@ -338,6 +340,12 @@ impl CompiledTable {
 
         let (provider, _) = providers.next()?;
         providers.next().is_none().then_some(provider)
+    }
+
+    /// Whether an application with this id and UID exists. The certificate of any other is revoked.
+    pub fn has_application(&self, id: &str, uid: &str) -> bool {
+        self.application(id)
+            .is_some_and(|index| self.applications[index].uid == uid)
     }
 
     /// The index of the application that owns the value of a `Host` header, and whether it requires an API key there.

@@ -71,6 +71,8 @@ pub enum Mode {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ApplicationRoute {
+    /// Its UID, which the certificates of its instances must have.
+    pub uid: String,
     /// Routing rules; the first match wins.
     pub routes: Vec<RouteRule>,
     /// Its instances by host.

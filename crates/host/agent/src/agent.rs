@@ -29,7 +29,7 @@ use crate::reporter::Reporter;
 use crate::runtime::Releases;
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
-use crate::{cache_file, executor, faults, host_stats, jwks, server};
+use crate::{cache_file, executor, faults, host_stats, jwks, purge, server};
 
 /// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -91,6 +91,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         .extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));
 
     let shared = Arc::new(shared);
+    background.spawn(purge::run(shared.clone(), resources.clone()));
     background.spawn(executor::run(Arc::clone(&shared), resources.clone()));
 
     let report_now = Arc::new(Notify::new());

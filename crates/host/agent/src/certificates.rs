@@ -143,11 +143,11 @@ impl CertificateManager {
         }
 
         let local = resources.applications_on(&self.host);
-        required.extend(
-            local.map(|(app, _)| {
-                SpiffeId::application(&self.platform, &self.dc, app).on(&self.host)
-            }),
-        );
+        required.extend(local.map(|(id, application)| {
+            SpiffeId::application(&self.platform, &self.dc, id)
+                .on(&self.host)
+                .with_uid(&application.metadata.uid)
+        }));
 
         required
     }
@@ -156,6 +156,11 @@ impl CertificateManager {
         let Ok(bundle) = Bundle::read(&self.dir.file(name)) else {
             return true;
         };
+
+        // The file may be that of an earlier application with the same name.
+        if !bundle.name().is_ok_and(|issued| issued.uid() == name.uid()) {
+            return true;
+        }
 
         // The gateway's certificate must list the applications' current DNS names.
         if name.role() == Role::Gateway && resources.synced {

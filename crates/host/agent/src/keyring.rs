@@ -84,7 +84,7 @@ impl KeyringFile {
 fn is_complete(keyring: &Keyring, resources: &ResourceCache, host: &HostId) -> bool {
     let has_keys = resources
         .applications_on(host)
-        .all(|(name, _)| keyring.application_key(name).is_some());
+        .all(|(_, application)| keyring.application_key(&application.metadata.uid).is_some());
     let covers_replicas = resources
         .units_on(host)
         .all(|(name, _)| keyring.covers(name));
@@ -108,11 +108,10 @@ fn has_surplus(keyring: &Keyring, resources: &ResourceCache, host: &HostId) -> b
         return false;
     };
 
-    let runs = |name| {
+    let runs = |uid: &String| {
         resources
-            .applications
-            .get(name)
-            .is_some_and(|application| application.runs_on(host))
+            .applications_on(host)
+            .any(|(_, application)| application.metadata.uid == *uid)
     };
     let uses = |name| {
         resources.unit_on(name, host).is_some()

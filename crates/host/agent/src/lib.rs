@@ -27,6 +27,7 @@ mod metrics;
 mod options;
 mod preflight;
 pub mod processes;
+mod purge;
 mod reporter;
 mod runtime;
 mod server;

@@ -56,7 +56,7 @@ pub(crate) async fn serve(
     address: SocketAddr,
 ) {
     // Any platform identity may read metrics; the promise handler checks the role itself.
-    let acceptor = match Acceptor::new(&shared.options.identity, AllowedPeers::any()) {
+    let acceptor = match Acceptor::new(&shared.options.identity, AllowedPeers::platform()) {
         Ok(acceptor) => acceptor,
         Err(error) => return tracing::error!(%error, "cannot configure TLS for the agent"),
     };

@@ -199,6 +199,8 @@ impl DesiredState {
             .collect();
         let data: BTreeMap<_, _> = files().map(|(key, (_, text))| (key, text)).collect();
 
+        // A later application with the same name and template must not adopt these Pods.
+        let annotations = BTreeMap::from([("dujiang/application-uid", &application.metadata.uid)]);
         let mut pod = json!({
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
@@ -219,7 +221,7 @@ impl DesiredState {
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
             json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": {
                 "replicas": application.spec.instances, "selector": {"matchLabels": labels},
-                "template": {"metadata": {"labels": labels}, "spec": pod}}}),
+                "template": {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}}}),
         ]
     }
 

@@ -2,11 +2,14 @@
 
 use std::fmt::Write as _;
 
+use dujiang_api::telemetry::LogSources;
 use jiff::Timestamp;
 
 use crate::line::{Level, LevelError, Line, text_of};
 use crate::tokenizer::{self, Label, folded};
 
+/// The field in which the gateway's access log names an application.
+const APPLICATION_FIELD: &str = "application";
 /// Bounds the per-line cost of a query.
 const TERMS_MAX: usize = 32;
 
@@ -18,6 +21,8 @@ pub struct Filter {
     pub from: Option<Timestamp>,
     /// Exclusive end time.
     pub to: Option<Timestamp>,
+    /// Excludes the lines of all other applications and units, and those of the platform.
+    pub sources: Option<LogSources>,
 }
 
 /// An invalid query.
@@ -106,6 +111,14 @@ impl Filter {
             return false;
         }
 
+        if self
+            .sources
+            .as_ref()
+            .is_some_and(|sources| !is_from(sources, line))
+        {
+            return false;
+        }
+
         // Tokenize lazily and at most once.
         let mut words = None;
         self.terms
@@ -113,9 +126,9 @@ impl Filter {
             .all(|term| term.predicate.matches(line, &mut words) != term.negated)
     }
 
-    /// An FTS5 query for a superset of the matches, or `None` if there are no terms.
+    /// An FTS5 query for a superset of the matches, or `None` if every line is a candidate.
     pub(crate) fn for_index(&self) -> Option<String> {
-        if self.terms.is_empty() {
+        if self.terms.is_empty() && self.sources.is_none() {
             return None;
         }
 
@@ -124,6 +137,7 @@ impl Filter {
             .iter()
             .filter(|term| !term.negated)
             .map(|term| term.predicate.for_index())
+            .chain(self.sources.as_ref().map(sources_for_index))
             .collect();
         let mut query = if expected.is_empty() {
             any_of(Level::ALL)
@@ -140,6 +154,50 @@ impl Filter {
 
         Some(query)
     }
+}
+
+/// Whether a line belongs to one of the sources.
+///
+/// An application chooses every part of its lines except `process`, which comes from the file's name. Other parts thus
+/// count only in the lines of the platform's processes.
+fn is_from(sources: &LogSources, line: &Line) -> bool {
+    let is_application = |id: &str| {
+        sources
+            .applications
+            .get(id)
+            .is_some_and(|created_at| line.time >= *created_at)
+    };
+
+    match line.process.as_str() {
+        "postgres" => line
+            .unit
+            .as_ref()
+            .is_some_and(|unit| sources.units.contains(unit.as_str())),
+        "gateway" => line
+            .fields
+            .get(APPLICATION_FIELD)
+            .is_some_and(|id| is_application(&text_of(id))),
+        process => is_application(process),
+    }
+}
+
+/// An FTS5 query for a superset of the lines that [`is_from`] accepts.
+fn sources_for_index(sources: &LogSources) -> String {
+    // No line has an empty process. It keeps the query valid if there are no sources.
+    let mut predicates = vec![Predicate::Label(Label::Process, String::new())];
+    for id in sources.applications.keys() {
+        predicates.push(Predicate::Label(Label::Process, id.clone()));
+        predicates.push(Predicate::Field {
+            name: APPLICATION_FIELD.to_owned(),
+            words: tokenizer::tokenize(id),
+        });
+    }
+    for id in &sources.units {
+        predicates.push(Predicate::Label(Label::Unit, id.clone()));
+    }
+
+    let alternatives: Vec<String> = predicates.iter().map(Predicate::for_index).collect();
+    format!("({})", alternatives.join(" OR "))
 }
 
 /// Splits off the first term, honoring quotes.

@@ -14,6 +14,7 @@ use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
 use dujiang_api::DcId;
+use dujiang_api::telemetry::LogSources;
 use dujiang_logs::{Cursor, Filter, Limits, Line, Logs, Page};
 use dujiang_pki::plain_http_client;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -377,4 +378,49 @@ async fn exports_otlp_spans() {
         span.end_time_unix_nano - span.start_time_unix_nano,
         1_500_000
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sources_exclude_other_and_earlier_applications() {
+    let mut node = Node::new("a");
+    let about = |id: &str, second, message| {
+        entry(second, message).replace(
+            '{',
+            &format!(r#"{{"application":"{id}","unit":"{id}","process":"{id}","#),
+        )
+    };
+    node.write(
+        "web--a-0.log",
+        &(entry(1, "predecessor") + &entry(11, "own")),
+    );
+    node.write("web--b-0.log", &about("web--a", 12, "forged"));
+    node.write(
+        "gateway.log",
+        &(about("web--a", 13, "request") + &about("web--a-b", 14, "other request")),
+    );
+    node.write("postgres-web--a.log", &entry(15, "statement"));
+    node.write("postgres-web--b.log", &entry(16, "other statement"));
+    node.write("agent.log", &about("web--a", 17, "platform"));
+    node.follow();
+    wait_for("all lines", async || {
+        (node.messages("").len() == 8).then_some(())
+    })
+    .await;
+
+    let search = |sources: LogSources| -> Vec<String> {
+        let mut filter = Filter::default();
+        filter.sources = Some(sources);
+        let page = node
+            .logs
+            .search(&filter, Cursor::END, 100, DEADLINE)
+            .unwrap();
+        page.lines.into_iter().map(|line| line.message).collect()
+    };
+    let own = LogSources {
+        applications: [("web--a".to_owned(), "2026-12-18T10:00:10Z".parse().unwrap())].into(),
+        units: ["web--a".to_owned()].into(),
+    };
+
+    assert_eq!(search(own), ["statement", "request", "own"]);
+    assert!(search(LogSources::default()).is_empty());
 }

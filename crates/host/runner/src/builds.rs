@@ -63,6 +63,22 @@ impl Builds {
             .join(run.as_str())
     }
 
+    /// Empties the directory if it has the sources, cache and logs of an earlier pipeline with the same name.
+    fn claim_dir(&self, pipeline: &AppId, uid: &str) -> io::Result<()> {
+        // A poll and a run can start together.
+        static CLAIMING: Mutex<()> = Mutex::new(());
+        let _claiming = lock(&CLAIMING);
+
+        let marker = self.dir.join(format!("{pipeline}.uid"));
+        if files::if_exists(fs::read_to_string(&marker))?.as_deref() == Some(uid) {
+            return Ok(());
+        }
+
+        files::remove_dir(&self.dir.join(pipeline.as_str()))?;
+        fs::create_dir_all(&self.dir)?;
+        fs::write(marker, uid)
+    }
+
     fn prepare(&self, pipeline: &AppId, task: Task) -> io::Result<(Command, Job)> {
         let dir = self.dir.join(pipeline.as_str());
         let is_sandboxed = sandbox::is_available();
@@ -104,6 +120,7 @@ impl Builds {
 
     /// The commit at the head of a pipeline's branch.
     pub fn resolve(&self, pipeline: &AppId, repository: Repository) -> io::Result<String> {
+        self.claim_dir(pipeline, &repository.pipeline_uid)?;
         let (command, job) = self.prepare(pipeline, Task::Resolve(repository))?;
         finish(spawn(command, &job)?)
     }
@@ -124,6 +141,7 @@ impl Builds {
             return Ok(dir.exists());
         }
 
+        self.claim_dir(pipeline, &request.repository.pipeline_uid)?;
         let (command, job) = self.prepare(pipeline, Task::Build(dir.clone(), Box::new(request)))?;
         files::create_private_dir(&dir)?;
         files::sync_dir(files::parent(&dir))?;

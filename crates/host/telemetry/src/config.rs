@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::inventory::Inventory;
 use crate::options::Addresses;
+use crate::ownership;
 
 const SCRAPE_INTERVAL: &str = "10s";
 const SCRAPE_TIMEOUT: &str = "5s";
@@ -84,6 +85,11 @@ pub(crate) fn prometheus(
             group
         };
         job["static_configs"] = revisions.into_iter().map(group).collect();
+
+        match inventory.scrape_jobs.get(&process) {
+            Some(application) => ownership::label_application_job(&mut job, &application.uid),
+            None => ownership::label_platform_job(&mut job),
+        }
         jobs.push(job);
     }
 
@@ -350,7 +356,7 @@ mod tests {
             ]
         );
 
-        let expected = json!([{"targets": ["127.0.12.1:8100", "127.0.12.1:8101"], "labels": {"dc": "a", "process": "shop", "revision": "0"}}]);
+        let expected = json!([{"targets": ["127.0.12.1:8100", "127.0.12.1:8101"], "labels": {"dc": "a", "process": "shop", "revision": "0", "dujiang_owner": "1"}}]);
         assert_eq!(jobs[3]["static_configs"], expected);
         assert!(
             jobs.iter()

@@ -156,7 +156,7 @@ pub(crate) mod tests {
         };
         let targets = ["127.0.12.1:8100", "127.0.12.1:8101"]
             .map(|address| json!({"address": address, "revision": 0}));
-        let resources = json!({"scrape_jobs": {"shop": {"targets": targets}},
+        let resources = json!({"scrape_jobs": {"shop": {"uid": "1", "targets": targets}},
             "hosts": [host("a", "127.0.11.1"), host("b", "127.0.12.1")], "data_centers": [dc("a", "127.0.11.0/24"), dc("b", "127.0.12.0/24")],
             "applications": [shop], "units": [unit]});
         serde_json::from_value(resources).unwrap()

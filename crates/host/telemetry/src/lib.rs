@@ -11,6 +11,7 @@ mod host;
 mod inventory;
 mod logs;
 mod options;
+mod ownership;
 mod private_ca;
 mod processes;
 mod server;

@@ -92,7 +92,7 @@ pub(crate) async fn listen(
     dir: &Path,
     servers: Servers,
 ) -> Result<impl Future<Output = ()> + Send + use<>, TelemetryError> {
-    let acceptor = Acceptor::new(&options.identity, AllowedPeers::any())?;
+    let acceptor = Acceptor::new(&options.identity, AllowedPeers::platform())?;
     let bound = TcpListener::bind(options.listen).await;
     let listener = bound.map_err(|source| TelemetryError::Listen {
         address: options.listen,

@@ -18,19 +18,23 @@ pub(crate) struct DeleteOptions {
     pub(crate) output: ResourceFormat,
 }
 
-/// Deletes a resource, provided that it still has `revision`, if given.
+/// Deletes a resource, provided that it still has `revision`, if given. `cascade` confirms the deletion of its parts.
 pub(crate) async fn delete(
     args: &DeleteOptions,
     client: &Client,
     plural: &str,
     name: &str,
     revision: Option<u64>,
+    cascade: bool,
 ) -> Result<(), Failure> {
-    let (query, suffix) = if args.dry_run {
-        ("?dry_run=true", " (dry run)")
-    } else {
-        ("", "")
+    let suffix = if args.dry_run { " (dry run)" } else { "" };
+    let query = match (args.dry_run, cascade) {
+        (true, true) => "?dry_run=true&cascade=true",
+        (true, false) => "?dry_run=true",
+        (false, true) => "?cascade=true",
+        (false, false) => "",
     };
+
     let (client, name) = client.resolve(name)?;
     let request = client.request(Method::DELETE, &format!("/v1/{plural}/{name}{query}"));
     let response = request

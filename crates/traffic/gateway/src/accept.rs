@@ -32,6 +32,9 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
                     client
                         .application
                         .get_or_init(|| peer.name.subject().unwrap_or_default().to_owned());
+                    client
+                        .application_uid
+                        .get_or_init(|| peer.name.uid().to_owned());
                 }
 
                 Either::Right(Box::new(stream))

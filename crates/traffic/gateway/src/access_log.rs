@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::{Epoch, UnitId};
+use dujiang_api::{AppId, Epoch, UnitId};
 use http::Method;
 use jiff::Timestamp;
 use serde_json::json;
@@ -28,6 +28,8 @@ pub(crate) struct Entry {
     pub(crate) duration: Duration,
     pub(crate) held: Duration,
     pub(crate) attempts: u32,
+    /// The application that the request was routed to, whose owner may read the entry.
+    pub(crate) application: Option<AppId>,
     pub(crate) unit: Option<(UnitId, Epoch)>,
     pub(crate) upstream: Option<SocketAddr>,
     pub(crate) trace: TraceContext,
@@ -53,6 +55,7 @@ impl Entry {
             "duration_us": micros(self.duration),
             "held_us": micros(self.held),
             "attempts": self.attempts,
+            "application": self.application,
             "unit": unit,
             "epoch": epoch,
             "upstream": self.upstream,
@@ -148,6 +151,7 @@ mod tests {
             duration: Duration::from_micros(1500),
             held: Duration::ZERO,
             attempts: 1,
+            application: None,
             unit: Some((UnitId::new("unit-1").unwrap(), Epoch(3))),
             upstream: None,
             trace: TraceContext::from_header(

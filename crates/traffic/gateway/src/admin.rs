@@ -74,7 +74,8 @@ async fn assignments(
             if peer
                 .name
                 .host()
-                .is_none_or(|host| !table.revoked.contains(host)) =>
+                .is_none_or(|host| !table.revoked.contains(host))
+                && table.has_application(name, peer.name.uid()) =>
         {
             Json(table.assignments(name)).into_response()
         }
@@ -82,7 +83,14 @@ async fn assignments(
     }
 }
 
-async fn scrape(State(metrics): State<Arc<Metrics>>) -> Response {
+async fn scrape(State(metrics): State<Arc<Metrics>>, Extension(peer): Extension<Peer>) -> Response {
+    if peer.name.role() == Role::Application {
+        return reject(
+            Code::Forbidden,
+            "An application cannot read the gateway's metrics.",
+        );
+    }
+
     match metrics::text(&metrics) {
         Ok(text) => ([(CONTENT_TYPE, MEDIA_TYPE)], text).into_response(),
         Err(_) => reject(Code::Internal, "Cannot encode the metrics."),

@@ -259,6 +259,15 @@ impl RequestContext<'_> {
         }
 
         let caller = self.client.application.get().map(String::as_str);
+        if let Some((id, uid)) = caller.zip(self.client.application_uid.get())
+            && !table.has_application(id, uid)
+        {
+            return Err(Problem::new(
+                Code::Forbidden,
+                "The application in the caller's certificate does not exist.",
+            ));
+        }
+
         let Some(service) = request.text(HEADER_SERVICE).or(caller) else {
             return Ok((None, None));
         };

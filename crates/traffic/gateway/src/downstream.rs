@@ -60,6 +60,8 @@ pub(crate) struct ClientState {
     pub(crate) host: OnceCell<HostId>,
     /// The peer's application, likewise.
     pub(crate) application: OnceCell<String>,
+    /// The UID in that application's certificate.
+    pub(crate) application_uid: OnceCell<String>,
     /// The upstream connection after a `101 Switching Protocols` response.
     pub(crate) tunnel: RefCell<Option<Connection>>,
     /// Replaces the stall timeout for the current response.
@@ -83,6 +85,7 @@ impl ClientState {
             is_external,
             host: OnceCell::new(),
             application: OnceCell::new(),
+            application_uid: OnceCell::new(),
             tunnel: RefCell::default(),
             stall_max: Cell::default(),
             gateway: Cell::new(false),

@@ -302,6 +302,10 @@ impl RequestContext<'_> {
             Target::Unit(unit) => route.view.compiled.units.get(unit),
             Target::Application(_) | Target::Backend(_) => None,
         });
+        let application = self
+            .route
+            .as_ref()
+            .and_then(|route| route.view.compiled.applications.get(route.application?));
         let entry = Entry {
             client: self.client.peer,
             mesh: self.client.is_gateway(),
@@ -311,6 +315,7 @@ impl RequestContext<'_> {
             duration,
             held: self.stats.held,
             attempts: self.stats.attempts,
+            application: application.map(|application| application.id.clone()),
             unit: unit.map(|unit| (unit.unit.clone(), unit.epoch)),
             upstream: self.stats.upstream,
             trace: self.trace.clone(),

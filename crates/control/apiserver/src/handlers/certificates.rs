@@ -8,7 +8,7 @@ use dujiang_api::protocol::{
     Certificate, CertificatesReply, CertificatesRequest, HostKeys, Secret,
 };
 use dujiang_api::{AppId, Code, HostId};
-use dujiang_pki::{Keyring, Peer, Role, SpiffeId, credential_name};
+use dujiang_pki::{ApplicationKey, Keyring, Peer, Role, SpiffeId, credential_name};
 
 use crate::body::Json;
 use crate::error::{ApiError, ApiResult};
@@ -39,7 +39,7 @@ pub(super) async fn issue(
             .name
             .parse()
             .map_err(|error| ApiError::invalid(format!("{error}")))?;
-        authorize(&app, &peer, &host, &name)?;
+        let name = authorize(&app, &peer, &host, &name)?;
 
         let trust = &app.trust;
         let store = name.role() == Role::Store;
@@ -127,16 +127,14 @@ pub(super) async fn keyring(
         }
     }
 
-    for (name, _) in cache
+    for application in cache
         .applications
-        .iter()
-        .filter(|(_, application)| application.runs_on(&host))
+        .values()
+        .filter(|application| application.runs_on(&host))
     {
-        keys.application_keys.extend(
-            master
-                .application_key(name)
-                .map(|key| (name.clone(), key.0)),
-        );
+        let key = ApplicationKey::of(&app.trust.secret, &application.metadata);
+        keys.application_keys
+            .insert(application.metadata.uid.clone(), key.0);
     }
 
     Ok(axum::Json(keys))
@@ -161,8 +159,8 @@ fn host_of(app: &App, peer: &Peer) -> ApiResult<(HostId, HostSpec)> {
     ))
 }
 
-/// Checks that the agent of `host` may request the identity.
-fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiResult<()> {
+/// Checks that the agent of `host` may request the identity. Returns it, with the current UID for an application.
+fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiResult<SpiffeId> {
     let deny = |reason: &str| Err(ApiError::new(Code::Forbidden, format!("{name}: {reason}")));
     if (name.platform(), name.dc(), name.host())
         != (peer.name.platform(), peer.name.dc(), peer.name.host())
@@ -175,13 +173,15 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
 
     match name.role() {
         Role::Store if !host.control => deny("only a control host runs an etcd member"),
-        Role::Agent | Role::Gateway | Role::Telemetry | Role::Postgres | Role::Store => Ok(()),
+        Role::Agent | Role::Gateway | Role::Telemetry | Role::Postgres | Role::Store => {
+            Ok(name.clone())
+        }
         Role::Application => {
             let cache = app.cache();
             let application = name.subject().and_then(|name| AppId::new(name).ok());
             match application.and_then(|name| cache.applications.get(&name)) {
                 Some(application) if name.host().is_some_and(|host| application.runs_on(host)) => {
-                    Ok(())
+                    Ok(name.clone().with_uid(&application.metadata.uid))
                 }
                 _ => deny("the application does not run on this host"),
             }

@@ -7,6 +7,7 @@ mod audit;
 mod certificates;
 mod controllers;
 mod databases;
+mod dependents;
 mod discovery;
 mod join;
 mod members;
@@ -20,6 +21,7 @@ mod sessions;
 mod status;
 mod store;
 mod telemetry;
+mod telemetry_filter;
 mod users;
 mod watch;
 
@@ -50,6 +52,7 @@ pub(crate) fn routes() -> Routes {
     all.add_filtered(Action::ResourcesRead, routes!(watch::watch));
     all.add_deferred(Action::ResourcesWrite, routes!(resources::put));
     all.add(Action::ResourcesDelete, routes!(resources::delete));
+    all.add(Action::ResourcesDelete, routes!(dependents::dependents));
     all.add(Action::RoutingRead, routes!(routing::table));
     all.add(Action::RoutingRead, routes!(routing::watch));
     all.add(Action::AgentsReport, routes!(reports::agent));
@@ -90,16 +93,16 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::DatabasesRead, routes!(databases::losses));
     all.add(Action::LogsRead, routes!(databases::responses));
     all.add(Action::ReportsRead, routes!(app_reports::get));
-    all.add(Action::LogsRead, routes!(telemetry::logs));
-    all.add(Action::LogsRead, routes!(telemetry::tail));
-    all.add(
+    all.add_filtered(Action::LogsRead, routes!(telemetry::logs));
+    all.add_filtered(Action::LogsRead, routes!(telemetry::tail));
+    all.add_filtered(
         Action::MetricsRead,
         routes!(telemetry::query, telemetry::query_form),
     );
-    all.add(Action::MetricsRead, routes!(telemetry::label));
-    all.add(Action::MetricsRead, routes!(telemetry::status));
-    all.add(Action::MetricsRead, routes!(telemetry::alertmanager));
-    all.add(Action::MetricsRead, routes!(telemetry::silences));
+    all.add_filtered(Action::MetricsRead, routes!(telemetry::label));
+    all.add_filtered(Action::MetricsRead, routes!(telemetry::status));
+    all.add_filtered(Action::MetricsRead, routes!(telemetry::alertmanager));
+    all.add_filtered(Action::MetricsRead, routes!(telemetry::silences));
     all.add(Action::AlertsSilence, routes!(telemetry::silence));
     all.add(Action::AlertsSilence, routes!(telemetry::end_silence));
 

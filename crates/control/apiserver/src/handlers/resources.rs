@@ -185,14 +185,29 @@ pub(super) async fn put(
         &name,
         Some(&input),
         &headers,
-        query.dry_run,
+        WriteOptions {
+            dry_run: query.dry_run,
+            cascade: false,
+        },
     )
     .await
 }
 
-/// Deletes a resource that no other depends on.
+#[derive(Debug, Clone, Copy, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct WriteOptions {
+    /// Runs admission and returns its result without storing anything.
+    #[serde(default)]
+    dry_run: bool,
+    /// Confirms that the resource's parts are deleted too, such as an application's units.
+    #[serde(default)]
+    cascade: bool,
+}
+
+/// Deletes a resource that no other uses. One with parts can be restored until its retention period ends.
 #[utoipa::path(delete, path = "/v1/{kind}/{name}", tag = "resources",
-    params(("kind" = String, Path), ("name" = String, Path), WriteQuery,
+    params(("kind" = String, Path), ("name" = String, Path), WriteOptions,
         ("If-Match" = Option<String>, Header, description = "The expected ETag, or *")), responses(
     (status = 200, body = ref("#/components/schemas/Resource"), description = "Waiting for finalizers"),
     (status = 202, body = OperationResponse, description = "Awaiting approval"),
@@ -201,7 +216,7 @@ pub(super) async fn delete(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
     Path((plural, name)): Path<(String, String)>,
-    Query(query): Query<WriteQuery>,
+    Query(query): Query<WriteOptions>,
     headers: HeaderMap,
 ) -> ApiResult<Response> {
     write(
@@ -211,7 +226,7 @@ pub(super) async fn delete(
         &name,
         None,
         &headers,
-        query.dry_run,
+        query,
     )
     .await
 }
@@ -224,13 +239,16 @@ async fn write(
     name: &str,
     input: Option<&Value>,
     headers: &HeaderMap,
-    dry_run: bool,
+    WriteOptions { dry_run, cascade }: WriteOptions,
 ) -> ApiResult<Response> {
     let precondition = Precondition::of(headers)?;
     transaction(|| async {
         let mut request = AdmissionRequest::load(app, caller, kind, name, input).await?;
         precondition.check(request.old.as_ref().map(|old| old.metadata.revision))?;
         admission::admit(app, &mut request).await?;
+        if !cascade {
+            request.require_no_parts(app)?;
+        }
 
         let warnings = warning_headers(&request.warnings);
         if request.needs_approval(app).await? {

@@ -3,16 +3,19 @@
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
+use dujiang_api::Code;
 use dujiang_api::telemetry::LogQuery;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::telemetry_filter::TelemetryFilter;
 use crate::body::read;
 use crate::caller::Operator;
 use crate::error::{ApiError, ApiResult};
 use crate::proxy;
 use crate::state::App;
+use crate::visibility::Visibility;
 
 /// Maximum duration of a silence: a week, plus an hour for clock skew.
 const SILENCE_MAX: SignedDuration = SignedDuration::from_hours(7 * 24 + 1);
@@ -64,26 +67,37 @@ impl Silence {
     }
 }
 
+/// Forwards a query, restricted to what the caller may see.
+async fn read_visible(app: &App, mut request: Request) -> ApiResult<Response> {
+    match request.extensions_mut().remove() {
+        Some(Visibility::All) => proxy::to_collector(app, request).await,
+        Some(Visibility::Scopes(scopes)) => {
+            Box::pin(TelemetryFilter::new(app, &scopes).serve(app, request)).await
+        }
+        None => Err(ApiError::new(Code::Internal, "the route is not filtered")),
+    }
+}
+
 /// Searches the logs of all data centers, newest first. Pass a page's `next` as `before` to continue.
 #[utoipa::path(get, path = "/v1/logs", tag = "platform",
     params(LogQuery, ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000), ("before" = Option<String>, Query)),
     responses((status = 200, body = Object)))]
 pub(super) async fn logs(State(app): State<App>, request: Request) -> ApiResult<Response> {
-    proxy::to_collector(&app, request).await
+    read_visible(&app, request).await
 }
 
 /// Streams new log lines as events.
 #[utoipa::path(get, path = "/v1/logs/tail", tag = "platform", params(LogQuery),
     responses((status = 200, body = Object, content_type = "text/event-stream")))]
 pub(super) async fn tail(State(app): State<App>, request: Request) -> ApiResult<Response> {
-    proxy::to_collector(&app, request).await
+    read_visible(&app, request).await
 }
 
 /// A query of the Prometheus HTTP API: `query`, `query_range`, `labels`, `series`, `metadata`, `rules`, `alerts`.
 #[utoipa::path(get, path = "/api/v1/{call}", tag = "platform", params(("call" = String, Path)),
     responses((status = 200, body = Object)))]
 pub(super) async fn query(State(app): State<App>, request: Request) -> ApiResult<Response> {
-    proxy::to_collector(&app, request).await
+    read_visible(&app, request).await
 }
 
 /// A Prometheus query with form-encoded parameters.
@@ -91,35 +105,35 @@ pub(super) async fn query(State(app): State<App>, request: Request) -> ApiResult
     request_body(content = Object, content_type = "application/x-www-form-urlencoded"),
     responses((status = 200, body = Object)))]
 pub(super) async fn query_form(State(app): State<App>, request: Request) -> ApiResult<Response> {
-    proxy::to_collector(&app, request).await
+    read_visible(&app, request).await
 }
 
 /// Lists the values of a label.
 #[utoipa::path(get, path = "/api/v1/label/{name}/values", tag = "platform", params(("name" = String, Path)),
     responses((status = 200, body = Object)))]
 pub(super) async fn label(State(app): State<App>, request: Request) -> ApiResult<Response> {
-    proxy::to_collector(&app, request).await
+    read_visible(&app, request).await
 }
 
 /// Returns Prometheus status information, such as `buildinfo`.
 #[utoipa::path(get, path = "/api/v1/status/{of}", tag = "platform", params(("of" = String, Path)),
     responses((status = 200, body = Object)))]
 pub(super) async fn status(State(app): State<App>, request: Request) -> ApiResult<Response> {
-    proxy::to_collector(&app, request).await
+    read_visible(&app, request).await
 }
 
 /// Queries the Alertmanager API, for example `alerts`.
 #[utoipa::path(get, path = "/api/v2/{call}", tag = "platform", params(("call" = String, Path)),
     responses((status = 200, body = Vec<Object>)))]
 pub(super) async fn alertmanager(State(app): State<App>, request: Request) -> ApiResult<Response> {
-    proxy::to_collector(&app, request).await
+    read_visible(&app, request).await
 }
 
 /// Lists silences.
 #[utoipa::path(get, path = "/api/v2/silences", tag = "platform",
     responses((status = 200, body = Vec<Object>)))]
 pub(super) async fn silences(State(app): State<App>, request: Request) -> ApiResult<Response> {
-    proxy::to_collector(&app, request).await
+    read_visible(&app, request).await
 }
 
 /// Creates a silence. It must match `alertname` exactly and end within seven days.

@@ -74,10 +74,12 @@ async fn assert_access(server: &TestServer, hosts: &FakeHosts, name: &str, expec
         .post::<Value>("/v1/identities", &json!({"requests": [request]}))
         .await;
 
+    let web = server.get("/v1/applications/web").await;
     let access = [
         assignment.contains("private"),
         assignment.contains("signing-key"),
-        keys.application_keys.keys().any(|id| id.as_str() == "web"),
+        keys.application_keys
+            .contains_key(web["metadata"]["uid"].as_str().unwrap()),
         certificate.is_ok(),
     ];
     assert_eq!(access, [expected; 4], "{name}");

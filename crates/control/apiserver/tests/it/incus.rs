@@ -394,7 +394,12 @@ fn incus_machine_lifecycle() {
             )
             .await;
         assert_eq!(problem(rejected).await.code, Code::NoCapacity);
-        assert_eq!(cloud.delete("environments/dev?scope=emei/web").await, 200);
+        assert_eq!(
+            cloud
+                .delete("environments/dev?scope=emei/web&cascade=true")
+                .await,
+            200
+        );
         assert_eq!(
             cloud.server.get("/v1/machines").await["items"]
                 .as_array()

@@ -15,6 +15,8 @@ mod console_tls;
 mod controller;
 mod controller_runtime;
 mod custom_kind;
+mod deletion;
+mod domains;
 mod drills;
 mod etcd;
 mod evidence;

@@ -150,7 +150,12 @@ async fn issues_certificates_for_own_data_center() {
         )
     };
 
-    for name in ["agent", "gateway", "postgres", "store", "application/shop"] {
+    let shop = server.get("/v1/applications/shop").await;
+    let shop = format!(
+        "application/shop/uid/{}",
+        shop["metadata"]["uid"].as_str().unwrap()
+    );
+    for name in ["agent", "gateway", "postgres", "store", &shop] {
         let name = format!("spiffe://test/dc/a/{name}");
         let (key, response) = send("dc/a/agent", &name).await;
         assert_eq!(response.status(), 200, "{name}");

@@ -17,7 +17,9 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::browser::signed_in;
+use crate::deletion::{WEB, web};
 use crate::server::{TestServer, host, problem};
+use crate::tenants::{id, make_cloud, send};
 
 /// Media type of queries that are too long for a URL.
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -35,6 +37,17 @@ async fn collector(server: &TestServer, dc: &str, address: SocketAddr, hangs: bo
     let echo = move |request: Request<Incoming>| async move {
         if hangs {
             std::future::pending::<()>().await;
+        }
+
+        if request.uri().path() == "/api/v2/alerts" {
+            let alerts = [
+                json!({"unit": id("emei/web/dev/web")}),
+                json!({"unit": id("emeishan/web/dev/web")}),
+                json!({"unit": id("emei/web/dev/web"), "dujiang_owner": "other"}),
+                json!({"dc": "a"}),
+            ]
+            .map(|labels| json!({"labels": labels}));
+            return Ok(Response::new(json!(alerts).to_string()));
         }
 
         let requested = format!("{} {}", request.method(), request.uri());
@@ -221,4 +234,79 @@ async fn proxies_authorized_queries() {
 
     let member = signed_in(&server, console, "zhang", &["member"]).await;
     assert_eq!(member.get("/api/v1/labels").await, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restricts_queries_to_the_tenant() {
+    let mut server = TestServer::paused().await;
+    make_cloud(&server).await;
+    let application = server.put(WEB, &web("a.localhost")).await;
+    server
+        .put(
+            "/v1/applications/web?scope=emeishan/web/dev",
+            &web("b.localhost"),
+        )
+        .await;
+
+    // An address unique to this process.
+    let pid = std::process::id();
+    let network = format!("127.{}.{}", 92 + pid / 256 % 8, pid % 256);
+    let mut dc = crate::server::data_center(0);
+    dc["spec"]["network"] = format!("{network}.0/24").into();
+    server.put("/v1/datacenters/d", &dc).await;
+    server
+        .put("/v1/hosts/d", &host("d", &format!("{network}.1"), false))
+        .await;
+    collector(
+        &server,
+        "d",
+        format!("{network}.1:7300").parse().unwrap(),
+        false,
+    )
+    .await;
+    server.settle().await;
+
+    let console = server.open_console().await;
+    let li = signed_in(&server, console, "li", &["member@emei/web"]).await;
+    let own = id("emei/web/dev/web");
+    let foreign = id("emeishan/web/dev/web");
+    let uid = application["metadata"]["uid"].as_str().unwrap();
+
+    for (path, expected) in [
+        (format!("/v1/logs?sources={foreign}"), own.as_str()),
+        (format!("/v1/logs/tail?%73ources={foreign}"), &own),
+        (
+            format!("/api/v1/query?query=up&extra_filters={foreign}"),
+            uid,
+        ),
+        (
+            "/api/v1/query_range?query=unit:requests:rate2m".to_owned(),
+            &own,
+        ),
+        ("/api/v1/labels".to_owned(), uid),
+        ("/api/v1/label/unit/values".to_owned(), uid),
+    ] {
+        let (status, forwarded) = send(&li, Method::GET, &path, &Value::Null).await;
+        assert_eq!(status, 200, "{path}: {forwarded}");
+        assert!(
+            forwarded.contains(expected)
+                && !forwarded.contains(&foreign)
+                && !forwarded.contains("shop"),
+            "{path}: {forwarded}"
+        );
+    }
+
+    let (_, alerts) = send(&li, Method::GET, "/api/v2/alerts", &Value::Null).await;
+    assert_eq!(alerts, json!([{"labels": {"unit": own}}]).to_string());
+
+    for path in [
+        "/api/v1/rules",
+        "/api/v1/alerts",
+        "/api/v1/metadata",
+        "/api/v1/%71uery?query=up",
+        "/v1/logs?scope=emeishan",
+        "/metrics",
+    ] {
+        assert_eq!(li.get(path).await, 403, "{path}");
+    }
 }

@@ -38,7 +38,7 @@ async fn no_collection_discloses_what_the_caller_does_not_own() {
     let mut application = json!({"spec": {"command": "payroll", "env": {"KEY": "confidential"},
         "data_centers": ["a"], "instances": 1, "routes": []}});
     server.put(path, &application).await;
-    application["spec"]["hostnames"] = json!(["payroll.example"]);
+    application["spec"]["hostnames"] = json!(["payroll.localhost"]);
     assert_eq!(
         team.request(Method::PUT, path)
             .json(&application)
@@ -50,7 +50,9 @@ async fn no_collection_discloses_what_the_caller_does_not_own() {
     );
     server
         .wait_for("/v1/status", |status| {
-            status["operations"].to_string().contains("payroll.example")
+            status["operations"]
+                .to_string()
+                .contains("payroll.localhost")
         })
         .await;
 

@@ -5,6 +5,7 @@ use dujiang_api::UnitId;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::Unit;
 use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::deletion;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
@@ -71,6 +72,7 @@ impl Workflow for FinalizeWorkflow {
             revision: retired.metadata.revision,
         });
         ctx.txn = std::mem::take(&mut ctx.txn).delete(retired.key());
+        deletion::reserve_name(&ctx.app, &retired.to_document(), &mut ctx.txn)?;
 
         let reason = format!(
             "{} is deleted; its hosts keep its files, and its backups remain",

@@ -38,7 +38,7 @@ use super::steps::{
     COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, on_primary, retry_on_primary,
     run_job, stored, wait,
 };
-use super::transfer_plan::{Transfer, TransferRequest, USED_NAMES, preflight, slot_owner};
+use super::transfer_plan::{Transfer, TransferRequest, preflight, slot_owner};
 use crate::agents::{self, rejected};
 
 const DRAIN_POLL: Duration = Duration::from_millis(2);
@@ -214,9 +214,6 @@ async fn create_target(
     target.metadata.created_at = Some(now);
     target.metadata.labels = source.metadata.labels;
     ctx.txn.save(&target)?;
-    for name in [&transfer.source, &transfer.target] {
-        ctx.txn = std::mem::take(&mut ctx.txn).put(format!("{USED_NAMES}{name}"), "{}");
-    }
 
     operation
         .status

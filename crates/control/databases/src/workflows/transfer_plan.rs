@@ -6,7 +6,8 @@ use dujiang_api::parameters::major_version;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::validation::join;
-use dujiang_api::{DcId, SlotRange, UnitId};
+use dujiang_api::{DcId, Kind as _, SlotRange, UnitId};
+use dujiang_apiserver::deletion;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_database::command::Command;
@@ -16,9 +17,6 @@ use serde::{Deserialize, Serialize};
 use super::steps::check_unlinked;
 use super::update::check_installed;
 use crate::agents::{self, rejected};
-
-/// Store key prefix of every name that a transfer has used. Hosts keep a deleted unit's files, so its name is not reused.
-pub(super) const USED_NAMES: &str = "used-unit-names/";
 
 /// The result of a transfer's operation.
 #[derive(Debug, Serialize, Deserialize)]
@@ -149,11 +147,8 @@ async fn free_name(
         let id = UnitId::new(name)
             .map_err(|error| ApiError::invalid(format!("params.into: {error}")))?;
         let is_free = match app.resources.get::<UnitSpec>(name).await? {
-            None => app
-                .store()
-                .get(&format!("{USED_NAMES}{name}"))
-                .await?
-                .is_none(),
+            // Hosts keep the files of a removed unit.
+            None => !deletion::is_reserved(app, &UnitSpec::key(name)),
             Some(unit) => {
                 let spec = &unit.spec;
                 let wanted = &source.spec;

@@ -15,7 +15,7 @@ use crate::platform::{
     ANY_HOST, Application, ApplicationSpec, DataCenterSpec, KeyForm, KeySource, RouteRule,
 };
 use crate::publication::{ApiSpec, check_hostname};
-use crate::telemetry::Slo;
+use crate::telemetry::{PLATFORM_PROCESSES, Slo};
 use crate::unit::UnitSpec;
 use crate::validation::{join, suggestion};
 use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet, ScopeLevel};
@@ -29,8 +29,8 @@ const ROUTES_MAX: usize = 64;
 /// Bounds the placement in an application's status.
 const HOSTS_MAX: u64 = 64;
 /// An application's name is also that of its database, role and process. PostgreSQL and the platform use these.
-const RESERVED_NAMES: &str = "agent all control dujiang gateway guard none postgres prometheus public replication \
-    samegroup samerole sameuser telemetry template0 template1";
+const RESERVED_NAMES: &str =
+    "all dujiang guard none public replication samegroup samerole sameuser template0 template1";
 /// An instance is named `APPLICATION-NUMBER`, and must not take the record or the log of a process named `PREFIX-NAME`.
 const RESERVED_PREFIXES: [&str; 4] = ["agent-", "dujiang-", "guard-", "postgres-"];
 
@@ -55,6 +55,8 @@ impl Kind for ApplicationSpec {
     ];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Workload;
+    const HOLDS_DATA: bool = true;
+    const CASCADES: bool = true;
     // These run code as the platform's user, who can read the CA key, or determine which tokens are issued and accepted.
     const PRIVILEGED_FIELDS: &'static [&'static str] = &["sdk", "auth", "hooks", "reports", "dns"];
     const DELETABLE_IF_CORRUPT: bool = true;
@@ -90,7 +92,11 @@ impl Kind for ApplicationSpec {
     ) {
         let name = new.name();
         let spec = &new.spec;
-        if RESERVED_NAMES.split(' ').any(|reserved| reserved == name) {
+        if RESERVED_NAMES
+            .split(' ')
+            .chain(PLATFORM_PROCESSES)
+            .any(|reserved| reserved == name)
+        {
             errors.add(
                 "metadata.name",
                 format!("`{name}` is a reserved name; use for example `my-{name}`"),

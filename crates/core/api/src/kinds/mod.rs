@@ -12,6 +12,7 @@ pub fn registry() -> Registry {
     let mut registry = Registry::default();
     registry.register::<crate::platform::DataCenterSpec>();
     registry.register::<crate::host::HostSpec>();
+    registry.register::<crate::domain::DomainSpec>();
     registry.register::<crate::platform::ApplicationSpec>();
     registry.register::<crate::backup::BackupRepositorySpec>();
     registry.register::<crate::unit::UnitSpec>();
@@ -21,6 +22,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::publication::ApiSpec>();
     registry.register::<crate::publication::SubscriptionSpec>();
     registry.register::<crate::rollout::RolloutSpec>();
+    registry.register::<crate::deletion::TombstoneSpec>();
     registry.register::<crate::operation::OperationSpec>();
 
     registry

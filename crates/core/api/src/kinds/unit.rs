@@ -45,6 +45,7 @@ impl Kind for UnitSpec {
     ];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::Platform;
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
 
     fn initial_status(&self, now: Timestamp) -> UnitStatus {
         let required_acks = u8::from(self.durability == Durability::Synchronous);
@@ -159,7 +160,7 @@ impl Kind for UnitSpec {
 
         Err(format!(
             "{} cannot be deleted: it holds the data of slots {}, and a slot changes owner only together \
-             with its data; to vacate a data center, move the unit and change spec.home and spec.replicas",
+             with its data; delete its application, or to vacate a data center, move the unit and change spec.home and spec.replicas",
             unit.name(),
             join(&unit.spec.slots)
         ))

@@ -140,10 +140,15 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
     }
 
     for (name, application) in &inventory.applications {
+        if application.metadata.deleted_at.is_some() {
+            continue;
+        }
+
         let path = application.path();
         let shares = inventory
             .tenants
             .iter()
+            .filter(|(_, tenant)| tenant.metadata.deleted_at.is_none())
             .filter_map(|(payer, tenant)| Some((payer.as_str(), *tenant.spec.shares.get(&path)?)));
         let mut shares: Vec<(&str, u64)> = shares
             .map(|(tenant, percent)| (tenant, percent.into()))

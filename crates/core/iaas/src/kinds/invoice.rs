@@ -194,6 +194,7 @@ impl Kind for InvoiceSpec {
     const RELATED: &'static [&'static str] = &[TenantSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Tenant;
     const ACCESS: AccessClass = AccessClass::TenantAccount;
+    const OUTLIVES_SCOPE: bool = true;
     const WRITABLE: bool = false;
 
     fn initial_status(&self, _: Timestamp) -> Empty {
@@ -247,6 +248,7 @@ impl Kind for AdjustmentSpec {
     const RELATED: &'static [&'static str] = &[InvoiceSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Tenant;
     const ACCESS: AccessClass = AccessClass::TenantAccount;
+    const OUTLIVES_SCOPE: bool = true;
 
     fn initial_status(&self, _: Timestamp) -> AdjustmentStatus {
         AdjustmentStatus::default()

@@ -84,6 +84,7 @@ impl Kind for MachineSpec {
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL, FlavorSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
+    const PART_OF: &'static [&'static str] = &["environments"];
     const HOLDS_DATA: bool = true;
     const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.power")];
 

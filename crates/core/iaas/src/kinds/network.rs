@@ -44,6 +44,7 @@ impl Kind for NetworkSpec {
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
+    const PART_OF: &'static [&'static str] = &["environments"];
 
     fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
         ProvisionStatus::default()
@@ -103,6 +104,7 @@ impl Kind for ExternalSystemSpec {
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     // Only the platform's administrators can vouch for who owns an address.
     const ACCESS: AccessClass = AccessClass::TenantAccount;
+    const PART_OF: &'static [&'static str] = &["environments"];
     const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.description")];
 
     fn initial_status(&self, _: Timestamp) -> ExternalSystemStatus {
@@ -252,6 +254,7 @@ impl Kind for FlowRuleSpec {
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
+    const PART_OF: &'static [&'static str] = &["environments"];
     /// Closing a flow only restricts access.
     const HARMLESS: &'static [Harmless] = &[Harmless::Deletion];
 

@@ -7,8 +7,6 @@ use utoipa::ToSchema;
 
 use crate::allocation::Allocation;
 
-/// The finalizer of a resource whose engine objects or contents must be removed first.
-pub const FINALIZER: &str = "dujiang/cloud";
 /// The condition that is true when the engine was observed to match the spec.
 pub const READY: &str = "Ready";
 /// The maximum size of a disk or volume in GiB.

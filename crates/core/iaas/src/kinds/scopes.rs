@@ -65,6 +65,8 @@ impl Kind for TenantSpec {
     ];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::TenantAccount;
+    const HOLDS_DATA: bool = true;
+    const CASCADES: bool = true;
     const HARMLESS: &'static [Harmless] = &[Harmless::Field("spec.display")];
 
     fn initial_status(&self, _: Timestamp) -> ScopeStatus {
@@ -138,6 +140,7 @@ impl Kind for ProjectSpec {
     const RELATED: &'static [&'static str] = &[TenantSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Tenant;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
+    const CASCADES: bool = true;
     /// A project is created and deleted empty, and stays within its tenant's quota.
     const HARMLESS: &'static [Harmless] = &[
         Harmless::Creation,
@@ -200,6 +203,7 @@ impl Kind for EnvironmentSpec {
     const RELATED: &'static [&'static str] = &[ProjectSpec::PLURAL, ZoneSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
+    const CASCADES: bool = true;
     const HOLDS_DATA: bool = true;
 
     fn initial_status(&self, _: Timestamp) -> ScopeStatus {

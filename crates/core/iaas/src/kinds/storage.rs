@@ -62,6 +62,7 @@ impl Kind for VolumeSpec {
     const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL, MachineSpec::PLURAL];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
+    const PART_OF: &'static [&'static str] = &["environments"];
     const HOLDS_DATA: bool = true;
 
     fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
@@ -167,6 +168,7 @@ impl Kind for SnapshotSpec {
     ];
     const LEVEL: ScopeLevel = ScopeLevel::Environment;
     const ACCESS: AccessClass = AccessClass::TenantWorkload;
+    const PART_OF: &'static [&'static str] = &["environments"];
     const HOLDS_DATA: bool = true;
     const HARMLESS: &'static [Harmless] = &[Harmless::Creation];
 

@@ -238,6 +238,11 @@ fn instance(
         Priority::Serving,
     );
     spec.env.extend(env);
+    // A later application with the same name and template must not adopt this process.
+    spec.env.insert(
+        "DUJIANG_APPLICATION_UID".to_owned(),
+        workload.application.metadata.uid.clone(),
+    );
 
     DesiredProcess {
         spec,

@@ -12,7 +12,7 @@ use dujiang_api::report::Dependency;
 use dujiang_api::units_file::UnitsFile;
 use dujiang_api::{AppId, UnitId};
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
-use dujiang_pki::{ApplicationKey, Keyring};
+use dujiang_pki::{ApplicationKey, Bundle, Keyring};
 use serde::Serialize;
 use serde_json::json;
 
@@ -54,7 +54,12 @@ impl HostView<'_> {
     pub(super) fn keys(&self, name: &AppId) -> Option<(ApplicationKey, Secret)> {
         let identity =
             std::fs::read_to_string(self.options.application_identity_file(name)).ok()?;
-        Some((self.keyring?.application_key(name)?, Secret(identity)))
+        let uid = &self.resources.applications.get(name)?.metadata.uid;
+        if Bundle::from_pem(&identity).ok()?.name().ok()?.uid() != uid {
+            return None;
+        }
+
+        Some((self.keyring?.application_key(uid)?, Secret(identity)))
     }
 
     fn has_password(&self, application: &AppId, unit: &UnitId) -> bool {
@@ -133,12 +138,13 @@ impl HostView<'_> {
     ) -> Option<BTreeMap<&'static str, Secret>> {
         let spec = &application.spec;
         let units = self.resources.units_of(name);
-        let keys = self
+        let mut keys = self
             .keyring?
             .export_application(name, units.map(|(unit, _)| unit));
 
         if spec.sdk {
             self.units.issuers.get(name.as_str())?;
+            keys.message_key = key.message_key();
             return Some(
                 [
                     (IDENTITY_FILE, identity),

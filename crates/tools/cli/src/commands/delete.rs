@@ -1,5 +1,8 @@
 //! `dujiang delete`: deletes resources of any kind by name or label selector.
 
+use dujiang_api::deletion::Dependents;
+use dujiang_api::discovery::KindInfo;
+use dujiang_client::Client;
 use dujiang_install::Failure;
 
 use crate::context::Context;
@@ -8,13 +11,17 @@ use crate::progress::confirm;
 use crate::resources::{ResourceFormat, Selection, path, reference};
 use crate::{format, output};
 
-/// Delete resources that nothing depends on
+/// Delete resources that are not in use, with their parts
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("target").args(["name", "selector"]).required(true), after_help = "\
 Once the platform has an approver, a deletion requires approval by another user. For a tenant's
 resources the zone decides, and `dujiang undelete` restores them during its retention period.
 
+The units, settings and APIs of an application are deleted with it, as are the releases of a
+pipeline. They are listed before the confirmation.
+
 Examples:
+  dujiang delete application web
   dujiang delete operation move-unit-1-0190f3
   dujiang delete applications -l tier=test --dry-run")]
 pub struct Args {
@@ -36,13 +43,27 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(async {
         let kind = args.selection.kind(&client).await?;
         if let Some(name) = &args.selection.name {
+            let cascade = preview(&client, &kind, name).await?;
             if kind.holds_data && !args.yes && !args.options.dry_run {
                 confirm(&format!("Delete {}/{name} with its data?", kind.plural))?;
             }
-            return delete(&args.options, &client, &kind.plural, name, args.revision).await;
+            return delete(
+                &args.options,
+                &client,
+                &kind.plural,
+                name,
+                args.revision,
+                cascade,
+            )
+            .await;
         }
 
         let items = args.selection.fetch(&client, &kind).await?;
+        let mut cascades = Vec::new();
+        for item in &items {
+            cascades.push(preview(&client, &kind, &reference(item)).await?);
+        }
+
         if items.is_empty() {
             eprintln!("no {} found", kind.plural);
         } else if !args.yes && !args.options.dry_run {
@@ -53,7 +74,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             ))?;
         }
 
-        for item in &items {
+        for (item, cascade) in items.iter().zip(cascades) {
             if args.options.output == ResourceFormat::Yaml {
                 output::line("---")?;
             }
@@ -65,10 +86,44 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 &kind.plural,
                 &reference(item),
                 item["metadata"]["revision"].as_u64(),
+                cascade,
             )
             .await?;
         }
 
         Ok(())
     })
+}
+
+/// Lists the parts of a resource on standard error, and returns whether it has any. Fails if it is in use.
+async fn preview(client: &Client, kind: &KindInfo, reference: &str) -> Result<bool, Failure> {
+    if !kind.holds_data {
+        return Ok(false);
+    }
+
+    let (client, name) = client.resolve(reference)?;
+    let key = format!("{}/{name}", kind.plural);
+    let dependents: Dependents = client.get(&format!("/v1/{key}/dependents")).await?;
+    if !dependents.blockers.is_empty() {
+        let message = format!("{key} is in use by {}", dependents.blockers.join(", "));
+        return Err(Failure::rejected(message).hint("change or delete those first"));
+    }
+    if dependents.parts.is_empty() {
+        return Ok(false);
+    }
+
+    eprintln!(
+        "Deleted with {key}, and restorable for {} hours:",
+        dependents.retention_hours
+    );
+    for part in &dependents.parts {
+        let note = if dependents.without_backup.contains(part) {
+            " (no final backup: it has no backup repository)"
+        } else {
+            ""
+        };
+        eprintln!("  {part}{note}");
+    }
+
+    Ok(true)
 }

@@ -109,6 +109,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 HostSpec::PLURAL,
                 host.as_str(),
                 None,
+                false,
             ));
         }
         Command::Cordon(it) => (

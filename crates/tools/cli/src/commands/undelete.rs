@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::operations::{self, StartOptions};
 use crate::resources::{discover, find_kind};
 
-/// Restore a deleted environment, machine, volume or snapshot
+/// Restore a deleted application, pipeline, scope, machine or volume
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 A deleted resource remains restorable for its zone's retention period, and is not billed meanwhile.

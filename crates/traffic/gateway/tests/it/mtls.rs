@@ -120,6 +120,14 @@ async fn applications_cannot_pose_as_gateways() {
         .request(&request)
         .await;
     assert_eq!(rejected.code(), Some(Code::UnitMoved));
+
+    // An earlier application with the same name has another UID.
+    let revoked = RawClient::connect_mesh_as("dc/a/application/shop/uid/earlier", mesh)
+        .await
+        .request(&request)
+        .await;
+    assert_eq!(revoked.code(), Some(Code::Forbidden));
+
     let response = RawClient::connect_mesh_as("dc/a/application/shop", mesh)
         .await
         .request(&request)

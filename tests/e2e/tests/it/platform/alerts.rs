@@ -15,7 +15,15 @@ use super::support::{RATE, dc, unit};
 type Labels = BTreeMap<String, String>;
 
 /// Target labels, which the fixtures omit unless a rule uses them.
-const COMMON: [&str; 6] = ["__name__", "dc", "instance", "job", "process", "revision"];
+const COMMON: [&str; 7] = [
+    "__name__",
+    "dc",
+    "dujiang_owner",
+    "instance",
+    "job",
+    "process",
+    "revision",
+];
 /// Labels whose values the rules match. Other values, such as unit names, differ from the fixtures.
 const WITH_VALUES: [&str; 4] = ["job", "process", "objective", "le"];
 

@@ -10,7 +10,7 @@ pub(super) const VICTIM: &str = "emeishan/web/dev";
 pub(super) const NAME: &str = "payroll";
 
 /// Who can read the resources of a kind.
-pub(super) enum Readers {
+pub(crate) enum Readers {
     /// No tenant.
     Staff,
     /// Every tenant.
@@ -22,10 +22,10 @@ pub(super) enum Readers {
 }
 
 /// `standard` is a valid standard's spec, and `operation` the metadata of an unfinished operation.
-pub(super) fn readers(plural: &str, standard: &Value, operation: &Value) -> Readers {
+pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Readers {
     let spec = match plural {
-        "backuprepositories" | "datacenters" | "freezewindows" | "hosts" | "pools"
-        | "registries" => return Readers::Staff,
+        "backuprepositories" | "datacenters" | "domains" | "tombstones" | "freezewindows"
+        | "hosts" | "pools" | "registries" => return Readers::Staff,
         "flavors" | "images" | "pricelists" | "standards" | "templates" | "zones" => {
             return Readers::Everyone;
         }
@@ -197,4 +197,5 @@ pub(super) const DENIED: &[&str] = &[
     "DELETE /v1/{kind}/{name}",
     "GET /v1/{kind}/{name}",
     "PUT /v1/{kind}/{name}",
+    "GET /v1/{kind}/{name}/dependents",
 ];

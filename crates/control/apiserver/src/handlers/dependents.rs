@@ -1,0 +1,45 @@
+//! The preview of a deletion, which clients show before they ask for confirmation.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use dujiang_api::Kind as _;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::deletion::Dependents;
+use dujiang_api::unit::UnitSpec;
+
+use crate::deletion::DependencyGraph;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Lists what would be deleted with a resource, and what prevents its deletion. It takes the permission to delete it.
+#[utoipa::path(get, path = "/v1/{kind}/{name}/dependents", tag = "resources",
+    params(("kind" = String, Path), ("name" = String, Path)), responses((status = 200, body = Dependents)))]
+pub(super) async fn dependents(
+    State(app): State<App>,
+    Path((plural, id)): Path<(String, String)>,
+) -> ApiResult<Json<Dependents>> {
+    let kind = app.kind(&plural)?;
+    let target = app
+        .document(kind, &id)
+        .await?
+        .ok_or_else(|| ApiError::not_found(&kind.info.kind, &id))?;
+
+    let graph = DependencyGraph::new(&app);
+    let impact = graph.impact(&target);
+    let resources = &graph.resources;
+    let mut without_backup = impact.parts.clone();
+    without_backup.retain(|part| {
+        part.kind == UnitSpec::KIND
+            && resources
+                .get::<UnitSpec>(part.id())
+                .and_then(|unit| resources.get::<BackupRepositorySpec>(unit.spec.repository()))
+                .is_none()
+    });
+
+    Ok(Json(Dependents {
+        parts: graph.describe(&impact.parts, &target),
+        blockers: graph.describe(&impact.blockers, &target),
+        without_backup: graph.describe(&without_backup, &target),
+        retention_hours: graph.retention_hours(&target),
+    }))
+}

@@ -1,0 +1,113 @@
+//! The admission step that keeps every hostname within a domain that is delegated to its application.
+
+use async_trait::async_trait;
+use dujiang_api::domain::{DomainSpec, is_delegated};
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::publication::ApiSpec;
+use dujiang_api::validation::join;
+use dujiang_api::{Code, Document, FieldError, Kind as _, Scope};
+use dujiang_apiserver::App;
+use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_cache::Reader;
+use dujiang_iaas::kinds::EnvironmentSpec;
+
+/// It also applies to the writes of rollouts and of operator certificates.
+pub(crate) struct DomainAdmission;
+
+#[async_trait]
+impl AdmissionStep for DomainAdmission {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let resources = app.cache.reader();
+
+        match (request.kind.info.kind.as_str(), &request.new) {
+            (ApplicationSpec::KIND, Some(new)) => check_claims(&resources, new, "spec.hostnames"),
+            (ApiSpec::KIND, Some(new)) => check_claims(&resources, new, "spec.hostname"),
+            (DomainSpec::KIND, new) => {
+                // A domain that is marked for deletion may disappear with this write.
+                let kept = new.as_ref().filter(|new| new.metadata.deleted_at.is_none());
+                check_change(&resources, request.name, kept)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The hostnames of an application or API.
+fn hostnames(document: &Document) -> Vec<String> {
+    let names = if document.kind == ApiSpec::KIND {
+        document
+            .typed::<ApiSpec>()
+            .map(|api| Vec::from_iter(api.spec.hostname))
+    } else {
+        document
+            .typed::<ApplicationSpec>()
+            .map(|application| application.spec.dns_names())
+    };
+
+    names.unwrap_or_default()
+}
+
+fn zone_of<'a>(resources: &'a Reader, environment: &Scope) -> &'a str {
+    resources
+        .get::<EnvironmentSpec>(&environment.id())
+        .map_or("internal", |environment| &environment.spec.zone)
+}
+
+/// The first hostname of an application or API that `domains` do not delegate to it.
+fn undelegated(resources: &Reader, domains: &[&DomainSpec], document: &Document) -> Option<String> {
+    let scope = document.scope();
+    hostnames(document)
+        .into_iter()
+        .find(|hostname| !is_delegated(domains, hostname, scope, zone_of(resources, scope)))
+}
+
+fn check_claims(resources: &Reader, new: &Document, field: &str) -> ApiResult<()> {
+    let domains: Vec<_> = resources
+        .list::<DomainSpec>()
+        .map(|domain| &domain.spec)
+        .collect();
+    let Some(hostname) = undelegated(resources, &domains, new) else {
+        return Ok(());
+    };
+
+    let scope = new.scope();
+    let zone = zone_of(resources, scope);
+    let available = domains
+        .iter()
+        .filter_map(|domain| domain.suffix_for(scope, zone))
+        .chain(["localhost".to_owned()]);
+    let message = format!(
+        "{hostname} is not delegated to {scope} in the zone {zone}; use a name below {}, or ask an administrator for a Domain",
+        join(available)
+    );
+
+    Err(vec![FieldError::new(field, message)].into())
+}
+
+/// Fails if creating, changing or deleting a domain would take a hostname that is in use.
+fn check_change(resources: &Reader, id: &str, new: Option<&Document>) -> ApiResult<()> {
+    let new = new
+        .map(Document::typed::<DomainSpec>)
+        .transpose()
+        .map_err(ApiError::internal)?;
+    let others = resources
+        .list::<DomainSpec>()
+        .filter(|domain| domain.id() != id);
+    let mut domains: Vec<_> = others.map(|domain| &domain.spec).collect();
+    domains.extend(new.as_ref().map(|domain| &domain.spec));
+
+    for plural in [ApplicationSpec::PLURAL, ApiSpec::PLURAL] {
+        for user in resources.documents(plural) {
+            if let Some(hostname) = undelegated(resources, &domains, user) {
+                let detail = format!(
+                    "{hostname} is in use by {plural}/{}, which would lose it; change or delete that first",
+                    user.path()
+                );
+                return Err(ApiError::new(Code::Rejected, detail));
+            }
+        }
+    }
+
+    Ok(())
+}

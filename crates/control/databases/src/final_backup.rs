@@ -1,0 +1,167 @@
+//! Revokes the database passwords of a deleted application, takes its final backups, and then removes its finalizer.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::UnitId;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_apiserver::Cluster;
+use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::controller_operation;
+use dujiang_database::operation::{BackupDatabase, RotateCredentials};
+use jiff::SignedDuration;
+
+/// Ties an operation to one deletion: an application can be restored, written to, and deleted again.
+const DELETION_LABEL: &str = "dujiang/deletion";
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between the start of a failed operation and that of the next attempt.
+const RETRY_DELAY: SignedDuration = SignedDuration::from_mins(30);
+
+/// Its keys are the ids of applications.
+pub(crate) struct FinalBackups;
+
+#[async_trait]
+impl Controller for FinalBackups {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        match event {
+            Event::Resync => queue.add_all(cluster.cache().applications.keys()),
+            event => queue.add_all(event.changed::<ApplicationSpec>()),
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let Some(application) = cache.get::<ApplicationSpec>(id).filter(|application| {
+            let metadata = &application.metadata;
+            metadata.deleted_at.is_some() && metadata.finalizers.contains(FINAL_BACKUP_FINALIZER)
+        }) else {
+            return Ok(Action::Done);
+        };
+
+        // The backup must include the requests that instances finish while they stop.
+        if has_instances(cluster, id) {
+            return Ok(Action::RequeueAfter(POLL_INTERVAL));
+        }
+
+        let mut is_complete = true;
+        for unit in cache.referring::<UnitSpec>(&application.key()) {
+            is_complete &= finalize(cluster, application, unit).await?;
+        }
+        if !is_complete {
+            return Ok(Action::RequeueAfter(POLL_INTERVAL));
+        }
+
+        let mut application = application.clone();
+        application
+            .metadata
+            .finalizers
+            .remove(FINAL_BACKUP_FINALIZER);
+        cluster.save(application).await?;
+
+        Ok(Action::Done)
+    }
+}
+
+fn has_instances(cluster: &Cluster, application: &str) -> bool {
+    let fresh_ms = cluster.timing().fresh_ms;
+    let observed = cluster.observed();
+
+    observed
+        .agents
+        .values()
+        .filter(|agent| cluster.age_ms(agent.at) <= fresh_ms)
+        .flat_map(|agent| agent.report.instances.keys())
+        .filter_map(|instance| instance.rsplit_once('-'))
+        .any(|(owner, _)| owner == application)
+}
+
+/// Starts the unit's next operation. Returns whether it needs no further one.
+async fn finalize(cluster: &Cluster, application: &Application, unit: &Unit) -> ApiResult<bool> {
+    let has_never_served =
+        unit.status.phase == Phase::Initializing && unit.status.activation.is_none();
+    if has_never_served || unit.spec.slots.is_empty() {
+        return Ok(true);
+    }
+
+    // A process on a developer's machine has the password, and no agent stops it.
+    let database = UnitId::new(unit.id()).map_err(ApiError::internal)?;
+    let rotation = OperationSpec::new(&RotateCredentials {
+        database: database.clone(),
+    });
+    let summary = format!(
+        "revoke the passwords of {}, whose application is deleted",
+        unit.name()
+    );
+    if !ensure(cluster, application, rotation, &summary).await? {
+        return Ok(false);
+    }
+
+    // The preview of the deletion has warned of this.
+    if cluster
+        .cache()
+        .get::<BackupRepositorySpec>(unit.spec.repository())
+        .is_none()
+    {
+        return Ok(true);
+    }
+
+    let backup = OperationSpec::new(&BackupDatabase {
+        database,
+        full: true,
+    });
+    ensure(
+        cluster,
+        application,
+        backup,
+        &format!("final backup of {}", unit.name()),
+    )
+    .await
+}
+
+/// Whether an operation has succeeded for this deletion. Starts it unless it is running or has recently failed.
+async fn ensure(
+    cluster: &Cluster,
+    application: &Application,
+    spec: OperationSpec,
+    summary: &str,
+) -> ApiResult<bool> {
+    let deletion = format!(
+        "{}/{}",
+        application.metadata.uid, application.metadata.generation
+    );
+    let cache = cluster.cache();
+    let attempts: Vec<&Operation> = cache
+        .list_in::<OperationSpec>(application.scope())
+        .filter(|operation| {
+            operation.metadata.labels.get(DELETION_LABEL) == Some(&deletion)
+                && operation.spec.kind == spec.kind
+                && operation.spec.target == spec.target
+        })
+        .collect();
+    if attempts
+        .iter()
+        .any(|attempt| attempt.status.state == OperationState::Succeeded)
+    {
+        return Ok(true);
+    }
+
+    let is_due = attempts.iter().all(|attempt| {
+        attempt.status.state.is_finished()
+            && attempt.metadata.created_at <= Some(cluster.now() - RETRY_DELAY)
+    });
+    if is_due {
+        let mut operation = controller_operation(spec, summary, application.scope());
+        operation
+            .metadata
+            .labels
+            .insert(DELETION_LABEL.to_owned(), deletion);
+        cluster.save(operation).await?;
+    }
+
+    Ok(false)
+}

@@ -1,0 +1,66 @@
+//! The platform's finalizers, the preview of a deletion, and the `Tombstone` kind (ADR 0075).
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use utoipa::ToSchema;
+
+use crate::platform::Empty;
+use crate::{AccessClass, Kind};
+
+/// Keeps a deleted resource until its retention period has ended and all that it owns is purged. No client can remove it.
+pub const RETENTION_FINALIZER: &str = "dujiang/retention";
+/// Keeps a deleted application until its database passwords are revoked and its units are backed up.
+pub const FINAL_BACKUP_FINALIZER: &str = "dujiang/final-backup";
+
+/// What deleting a resource would affect. Resources are listed as `PLURAL/NAME`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Dependents {
+    /// The resources that are deleted with it. Unless there are none, the deletion needs `cascade=true`.
+    pub parts: Vec<String>,
+    /// The resources that must be changed or deleted first. Those of other tenants are not named.
+    pub blockers: Vec<String>,
+    /// The units among the parts that get no final backup, because they have no backup repository.
+    pub without_backup: Vec<String>,
+    /// Hours for which a deletion with parts can be cancelled.
+    pub retention_hours: u32,
+}
+
+/// Reserves the name of a removed unit or tenant, under which backups or invoices remain. Deleting it gives them to the
+/// next resource with that name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TombstoneSpec {
+    /// The store key of the removed resource.
+    pub key: String,
+    /// Its scope and name.
+    pub path: String,
+    /// The UID of the application that may use a unit's name again. Absent once that is purged: hosts then erase the files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application_uid: Option<String>,
+}
+
+impl TombstoneSpec {
+    /// The name of the tombstone for a store key. As a digest, it fits a DNS label and shows a host no name.
+    pub fn name_for(key: &str) -> String {
+        let digest = Sha256::digest(key);
+        let prefix = digest.first_chunk().copied().unwrap_or_default();
+
+        format!("t-{:032x}", u128::from_be_bytes(prefix))
+    }
+}
+
+impl Kind for TombstoneSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Tombstone";
+    const PLURAL: &'static str = "tombstones";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Resource", "/spec/key"), ("Path", "/spec/path")];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    const WRITABLE: bool = false;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+}

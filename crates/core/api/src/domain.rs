@@ -1,0 +1,170 @@
+//! The `Domain` kind, which delegates hostnames to tenants and zones (ADR 0074).
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::platform::Empty;
+use crate::publication::is_dns_name;
+use crate::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
+
+/// These names resolve to the client's own machine (RFC 6761, section 6.3), so they take no requests from anyone.
+const LOOPBACK_DOMAIN: &str = "localhost";
+const ZONES_MAX: usize = 16;
+
+/// Delegates a DNS name, with all names below it, to the applications of a scope in some zones. The longest match decides.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DomainSpec {
+    /// The DNS name, such as `dev.emei.example`.
+    pub suffix: String,
+    /// The tenant, project or environment that may use it. Without one, every tenant may use `TENANT.SUFFIX`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delegate: Option<Scope>,
+    /// The zones in which it may be used.
+    pub zones: Vec<String>,
+}
+
+impl DomainSpec {
+    /// The part of the domain that an environment in `zone` may use, if any.
+    pub fn suffix_for(&self, environment: &Scope, zone: &str) -> Option<String> {
+        if !self.zones.iter().any(|allowed| allowed == zone) {
+            return None;
+        }
+
+        match &self.delegate {
+            Some(delegate) => delegate.contains(environment).then(|| self.suffix.clone()),
+            None => Some(format!("{}.{}", environment.tenant()?, self.suffix)),
+        }
+    }
+}
+
+/// Whether the applications of an environment in `zone` may serve `hostname`.
+///
+/// Requests for a name that no application declares reach the built-in environment, so it keeps what is not delegated.
+pub fn is_delegated(
+    domains: &[&DomainSpec],
+    hostname: &str,
+    environment: &Scope,
+    zone: &str,
+) -> bool {
+    let longest = domains
+        .iter()
+        .filter(|domain| is_within(hostname, &domain.suffix))
+        .max_by_key(|domain| domain.suffix.len());
+
+    match longest {
+        Some(domain) => domain
+            .suffix_for(environment, zone)
+            .is_some_and(|suffix| is_within(hostname, &suffix)),
+        None => environment.is_built_in() || is_within(hostname, LOOPBACK_DOMAIN),
+    }
+}
+
+fn is_within(hostname: &str, suffix: &str) -> bool {
+    hostname
+        .strip_suffix(suffix)
+        .is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
+}
+
+impl Kind for DomainSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Domain";
+    const PLURAL: &'static str = "domains";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Suffix", "/spec/suffix"),
+        ("Delegate", "/spec/delegate"),
+        ("Zones", "/spec/zones"),
+    ];
+    const RELATED: &'static [&'static str] = &[Self::PLURAL, "tenants", "projects", "environments"];
+    const ACCESS: AccessClass = AccessClass::Platform;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let Self {
+            suffix,
+            delegate,
+            zones,
+        } = &new.spec;
+
+        errors.require(
+            is_dns_name(suffix),
+            "spec.suffix",
+            "must be a lowercase DNS name, such as emei.example",
+        );
+        errors.require(
+            delegate.as_ref().is_none_or(|scope| !scope.is_platform()),
+            "spec.delegate",
+            "must be a tenant, project or environment",
+        );
+        errors.length("spec.zones", zones.len(), 1..=ZONES_MAX);
+
+        for other in others.list::<Self>() {
+            errors.require(
+                other.spec.suffix != *suffix,
+                "spec.suffix",
+                format!("is already delegated by {}", other.name()),
+            );
+        }
+    }
+
+    // The delegate cannot be deleted, so a later scope with its name inherits nothing.
+    fn references(domain: &Object<Self>) -> Vec<Reference> {
+        domain
+            .spec
+            .delegate
+            .iter()
+            .filter_map(|scope| Reference::to_scope("spec.delegate", scope))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn longest_domain_decides() {
+        let domain = |suffix: &str, delegate: Option<&str>, zone: &str| DomainSpec {
+            suffix: suffix.to_owned(),
+            delegate: delegate.map(|path| path.parse().unwrap()),
+            zones: vec![zone.to_owned()],
+        };
+        let domains = [
+            &domain("emei.example", Some("emei"), "dmz"),
+            &domain("dev.emei.example", Some("emei/web"), "dev-test"),
+            &domain("apps.example", None, "dev-test"),
+        ];
+
+        for (hostname, environment, zone, expected) in [
+            ("emei.example", "emei/web/edge", "dmz", true),
+            ("www.emei.example", "emei/web/dev", "dev-test", false),
+            ("www.emei.example", "emeishan/web/edge", "dmz", false),
+            ("not-emei.example", "emei/web/edge", "dmz", false),
+            ("a.dev.emei.example", "emei/web/dev", "dev-test", true),
+            ("a.dev.emei.example", "emei/web/edge", "dmz", false),
+            ("a.emei.apps.example", "emei/web/dev", "dev-test", true),
+            ("a.other.apps.example", "emei/web/dev", "dev-test", false),
+            ("web.localhost", "emei/web/dev", "dev-test", true),
+            ("pay.example", "union/core/dev", "dev-test", false),
+            ("pay.example", "union/core/production", "internal", true),
+            ("emei.example", "union/core/production", "internal", false),
+        ] {
+            let environment = environment.parse().unwrap();
+            assert_eq!(
+                is_delegated(&domains, hostname, &environment, zone),
+                expected,
+                "{hostname} in {environment}"
+            );
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Erases the files of purged units.
+//!
+//! Only a tombstone permits that. A unit that is merely absent may be missing from a restored store.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use dujiang_api::deletion::TombstoneSpec;
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{Kind as _, UnitId};
+use dujiang_service::files;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use crate::cache::ResourceCache;
+use crate::shared::Shared;
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs forever.
+pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<ResourceCache>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let current = resources.borrow().clone();
+        if !current.synced || current.platform.purged_units.is_empty() {
+            continue;
+        }
+
+        // A replica has a handle until its PostgreSQL has stopped.
+        let mut in_use: BTreeSet<UnitId> = current.units.keys().cloned().collect();
+        in_use.extend(shared.handles().keys().cloned());
+
+        let root = shared.options.dir().join("units");
+        let erased = spawn_blocking(move || erase(&root, &current.platform.purged_units, &in_use));
+        if let Ok(Err(error)) = erased.await {
+            tracing::warn!(%error, "cannot erase the files of a purged unit");
+        }
+    }
+}
+
+fn erase(root: &Path, tombstones: &BTreeSet<String>, in_use: &BTreeSet<UnitId>) -> io::Result<()> {
+    for entry in files::if_exists(fs::read_dir(root))?.into_iter().flatten() {
+        let entry = entry?;
+        let Ok(unit) = entry.file_name().to_string_lossy().parse::<UnitId>() else {
+            continue;
+        };
+
+        let tombstone = TombstoneSpec::name_for(&UnitSpec::key(unit.as_str()));
+        if tombstones.contains(&tombstone) && !in_use.contains(&unit) {
+            files::remove_dir(&entry.path())?;
+            tracing::info!(%unit, "erased the files of a purged unit");
+        }
+    }
+
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn erases_only_stopped_units_with_a_tombstone() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = ["purged", "stopping", "absent"].map(|name| root.path().join(name));
+        for dir in &dirs {
+            fs::create_dir_all(dir.join("pgdata")).unwrap();
+        }
+
+        let tombstones = ["units/purged", "units/stopping"].map(TombstoneSpec::name_for);
+        erase(
+            root.path(),
+            &tombstones.into(),
+            &["stopping".parse().unwrap()].into(),
+        )
+        .unwrap();
+
+        assert_eq!(dirs.map(|dir| dir.exists()), [false, true, true]);
+    }
+}

@@ -1,0 +1,39 @@
+//! Labels every scraped series with its owner, by which the API server filters a tenant's queries.
+
+use dujiang_api::telemetry::{OWNER_LABEL, PLATFORM_PROCESSES, RESOURCE_LABELS};
+use serde_json::{Value, json};
+
+/// Names with which an application could falsify the charts, objectives and alerts of others.
+const PLATFORM_METRICS: &str =
+    "unit:.*|ALERTS.*|(node|etcd)_.*|dujiang_(agent|control|gateway|logs|slo)_.*";
+
+/// Extends the scrape job of an application, whose series are its own whatever labels they have.
+pub(crate) fn label_application_job(job: &mut Value, uid: &str) {
+    // Without `honor_labels`, a target's label takes precedence over a scraped one.
+    for group in job["static_configs"].as_array_mut().into_iter().flatten() {
+        group["labels"][OWNER_LABEL] = uid.into();
+    }
+
+    job["metric_relabel_configs"] =
+        json!([{"source_labels": ["__name__"], "regex": PLATFORM_METRICS, "action": "drop"}]);
+}
+
+/// Extends the scrape job of a platform process, whose labels name the resources that it reports on.
+pub(crate) fn label_platform_job(job: &mut Value) {
+    let Some(rules) = job["metric_relabel_configs"].as_array_mut() else {
+        return;
+    };
+    let rule = |labels: &[&str], regex: &str, owner: &str| json!({"source_labels": labels, "regex": regex, "target_label": OWNER_LABEL, "replacement": owner});
+
+    for (label, plural) in RESOURCE_LABELS {
+        rules.push(rule(&[label], "(.+)", &format!("{plural}/$1")));
+    }
+    rules.push(rule(
+        &["__name__", "name"],
+        "dujiang_control_tenant_.+;(.+)",
+        "tenants/$1",
+    ));
+
+    let platform = format!("applications/({})", PLATFORM_PROCESSES.join("|"));
+    rules.push(rule(&[OWNER_LABEL], &platform, ""));
+}
