@@ -213,7 +213,7 @@ fn resource(
 
 fn project(text: &str, name: Option<&str>, source: &Source) -> Result<Vec<Subject>, InputError> {
     let project = Project::parse(text)?;
-    let spec = with_fields(initial_spec(0, &[]), &project.fields(&project.template()));
+    let spec = with_fields(initial_spec(), &project.fields(&project.template()));
     resource(
         ApplicationSpec::KIND,
         name.unwrap_or(project.name.as_str()),

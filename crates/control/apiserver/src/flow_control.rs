@@ -4,6 +4,7 @@
 //! bounded queue. The platform's own users and processes belong to no flow and never wait here.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use dujiang_access::limits::TENANT_REQUESTS;
 use dujiang_api::Code;
 use dujiang_api::rate_limit::RateLimiter;
 use dujiang_service::lock;
+use nix::time::ClockId;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use sha2::{Digest as _, Sha256};
@@ -27,6 +29,10 @@ const QUEUE_LENGTH_MAX: usize = 64;
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
 /// A slower request is waiting for an upload, a host or a subprocess, and continues without its seat.
 const SEAT_TIME_MAX: Duration = Duration::from_secs(1);
+/// A tenant's handlers get one part in this many of a CPU, because requests differ in cost by orders of magnitude.
+const CPU_SHARE: u32 = 10;
+/// CPU time that a tenant can use before its share applies.
+const CPU_BURST: Duration = Duration::from_secs(15);
 /// Event streams of one tenant: an eighth of the server's.
 const STREAMS_MAX: usize = 32;
 /// Slows down a client that ignores `Retry-After`.
@@ -85,6 +91,13 @@ impl FlowControl {
     }
 }
 
+fn thread_cpu_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID
+        .now()
+        .map(Duration::from)
+        .unwrap_or_default()
+}
+
 fn digest(token: &str) -> [u8; 32] {
     Sha256::digest(token).into()
 }
@@ -94,6 +107,8 @@ fn digest(token: &str) -> [u8; 32] {
 pub(crate) struct Flow {
     created_at: Instant,
     rate: Mutex<RateLimiter>,
+    /// The age of the flow at which its share will have covered the CPU time used so far.
+    cpu_repaid_at: Mutex<Duration>,
     queue: Semaphore,
     seats: Semaphore,
     streams: Arc<Semaphore>,
@@ -105,6 +120,7 @@ impl Flow {
         Self {
             created_at: Instant::now(),
             rate: Mutex::default(),
+            cpu_repaid_at: Mutex::default(),
             queue: Semaphore::new(QUEUE_LENGTH_MAX),
             seats: Semaphore::new(SEATS),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
@@ -112,9 +128,18 @@ impl Flow {
         }
     }
 
+    fn charge_cpu(&self, used: Duration) {
+        let mut repaid_at = lock(&self.cpu_repaid_at);
+        *repaid_at = self.created_at.elapsed().max(*repaid_at) + used * CPU_SHARE;
+    }
+
+    fn exceeds_cpu_share(&self) -> bool {
+        *lock(&self.cpu_repaid_at) > self.created_at.elapsed() + CPU_BURST * CPU_SHARE
+    }
+
     fn is_overloaded(&self) -> bool {
         let wait = lock(&self.rate).retry_after(TENANT_REQUESTS, self.created_at.elapsed());
-        wait.is_some() || self.queue.available_permits() == 0
+        wait.is_some() || self.exceeds_cpu_share() || self.queue.available_permits() == 0
     }
 
     async fn refuse(&self, what: &str) -> ApiError {
@@ -141,7 +166,18 @@ impl Flow {
         };
         drop(place);
 
-        let mut request = pin!(request);
+        if self.exceeds_cpu_share() {
+            drop(seat);
+            return Err(self.refuse("expensive requests").await);
+        }
+
+        let mut unmetered = pin!(request);
+        let mut request = poll_fn(|context| {
+            let before = thread_cpu_time();
+            let result = unmetered.as_mut().poll(context);
+            self.charge_cpu(thread_cpu_time().saturating_sub(before));
+            result
+        });
         if let Ok(result) = timeout(SEAT_TIME_MAX, &mut request).await {
             return result;
         }
@@ -201,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn limits_rate_and_streams_per_tenant() {
+    async fn limits_rate_cpu_time_and_streams_per_tenant() {
         let control = FlowControl::default();
         let flooding = control.flow("emei", "first");
         assert!((0..100_000).any(|_| !is_served_at_once(&flooding)));
@@ -211,5 +247,8 @@ mod tests {
 
         let other = control.flow("qingshen", "second");
         assert!(is_served_at_once(&other) && other.open_stream().is_some());
+
+        other.charge_cpu(CPU_BURST * 2);
+        assert!(!is_served_at_once(&other));
     }
 }

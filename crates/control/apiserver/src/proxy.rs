@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::protocol::LEADER_HINT;
 use dujiang_api::{Code, Problem};

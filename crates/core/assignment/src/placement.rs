@@ -187,7 +187,7 @@ impl Planner<'_> {
             .copied()
             .filter(|candidate| candidate.has_replica && candidate.liveness != Liveness::Lost)
             .collect();
-        let (mut current, new): (Vec<_>, Vec<_>) = local
+        let (mut current, new): (Vec<&Candidate>, Vec<&Candidate>) = local
             .iter()
             .copied()
             .filter(|candidate| !candidate.has_replica && self.is_eligible(candidate, is_first))

@@ -11,7 +11,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 use rusqlite::{Connection, OpenFlags, OptionalExtension as _, Transaction};
 
-use crate::block::{self, Block, BlockError};
+use crate::block::{self, Block};
 use crate::error::Error;
 use crate::filter::Filter;
 use crate::line::Line;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::header;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use dujiang_api::Code;
 use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsRequest};
 use dujiang_api::host::HostSpec;

@@ -9,7 +9,7 @@ use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_api::selector::Selector;
 use dujiang_api::{Document, Revision};
 use dujiang_service::http::Disconnect;
-use dujiang_store::{Entry, Event, Store, Watch};
+use dujiang_store::{Entry, Event, Watch};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -72,7 +72,7 @@ pub(super) async fn watch(
                 .await?,
         ),
         None => filter
-            .snapshot(&**app.store())
+            .snapshot()
             .await
             .map(|(snapshot, watch)| (Some(snapshot), watch))?,
     };
@@ -171,47 +171,24 @@ impl Filter {
         is_selected
     }
 
-    /// Lists only the watched kinds, and returns the watch that continues from the result.
-    async fn snapshot(&mut self, store: &dyn Store) -> ApiResult<(ResourceList, Watch)> {
+    /// Reads the visible resources from the cache, and returns the watch that continues from them.
+    async fn snapshot(&mut self) -> ApiResult<(ResourceList, Watch)> {
         self.is_resumed = false;
-        let mut revision = store.revision().await?;
+        let cache = self.app.cache.linearizable().await?;
+        let revision = cache.revision;
+        let watch = self.app.store().watch("", revision).await?;
+
         let mut entries = BTreeMap::new();
-        for plural in self.kinds.keys() {
-            let listing = store.list(&format!("{plural}/")).await?;
-            entries.extend(
-                listing
-                    .entries
-                    .into_iter()
-                    .map(|entry| (entry.key.clone(), entry)),
-            );
-        }
-
-        // The listings are not simultaneous. Replaying up to the newest entry ensures that no later event is older than the snapshot.
-        let newest = entries
-            .values()
-            .map(|entry| entry.revision)
-            .max()
-            .unwrap_or_default();
-        let mut watch = store.watch("", revision).await?;
-
-        while revision < newest {
-            let batch = watch.next().await?;
-            revision = batch.revision;
-            for event in batch
-                .events
-                .into_iter()
-                .filter(|event| self.parse_key(event.key()).is_some())
-            {
-                match event {
-                    Event::Put(entry) => entries.insert(entry.key.clone(), entry),
-                    Event::Delete { key } => entries.remove(&key),
-                };
+        for (plural, (_, visibility)) in &self.kinds {
+            for scope in visibility.subtrees() {
+                let records = cache.records_after(plural, &scope, "");
+                entries.extend(records.map(|record| (&record.entry.key, &record.entry)));
             }
         }
 
         let mut items = Vec::new();
         for (key, entry) in entries {
-            items.extend(decode(&entry).filter(|document| self.select(&key, document)));
+            items.extend(decode(entry).filter(|document| self.select(key, document)));
         }
 
         Ok((

@@ -346,7 +346,7 @@ async fn is_restricted_by_default() {
 }
 
 #[tokio::test]
-async fn writes_list_nothing_from_the_store() {
+async fn writes_and_watches_list_nothing_from_the_store() {
     // Controllers list their kinds on their own schedule, so this server runs none.
     let server = start_with(|extensions| {
         *extensions = Extensions::default();
@@ -370,7 +370,7 @@ async fn writes_list_nothing_from_the_store() {
     assert_eq!(listed(), [""; 0]);
 
     Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues,units")).await;
-    assert_eq!(listed(), ["queues/", "units/"]);
+    assert_eq!(listed(), [""; 0]);
     assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 204);
     assert_eq!(listed(), [""; 0]);
 }
