@@ -102,6 +102,7 @@ async fn permissions_match_documentation() {
                     let path = path
                         .replace("{kind}", kind)
                         .replace("{host}", "a")
+                        .replace("{member}", "x")
                         .replace("{copy}", "x");
                     is_allowed(
                         browser,
