@@ -126,6 +126,13 @@ fn router(app: App) -> Router {
         app.host.clone(),
         authorize_logs,
     ));
+    let queries = Router::new()
+        .route("/api/v1/{*what}", any(read))
+        .route("/api/v2/alerts", get(alerts))
+        .route("/api/v2/silences", get(silences).post(silences))
+        .route("/api/v2/silence/{id}", get(silences).delete(silences))
+        .route_layer(middleware::from_fn(authorize_queries));
+
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(|| async { "ok\n" }))
@@ -135,10 +142,7 @@ fn router(app: App) -> Router {
             get(|| async { metrics_response(vec![build_info()]) }),
         )
         .route(WRITE, post(write))
-        .route("/api/v1/{*what}", any(read))
-        .route("/api/v2/alerts", get(alerts))
-        .route("/api/v2/silences", get(get_silences).post(silence))
-        .route("/api/v2/silence/{id}", get(get_silences).delete(silence))
+        .merge(queries)
         .with_state(app)
         .merge(logs)
         .fallback(|| async {
@@ -270,23 +274,24 @@ async fn alerts(State(app): State<App>, mut request: Request) -> Response {
     proxy(app.servers.local.alerts, request).await
 }
 
-async fn get_silences(State(app): State<App>, request: Request) -> Response {
+async fn silences(State(app): State<App>, request: Request) -> Response {
     proxy(app.servers.local.alerts, request).await
 }
 
-/// Creates or deletes a silence. Control servers authorize users before proxying here.
-async fn silence(
-    State(app): State<App>,
+/// Metrics and alerts describe every tenant, so a host may not read them. Control servers authorize users before proxying here.
+async fn authorize_queries(
     Extension(peer): Extension<Peer>,
     request: Request,
+    next: Next,
 ) -> Response {
     if ![Role::Control, Role::Operator].contains(&peer.name.role()) {
         return problem_response(&Problem::new(
             Code::Forbidden,
-            format!("{} may not change silences", peer.name),
+            format!("{} may not access metrics, alerts or silences", peer.name),
         ));
     }
-    proxy(app.servers.local.alerts, request).await
+
+    next.run(request).await
 }
 
 /// Logs may contain customer data: only control servers and operators may read them, and only other

@@ -146,6 +146,14 @@ async fn authorizes_reads_and_remote_write() {
         StatusCode::NOT_FOUND
     );
 
+    for subject in ["dc/b/agent", "dc/b/gateway", "dc/b/telemetry"] {
+        assert_eq!(
+            status(subject, "GET", "labels").await,
+            StatusCode::FORBIDDEN,
+            "{subject}"
+        );
+    }
+
     for subject in ["operator/li", "dc/b/agent", "dc/a/telemetry"] {
         assert_eq!(
             status(subject, "POST", "write").await,
