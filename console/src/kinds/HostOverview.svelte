@@ -1,12 +1,14 @@
-<!-- Overview of a host: its last report, databases and join tokens. -->
+<!-- Overview of a host: its last report, databases, instances and join tokens. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
   import JoinTokens from '../components/access/JoinTokens.svelte';
   import DatabaseTable from '../components/resources/DatabaseTable.svelte';
+  import InstanceTable from '../components/resources/InstanceTable.svelte';
   import Properties from '../components/ui/Properties.svelte';
   import Section from '../components/ui/Section.svelte';
   import { t } from '../i18n/index.svelte';
+  import { isOnHost } from '../model/application';
   import { listDatabases } from '../model/database';
   import type { Resource } from '../model/resource';
 
@@ -21,4 +23,5 @@
 
 <Properties items={[[t().fields.last_report, age == null ? '–' : t().ago(age)]]} />
 <Section title={t().nav.databases}><DatabaseTable items={databases} /></Section>
+<InstanceTable items={live.instances.filter((instance) => isOnHost(instance, host, live.applications))} />
 {#if session.can('tokens.read')}<JoinTokens {host} />{/if}

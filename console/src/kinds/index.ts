@@ -85,10 +85,13 @@ const applications: KindExtension = {
     return {
       resource: live.applications[name],
       health: applicationHealth(name),
-      cells: () => ({ units: live.units.filter(({ spec }) => spec.application === name).length }),
+      cells: () => ({
+        units: live.units.filter(({ spec }) => spec.application === name).length,
+        hosts: Object.keys(live.applications[name]?.status.placement ?? {}).length,
+      }),
     };
   },
-  columns: ['data_centers', 'units', 'port'],
+  columns: ['data_centers', 'units', 'hosts'],
   Overview: ApplicationOverview,
   Actions: ApplicationActions,
 };

@@ -51,6 +51,12 @@ export function listInstances(status: Status, applications: Record<string, Appli
   });
 }
 
+/** Whether an instance runs on a host, or is placed there. */
+export function isOnHost({ application, dc, name }: Instance, host: string, applications: Record<string, Application>): boolean {
+  if (name.includes('@')) return name.endsWith(`@${host}`);
+  return applications[application]?.status.placement?.[host]?.dc === dc;
+}
+
 /** The names of all applications that have a resource, a unit or an instance. */
 export function applicationNames(status: Status, applications: Record<string, Application>): string[] {
   const ofUnits = Object.values(status.units).map(({ unit }) => unit.spec.application);

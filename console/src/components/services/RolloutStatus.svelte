@@ -18,6 +18,12 @@
     <StatusLabel tone={ROLLOUT_TONES[state]}>{t().rollout.states[state]}</StatusLabel>
     <span lang="en">{cause}</span>
   </p>
+  {#if application.status.placement_error}
+    <p class="toolbar">
+      <StatusLabel tone="warning">{t().fields.placement_error}</StatusLabel>
+      <span lang="en">{application.status.placement_error}</span>
+    </p>
+  {/if}
   {#if logs}<pre lang="en">{logs}</pre>{/if}
 </Section>
 

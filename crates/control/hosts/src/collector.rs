@@ -30,7 +30,7 @@ impl Controller for TaskCollector {
                     .map(|record| &record.entry.key),
             ),
             Event::Changed(change) if change.key.starts_with(TASKS_PREFIX) => {
-                queue.add(&change.key)
+                queue.add(&change.key);
             }
             Event::Changed(change) if change.plural() == OperationSpec::PLURAL => {
                 let key = records::operation_key(change.id());

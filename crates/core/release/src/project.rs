@@ -39,6 +39,7 @@ pub struct Project {
     cpu_millis: Option<u32>,
     memory_mib: Option<u32>,
     instances: Option<u16>,
+    hosts_per_data_center: Option<u16>,
     autoscale: Option<AutoscaleSpec>,
     data_centers: Option<BTreeSet<DcId>>,
     #[serde(default)]
@@ -205,6 +206,10 @@ impl Project {
                 "database": database, "cache": cache, "jobs": jobs})
         }));
         parts.extend(self.instances.map(|count| json!({"instances": count})));
+        parts.extend(
+            self.hosts_per_data_center
+                .map(|count| json!({"hosts_per_data_center": count})),
+        );
         parts.extend(
             self.data_centers
                 .as_ref()

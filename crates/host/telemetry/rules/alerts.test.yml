@@ -337,6 +337,19 @@ tests:
               summary: "The cloud controller fails for 2 of its objects"
               runbook_url: docs/runbooks/ReconciliationFailing.md
 
+  - name: applications without a host
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_applications_unplaced{dc="a"}', values: "2x20" }
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: ApplicationUnplaced
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "Applications without enough suitable hosts: 2"
+              runbook_url: docs/runbooks/ApplicationUnplaced.md
+
   - name: store at 90% of its quota
     interval: 1m
     input_series:

@@ -197,6 +197,13 @@ groups:
         annotations:
           summary: "The {{ $labels.controller }} controller fails for {{ $value }} of its objects"
           runbook_url: docs/runbooks/ReconciliationFailing.md
+      - alert: ApplicationUnplaced
+        expr: max(dujiang_control_applications_unplaced) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications without enough suitable hosts: {{ $value }}"
+          runbook_url: docs/runbooks/ApplicationUnplaced.md
       - alert: TargetDown
         expr: up{job!~"datacenters|etcd"} == 0
         for: 1m
