@@ -13,6 +13,7 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{Code, Document, DynKind, Kind, Object};
+use dujiang_cache::RESTORE_KEY;
 use dujiang_cache::Transaction;
 use dujiang_store::Txn;
 use dujiang_unit::controller::mark_stale;
@@ -22,7 +23,6 @@ use uuid::Uuid;
 
 use crate::approval::{self, Requirement};
 use crate::authz::{AuthzRequest, AuthzResource};
-use crate::cache::RESTORE_KEY;
 use crate::caller::Caller;
 use crate::deletion;
 use crate::error::{ApiError, ApiResult};
@@ -231,17 +231,28 @@ pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> Ap
     .await
 }
 
-/// Admits and stores a resource on behalf of a controller, within its transaction.
-pub async fn create(app: &App, plural: &str, name: &str, input: &Value) -> ApiResult<()> {
-    if app.entry(plural, name).await?.is_some() {
-        return Err(ApiError::new(
-            Code::AlreadyExists,
-            format!("{plural}/{name} exists"),
-        ));
+/// Lets a controller create resources through the admission chain, without access to the rest of the server.
+pub struct Creator(App);
+
+impl Creator {
+    /// Call it in the controller's constructor.
+    pub fn new(app: &App) -> Self {
+        Self(app.clone())
     }
-    app.commit(prepare(app, plural, name, input).await?)
-        .await
-        .map(drop)
+
+    /// Admits and stores a resource on behalf of a controller, within its transaction.
+    pub async fn create(&self, plural: &str, name: &str, input: &Value) -> ApiResult<()> {
+        let Self(app) = self;
+        if app.entry(plural, name).await?.is_some() {
+            return Err(ApiError::new(
+                Code::AlreadyExists,
+                format!("{plural}/{name} exists"),
+            ));
+        }
+        app.commit(prepare(app, plural, name, input).await?)
+            .await
+            .map(drop)
+    }
 }
 
 /// A resource that the server creates without admission.
@@ -296,7 +307,7 @@ struct Defaulting;
 #[async_trait]
 impl AdmissionStep for Defaulting {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let (Some(input), now) = (request.input, Timestamp::now()) else {
+        let (Some(input), now) = (request.input, app.now()) else {
             return Ok(());
         };
 

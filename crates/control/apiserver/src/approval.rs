@@ -9,10 +9,10 @@ use std::time::Duration;
 use dujiang_access::{Grant, Role};
 use dujiang_api::scope::ScopeLevel;
 use dujiang_api::{Document, DynKind};
+use dujiang_cluster::codec;
 
 use crate::authn::users;
 use crate::caller::Caller;
-use crate::codec;
 use crate::error::ApiResult;
 use crate::state::App;
 

@@ -14,13 +14,13 @@ use dujiang_access::Action;
 use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Entry, Head, difference};
 use dujiang_access::quota::{AuditQuota, quota_key};
 use dujiang_api::{Code, Scope};
+use dujiang_cluster::codec::{self, Stored};
 use dujiang_service::lock;
 use dujiang_store::{Error, Result, Store, StoreLayer, Txn, TxnOutcome, Write};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 use tokio::sync::Mutex;
 
-use crate::codec::{self, Stored};
 use crate::error::{ApiError, ApiResult};
 
 /// Key prefix of the entries.

@@ -1,12 +1,9 @@
-//! Server errors, and request errors with their mapping to problem details.
+//! Fatal server errors, and the errors that handlers return.
 
 use std::net::SocketAddr;
 
-use axum::response::{IntoResponse, Response};
-use dujiang_access::policy::Denial;
-pub use dujiang_api::error::chain;
-use dujiang_api::scope::without_tags;
-use dujiang_api::{Code, FieldError, Problem};
+pub use dujiang_cluster::error::{ApiError, ApiResult, chain, not_leader};
+pub(crate) use dujiang_cluster::error::{ProblemCode, store_unreachable};
 
 /// A fatal server error.
 #[derive(Debug, thiserror::Error)]
@@ -43,119 +40,4 @@ pub enum Error {
         /// The task's name.
         task: &'static str,
     },
-}
-
-/// An error response.
-#[derive(Debug, Clone)]
-pub struct ApiError(pub Problem);
-
-/// Response extension with the error code, for the audit log.
-#[derive(Clone)]
-pub(crate) struct ProblemCode(pub(crate) String);
-
-/// The result of a handler.
-pub type ApiResult<T> = Result<T, ApiError>;
-
-impl ApiError {
-    /// Creates an error. `detail` states what failed and the remedy.
-    pub fn new(code: Code, detail: impl Into<String>) -> Self {
-        Self(Problem::new(code, detail))
-    }
-
-    /// A 400 error.
-    pub fn invalid(detail: impl Into<String>) -> Self {
-        Self::new(Code::RequestInvalid, detail)
-    }
-
-    /// A 404 error.
-    pub fn not_found(kind: &str, name: &str) -> Self {
-        Self::new(Code::NotFound, format!("{kind} {name:?} does not exist"))
-    }
-
-    /// A 500 error with the chain of causes.
-    pub fn internal(error: impl std::error::Error) -> Self {
-        Self::new(Code::Internal, chain(&error))
-    }
-
-    pub(crate) fn retry_after(seconds: u32, code: Code, detail: impl Into<String>) -> Self {
-        Self(Problem::new(code, detail).with_retry_after(seconds))
-    }
-
-    /// Maps a failed write, which unlike a read may have taken effect.
-    pub fn of_write(error: &dujiang_store::Error) -> Self {
-        match error {
-            dujiang_store::Error::Unavailable { .. } | dujiang_store::Error::Closed => {
-                tracing::error!(error = chain(error), "a write has an unknown outcome");
-                Self::new(
-                    Code::OutcomeUnknown,
-                    "the store did not confirm the write; read the resource to check it",
-                )
-            }
-            other => Self::of_read(other),
-        }
-    }
-
-    fn of_read(error: &dujiang_store::Error) -> Self {
-        use dujiang_store::Error as E;
-        match error {
-            E::Compacted { oldest } => Self::new(
-                Code::Compacted,
-                format!("the oldest retained revision is {oldest}"),
-            ),
-            E::TooLarge { .. } => Self::new(Code::RequestTooLarge, error.to_string()),
-            E::Invalid { .. } => Self::invalid(error.to_string()),
-            E::Unavailable { .. } | E::Closed | E::Locked { .. } => {
-                tracing::error!(error = chain(error), "the store is not available");
-                Self::retry_after(1, Code::StoreUnavailable, "try again")
-            }
-            E::Fenced => not_leader(),
-            E::Corrupt { .. } | E::LeaseNotFound(_) | E::UrlInvalid { .. } => {
-                tracing::error!(error = chain(error), "stored data is unusable");
-                Self::new(Code::Internal, error.to_string())
-            }
-        }
-    }
-}
-
-/// The response of a follower to a request that needs the leader.
-pub fn not_leader() -> ApiError {
-    ApiError::retry_after(1, Code::NotLeader, "retry on another control server")
-}
-
-/// The response of a server that has lost contact with its store.
-pub(crate) fn store_unreachable() -> ApiError {
-    let detail = "this control server cannot reach its store; retry on another one";
-    ApiError::retry_after(1, Code::StoreUnavailable, detail)
-}
-
-impl From<dujiang_store::Error> for ApiError {
-    fn from(error: dujiang_store::Error) -> Self {
-        Self::of_read(&error)
-    }
-}
-
-impl From<Vec<FieldError>> for ApiError {
-    fn from(errors: Vec<FieldError>) -> Self {
-        Self(errors.into())
-    }
-}
-
-impl From<Denial> for ApiError {
-    fn from(denial: Denial) -> Self {
-        Self::new(Code::Forbidden, denial.to_string())
-    }
-}
-
-impl IntoResponse for ApiError {
-    fn into_response(mut self) -> Response {
-        // Users know resources by name.
-        self.0.detail = without_tags(&self.0.detail);
-        for error in &mut self.0.errors {
-            error.message = without_tags(&error.message);
-        }
-
-        let mut response = dujiang_service::http::problem_response(&self.0);
-        response.extensions_mut().insert(ProblemCode(self.0.code));
-        response
-    }
 }

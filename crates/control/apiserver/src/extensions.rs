@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use dujiang_api::Registry;
+use dujiang_cluster::controller::{Controller, Settings};
 use futures_util::future::BoxFuture;
 
 use crate::admission::AdmissionStep;
-use crate::controller::{Controller, Settings};
 use crate::deletion::GarbageCollector;
 use crate::flow_control::FlowControl;
 use crate::operations::{self, Workflows};
@@ -58,7 +58,7 @@ impl Default for Extensions {
             status::Publisher(app.clone())
         });
         extensions.controller(Settings::new("garbage-collector"), |app| GarbageCollector {
-            app: app.clone(),
+            cluster: app.cluster.clone(),
         });
         extensions.controller(operations::Runner::SETTINGS, operations::Runner::new);
         extensions.controller(Settings::new("operation-retention"), |_| {

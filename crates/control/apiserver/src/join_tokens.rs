@@ -2,11 +2,11 @@
 
 use dujiang_api::join::{JoinToken, TokenUse};
 use dujiang_api::{HostId, Revision};
+use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::Txn;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::authn::sessions::digest;
-use crate::codec::{self, Stored};
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 

@@ -8,11 +8,11 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use dujiang_api::Code;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use dujiang_cluster::metrics::RequestLabels;
 
 use crate::authn::sessions;
 use crate::error::ApiError;
 use crate::flow_control::FlowControl;
-use crate::metrics::RequestLabels;
 use crate::router::UPLOAD_SUFFIX;
 use crate::state::App;
 

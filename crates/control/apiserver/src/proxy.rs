@@ -149,6 +149,21 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
     ))
 }
 
+/// Lets a controller query metrics, without access to the rest of the server.
+pub struct Prometheus(App);
+
+impl Prometheus {
+    /// Call it in the controller's constructor.
+    pub fn new(app: &App) -> Self {
+        Self(app.clone())
+    }
+
+    /// See [`query`].
+    pub async fn query(&self, promql: &str) -> Option<Vec<f64>> {
+        query(&self.0, promql).await
+    }
+}
+
 /// Evaluates a PromQL expression. Returns the values of its series; `None` if no collector has responded with any.
 pub async fn query(app: &App, promql: &str) -> Option<Vec<f64>> {
     let url = reqwest::Url::parse_with_params("http://collector/api/v1/query", [("query", promql)])

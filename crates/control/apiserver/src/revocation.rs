@@ -6,11 +6,11 @@
 use async_trait::async_trait;
 use dujiang_api::host::HostSpec;
 use dujiang_api::{Code, Document, HostId, Kind as _};
+use dujiang_cache::REVOKED_HOSTS;
 use jiff::Timestamp;
 use serde_json::json;
 
 use crate::admission::{AdmissionRequest, AdmissionStep};
-use crate::cache::REVOKED_HOSTS;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 

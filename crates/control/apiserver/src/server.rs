@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
+use dujiang_cluster::controller::{Runtime, Statistics};
+use dujiang_cluster::election;
 use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Role, TlsListener};
 use dujiang_service::http::{self, Limits, Listener};
 use dujiang_service::lease_thread;
@@ -16,12 +18,11 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::admission::Chain;
-use crate::controller::{Runtime, Statistics};
 use crate::error::{Error, chain};
 use crate::extensions::Extensions;
 use crate::openapi::OpenApiDocument;
 use crate::state::{App, ServerState, Trust};
-use crate::{console, filters, middleware, scopes, tasks};
+use crate::{console, filters, middleware, scopes};
 
 /// Every host keeps about four connections open: a watch and reports, from its agent and from its gateway.
 const API_LIMITS: Limits = Limits {
@@ -168,9 +169,9 @@ impl Server {
         );
         server
             .tasks
-            .spawn(tasks::sync_cache(server.app.clone()).map(Error::Store));
+            .spawn(server.app.cluster.clone().follow_store().map(Error::Store));
 
-        let election = tasks::run_election(server.app.clone());
+        let election = election::run(server.app.cluster.clone(), Handle::current());
         server.tasks.spawn_on(
             election.map(|()| Error::Ended {
                 task: "leader election",
@@ -178,7 +179,7 @@ impl Server {
             lease_thread::handle(),
         );
 
-        let mut runtime = Runtime::new(server.app.clone(), statistics);
+        let mut runtime = Runtime::new(server.app.cluster.clone(), statistics);
         for (settings, create) in controllers {
             let app = server.app.clone();
             runtime.register(settings, Box::new(move || create(&app)));

@@ -11,14 +11,14 @@ use dujiang_api::rpo::CurrentRpo;
 use dujiang_api::status::{AgentView, GatewayView, HostView, ReplicaView, Status, UnitView};
 use dujiang_api::unit::Unit;
 use dujiang_api::{DcId, HostId, UnitId};
+use dujiang_cache::ResourceCache;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_unit::rpo;
-use jiff::Timestamp;
 
-use crate::cache::ResourceCache;
-use crate::controller::{Action, Controller, Event, Queue};
 use crate::error::{ApiError, ApiResult};
-use crate::state::{App, Cluster};
-use crate::unit_state::ObservedState;
+use crate::state::App;
 
 /// Interval between status events.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,10 +53,10 @@ pub(crate) fn status(app: &App) -> Status {
         .iter()
         .map(|(id, unit)| (id.clone(), unit_view(app, id, unit)));
     Status {
-        at: Timestamp::now(),
+        at: app.now(),
         leader: app.leader.name(),
         revision: cache.revision,
-        routing: app.table.borrow().version,
+        routing: app.routing_version(),
         units: units.collect(),
         hosts: hosts(app, &cache),
         agents: agents(app, &cache),

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use dujiang_api::status::StoreView;
+use dujiang_cluster::controller::Periodic;
 use dujiang_store::Size;
 
-use crate::controller::Periodic;
 use crate::state::App;
 
 /// Measurement interval.

@@ -8,13 +8,13 @@ use dujiang_access::member;
 use dujiang_api::operation::{UserAccess, UserChange};
 use dujiang_api::validation::join;
 use dujiang_api::{Code, Revision};
+use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::Txn;
 use jiff::Timestamp;
 use uuid::Uuid;
 
 use crate::authn::users;
 use crate::authn::{factors, passwords};
-use crate::codec::{self, Stored};
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 

@@ -15,7 +15,6 @@ use dujiang_iaas::Inventory;
 use dujiang_iaas::applications::admit_api_use;
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_pki::ApplicationKey;
-use jiff::Timestamp;
 
 pub(crate) struct ApplicationAdmission;
 
@@ -43,7 +42,7 @@ impl AdmissionStep for ApplicationAdmission {
                 let mut config = typed::<ConfigSpec>(new)?;
                 config
                     .status
-                    .record(&config.spec.values, &caller.name, Timestamp::now());
+                    .record(&config.spec.values, &caller.name, app.now());
                 *new = config.to_document();
                 return Ok(());
             }

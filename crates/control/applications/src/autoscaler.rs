@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::workload::AutoscaleSpec;
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
+use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::{App, proxy};
+use dujiang_apiserver::proxy::Prometheus;
 use dujiang_cache::transaction;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_iaas::{Inventory, admission};
 use dujiang_service::lock;
-use jiff::Timestamp;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The window of a rate: three scrape intervals.
@@ -68,14 +68,14 @@ impl Autoscaler {
 
 /// Samples the load of each application that has autoscaling.
 pub(crate) struct Autoscaling {
-    app: App,
+    prometheus: Prometheus,
     autoscalers: Mutex<BTreeMap<String, Autoscaler>>,
 }
 
 impl Autoscaling {
     pub(crate) fn new(app: &App) -> Self {
         Self {
-            app: app.clone(),
+            prometheus: Prometheus::new(app),
             autoscalers: Mutex::default(),
         }
     }
@@ -103,13 +103,13 @@ impl Controller for Autoscaling {
         };
 
         let current = application.spec.instances;
-        let load = load(&self.app, id, spec).await;
+        let load = load(&self.prometheus, id, spec).await;
         let needed = lock(&self.autoscalers)
             .entry(id.to_owned())
             .or_default()
             .decide(spec, current, load, cluster.clock.instant());
 
-        if needed != current && scale(&self.app, application, needed).await? {
+        if needed != current && scale(cluster, application, needed).await? {
             let scaled = Autoscaler {
                 scaled_at: Some(cluster.clock.instant()),
                 low: None,
@@ -120,7 +120,7 @@ impl Controller for Autoscaling {
     }
 }
 
-async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
+async fn load(prometheus: &Prometheus, name: &str, spec: AutoscaleSpec) -> Option<f64> {
     let targets = [
         (
             "dujiang_sidecar_cpu_seconds_total",
@@ -141,7 +141,7 @@ async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
     });
     let mut highest = None::<f64>;
     for query in queries.collect::<Vec<_>>() {
-        let value = *proxy::query(app, &format!("max({query})")).await?.first()?;
+        let value = *prometheus.query(&format!("max({query})")).await?.first()?;
         highest = Some(highest.map_or(value, |other| other.max(value)));
     }
 
@@ -149,19 +149,22 @@ async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
 }
 
 /// Stores the count that is nearest to `needed` within the quota. Returns whether that is a change.
-async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> {
-    transaction(|| try_scale(app, cached, needed)).await
+async fn scale(cluster: &Cluster, cached: &Application, needed: u16) -> ApiResult<bool> {
+    transaction(|| try_scale(cluster, cached, needed)).await
 }
 
-async fn try_scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> {
-    let stored = app.resources.get::<ApplicationSpec>(cached.id()).await?;
+async fn try_scale(cluster: &Cluster, cached: &Application, needed: u16) -> ApiResult<bool> {
+    let stored = cluster
+        .resources
+        .get::<ApplicationSpec>(cached.id())
+        .await?;
     let Some(mut application) =
         stored.filter(|stored| stored.metadata.generation == cached.metadata.generation)
     else {
         return Ok(false);
     };
 
-    let inventory = Inventory::of(&app.documents(Inventory::KINDS, None).await?);
+    let inventory = Inventory::of(&cluster.documents(Inventory::KINDS, None).await?);
     let old = application.to_document();
     let current = std::mem::replace(&mut application.spec.instances, needed);
     while application.spec.instances > current
@@ -169,7 +172,7 @@ async fn try_scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bo
             &inventory,
             &application.to_document(),
             Some(&old),
-            Timestamp::now(),
+            cluster.now(),
             &mut String::new,
         )
         .is_err()
@@ -195,7 +198,7 @@ async fn try_scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bo
     );
     application.metadata.generation += 1;
 
-    app.save(application).await.map(|_| true)
+    cluster.save(application).await.map(|_| true)
 }
 
 #[cfg(test)]

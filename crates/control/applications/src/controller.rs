@@ -13,11 +13,12 @@ use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Condition, ConditionStatus, DcId, Kind as _};
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
+use dujiang_apiserver::admission::Creator;
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::{App, admission, deletion};
+use dujiang_apiserver::{App, deletion};
 use dujiang_cache::transaction;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_service::lock;
 use jiff::Timestamp;
 use serde_json::json;
@@ -31,7 +32,7 @@ const REPORT_DELAY: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Rollouts {
-    app: App,
+    creator: Creator,
     /// The applications that the next report queues again.
     waiting: Mutex<BTreeSet<String>>,
 }
@@ -39,7 +40,7 @@ pub(crate) struct Rollouts {
 impl Rollouts {
     pub(crate) fn new(app: &App) -> Self {
         Self {
-            app: app.clone(),
+            creator: Creator::new(app),
             waiting: Mutex::default(),
         }
     }
@@ -60,7 +61,7 @@ impl Rollouts {
             .next()
             .is_some();
         if application.spec.database && !has_unit && application.is_active() {
-            match create_unit(&self.app, application).await {
+            match create_unit(cluster, &self.creator, application).await {
                 Ok(()) => {}
                 Err(error) if error.0.status >= 500 => return Err(error),
                 Err(error) => {
@@ -169,7 +170,11 @@ fn without_database(application: &Application, cause: &str, now: Timestamp) -> A
 }
 
 /// Creates the application's only unit, unless it has one.
-async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
+async fn create_unit(
+    cluster: &Cluster,
+    creator: &Creator,
+    application: &Application,
+) -> ApiResult<()> {
     let replicas = &application.spec.data_centers;
     let input = json!({
         "metadata": {"scope": application.scope()},
@@ -183,7 +188,7 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
     });
 
     transaction(|| async {
-        let has_unit = app
+        let has_unit = cluster
             .cache
             .reader()
             .referring::<UnitSpec>(&application.key())
@@ -193,23 +198,23 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
             return Ok(());
         }
 
-        admission::create(
-            app,
-            UnitSpec::PLURAL,
-            &unused_unit_id(app, application),
-            &input,
-        )
-        .await
+        creator
+            .create(
+                UnitSpec::PLURAL,
+                &unused_unit_id(cluster, application),
+                &input,
+            )
+            .await
     })
     .await
 }
 
 /// The id of the first of `NAME`, `NAME-2`, `NAME-3` and so on that no unit has ever had.
-fn unused_unit_id(app: &App, application: &Application) -> String {
-    let resources = app.cache.reader();
+fn unused_unit_id(cluster: &Cluster, application: &Application) -> String {
+    let resources = cluster.cache.reader();
     let is_used = |id: &str| {
         let key = UnitSpec::key(id);
-        resources.record(&key).is_some() || deletion::is_reserved(app, &key)
+        resources.record(&key).is_some() || deletion::is_reserved(cluster, &key)
     };
 
     let mut id = application.id().to_owned();
@@ -225,17 +230,17 @@ fn unused_unit_id(app: &App, application: &Application) -> String {
 }
 
 /// The application's reporting hosts by data center, each with its instances.
-fn observe(app: &Cluster, application: &Application) -> BTreeMap<DcId, Vec<HostState>> {
-    let table = app.routing_version();
-    let observed = app.observed();
+fn observe(cluster: &Cluster, application: &Application) -> BTreeMap<DcId, Vec<HostState>> {
+    let table = cluster.routing_version();
+    let observed = cluster.observed();
     let mut hosts = BTreeMap::<_, Vec<_>>::new();
     for (name, agent) in observed.agents.iter().filter(|(name, seen)| {
-        application.runs_on(name) && app.age_ms(seen.at) <= app.timing().fresh_ms
+        application.runs_on(name) && cluster.age_ms(seen.at) <= cluster.timing().fresh_ms
     }) {
         let gateway = observed
             .gateways
             .get(name)
-            .filter(|seen| app.age_ms(seen.at) <= app.timing().gateway_alive_ms());
+            .filter(|seen| cluster.age_ms(seen.at) <= cluster.timing().gateway_alive_ms());
         let instances = agent
             .report
             .instances

@@ -10,7 +10,7 @@ mod rollout;
 
 pub use admission::{Privilege, encrypt_values, required_privileges, zones};
 use dujiang_apiserver::Extensions;
-use dujiang_apiserver::controller::Settings;
+use dujiang_cluster::controller::Settings;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {

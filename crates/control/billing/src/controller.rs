@@ -4,10 +4,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::{Cluster, codec};
 use dujiang_cache::Subscription;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::codec;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::billing::metering::{BillingClock, Metering, ScanTime, Transition};
 use dujiang_service::lock;

@@ -18,7 +18,6 @@ use dujiang_iaas::billing::focus::Export;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::billing::rating::{CostReport, Estimate};
 use dujiang_iaas::kinds::{FlavorSpec, InvoiceSpec, TenantSpec};
-use jiff::Timestamp;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
@@ -49,9 +48,7 @@ struct Selection {
 
 impl UsageQuery {
     async fn select(&self, app: &App, visibility: &Visibility) -> ApiResult<Selection> {
-        let now = usage::stored_time(app)
-            .await?
-            .max(Timestamp::now().as_second());
+        let now = usage::stored_time(app).await?.max(app.now().as_second());
         let month = self.month.as_deref().map_or(Ok(Month::of(now)), str::parse);
         let month = month.map_err(|error| ApiError::invalid(format!("month: {error}")))?;
         let Visibility::Scopes(scopes) = visibility else {
@@ -196,9 +193,7 @@ async fn estimate(
         allocation = allocation + app.require::<FlavorSpec>(flavor).await?.spec.allocation();
     }
 
-    let estimate = usage::tariff(&app)
-        .await?
-        .estimate(allocation, Timestamp::now());
+    let estimate = usage::tariff(&app).await?.estimate(allocation, app.now());
     estimate.map(Json).ok_or_else(|| {
         ApiError::new(
             Code::NotFound,

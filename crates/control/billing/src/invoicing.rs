@@ -7,9 +7,10 @@ use async_trait::async_trait;
 use dujiang_api::platform::Empty;
 use dujiang_api::scope::name_of;
 use dujiang_api::{Kind as _, Resource, Scope};
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{Cluster, codec};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::codec;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec, TenantSpec};
@@ -54,11 +55,11 @@ impl Controller for Invoicing {
     }
 }
 
-async fn close_months(app: &Cluster, now: i64) -> ApiResult<()> {
-    let mut month = match codec::read(&**app.store(), PROGRESS_KEY).await? {
+async fn close_months(cluster: &Cluster, now: i64) -> ApiResult<()> {
+    let mut month = match codec::read(&**cluster.store(), PROGRESS_KEY).await? {
         Some(progress) => Month::of(progress.value),
         None => Month::of(
-            usage::intervals(app, None)
+            usage::intervals(cluster, None)
                 .await?
                 .iter()
                 .map(|interval| interval.start)
@@ -70,7 +71,7 @@ async fn close_months(app: &Cluster, now: i64) -> ApiResult<()> {
     // One tenant's error must not withhold the invoices of the others, in this month or a later one.
     let mut failures = BTreeMap::new();
     while month.seconds().end <= now {
-        let mut by_payer: BTreeMap<String, Vec<Interval>> = app
+        let mut by_payer: BTreeMap<String, Vec<Interval>> = cluster
             .resources
             .list::<TenantSpec>()
             .await?
@@ -78,13 +79,13 @@ async fn close_months(app: &Cluster, now: i64) -> ApiResult<()> {
             .map(|tenant| (tenant.metadata.name, Vec::new()))
             .collect();
 
-        for interval in usage::intervals(app, None).await? {
+        for interval in usage::intervals(cluster, None).await? {
             if failures.is_empty()
                 && interval
                     .end
                     .is_some_and(|end| end < month.seconds().start - RETENTION_S)
             {
-                app.commit(Txn::new().delete(interval.key())).await?;
+                cluster.commit(Txn::new().delete(interval.key())).await?;
             } else if interval.payer != UNALLOCATED {
                 by_payer
                     .entry(interval.payer.clone())
@@ -95,14 +96,15 @@ async fn close_months(app: &Cluster, now: i64) -> ApiResult<()> {
 
         for (tenant, intervals) in by_payer {
             if !failures.contains_key(&tenant)
-                && let Err(error) = issue(app, &tenant, intervals, month).await
+                && let Err(error) = issue(cluster, &tenant, intervals, month).await
             {
                 failures.insert(tenant, error);
             }
         }
 
         if failures.is_empty() {
-            app.commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month.seconds().end)?))
+            cluster
+                .commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month.seconds().end)?))
                 .await?;
         }
         month = Month::of(month.seconds().end);
@@ -113,14 +115,14 @@ async fn close_months(app: &Cluster, now: i64) -> ApiResult<()> {
 
 /// Creates a tenant's invoice unless it exists, and marks the adjustments that it includes.
 async fn issue(
-    app: &Cluster,
+    cluster: &Cluster,
     tenant: &str,
     intervals: Vec<Interval>,
     month: Month,
 ) -> ApiResult<()> {
     let scope: Scope = tenant.parse().map_err(ApiError::internal)?;
     let name = month.invoice_name(tenant);
-    if app
+    if cluster
         .store()
         .get(&InvoiceSpec::key(&scope.id_of(&name)))
         .await?
@@ -129,7 +131,7 @@ async fn issue(
         return Ok(());
     }
 
-    let mut adjustments = app.resources.list::<AdjustmentSpec>().await?;
+    let mut adjustments = cluster.resources.list::<AdjustmentSpec>().await?;
     adjustments
         .retain(|adjustment| *adjustment.scope() == scope && adjustment.status.billed_in.is_none());
     adjustments.truncate(ADJUSTMENTS_MAX);
@@ -144,7 +146,7 @@ async fn issue(
             (adjustment.name().to_owned(), line)
         })
         .collect();
-    let tariff = usage::tariff(app).await?;
+    let tariff = usage::tariff(cluster).await?;
     let Some(spec) = usage::compute(move || tariff.invoice(&intervals, month, lines)).await? else {
         return Ok(());
     };
@@ -152,7 +154,7 @@ async fn issue(
     let mut invoice = Resource::new(name, spec, Empty {}).in_scope(&scope);
     let mut txn = Txn::new();
     invoice.metadata.uid = Uuid::new_v4().to_string();
-    invoice.metadata.created_at = Some(app.now());
+    invoice.metadata.created_at = Some(cluster.now());
 
     txn.save(&invoice)?;
     for mut adjustment in adjustments {
@@ -160,14 +162,14 @@ async fn issue(
         txn.save(&adjustment)?;
     }
 
-    app.commit(txn).await?;
+    cluster.commit(txn).await?;
     tracing::info!(invoice = invoice.name(), total = %invoice.spec.total, "issued an invoice");
     Ok(())
 }
 
-async fn publish_metrics(app: &Cluster, now: i64) -> ApiResult<()> {
-    let tariff = usage::tariff(app).await?;
-    let intervals = usage::intervals(app, None).await?;
+async fn publish_metrics(cluster: &Cluster, now: i64) -> ApiResult<()> {
+    let tariff = usage::tariff(cluster).await?;
+    let intervals = usage::intervals(cluster, None).await?;
     let report =
         usage::compute(move || tariff.report(&intervals, &(Month::of(now).seconds().start..now)))
             .await?;
@@ -179,17 +181,18 @@ async fn publish_metrics(app: &Cluster, now: i64) -> ApiResult<()> {
         .map(|(tenant, cost)| sample(tenant, *cost))
         .collect();
 
-    let tenants = app.resources.list::<TenantSpec>().await?;
+    let tenants = cluster.resources.list::<TenantSpec>().await?;
     let budgets = tenants
         .iter()
         .filter_map(|tenant| Some(sample(tenant.name(), tenant.spec.budget?.into())))
         .collect();
-    app.metrics.set_gauge(
+    cluster.metrics.set_gauge(
         "tenant_cost",
         "Month-to-date cost of the tenant, in the price list's currency",
         costs,
     );
-    app.metrics
+    cluster
+        .metrics
         .set_gauge("tenant_budget", "Monthly budget of the tenant", budgets);
 
     Ok(())

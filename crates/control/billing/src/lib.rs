@@ -8,7 +8,7 @@ mod invoicing;
 mod usage;
 
 use dujiang_apiserver::Extensions;
-use dujiang_apiserver::controller::Settings;
+use dujiang_cluster::controller::Settings;
 
 /// Adds the service to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions) {

@@ -2,7 +2,8 @@
 
 use dujiang_api::Kind as _;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{Cluster, codec};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::codec;
 use dujiang_iaas::Inventory;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_iaas::billing::rating::Tariff;
@@ -12,21 +13,21 @@ use dujiang_iaas::kinds::PriceListSpec;
 pub(crate) const CLOCK_KEY: &str = "billing/clock";
 
 /// The stored billing time in seconds; 0 before the first scan.
-pub(crate) async fn stored_time(app: &Cluster) -> ApiResult<i64> {
-    Ok(codec::read(&**app.store(), CLOCK_KEY)
+pub(crate) async fn stored_time(cluster: &Cluster) -> ApiResult<i64> {
+    Ok(codec::read(&**cluster.store(), CLOCK_KEY)
         .await?
         .unwrap_or_default()
         .value)
 }
 
 /// The intervals of one payer, or of all. A corrupt one is an error, because skipping it would bill too little.
-pub(crate) async fn intervals(app: &Cluster, payer: Option<&str>) -> ApiResult<Vec<Interval>> {
+pub(crate) async fn intervals(cluster: &Cluster, payer: Option<&str>) -> ApiResult<Vec<Interval>> {
     let prefix = format!(
         "{}{}",
         Interval::PREFIX,
         payer.map(|payer| format!("{payer}/")).unwrap_or_default()
     );
-    let listing = app.store().list(&prefix).await?;
+    let listing = cluster.store().list(&prefix).await?;
     let decode = move || {
         listing
             .entries
@@ -38,9 +39,9 @@ pub(crate) async fn intervals(app: &Cluster, payer: Option<&str>) -> ApiResult<V
     compute(decode).await?
 }
 
-pub(crate) async fn tariff(app: &Cluster) -> ApiResult<Tariff> {
+pub(crate) async fn tariff(cluster: &Cluster) -> ApiResult<Tariff> {
     Ok(Tariff::new(
-        &Inventory::of(&app.documents(&[PriceListSpec::PLURAL], None).await?).price_lists,
+        &Inventory::of(&cluster.documents(&[PriceListSpec::PLURAL], None).await?).price_lists,
     ))
 }
 

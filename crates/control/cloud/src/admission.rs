@@ -13,7 +13,6 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::admission;
 use dujiang_iaas::kinds::{ImageSpec, PoolSpec, PriceListSpec};
 use dujiang_store::resources;
-use jiff::Timestamp;
 use uuid::Uuid;
 
 use crate::inventory::inventory_for;
@@ -59,13 +58,8 @@ impl AdmissionStep for CloudAdmission {
         match (request.new.take(), &request.old) {
             (Some(new), old) => {
                 let mut new_uid = || Uuid::new_v4().to_string();
-                let admitted = admission::admit(
-                    &inventory,
-                    &new,
-                    old.as_ref(),
-                    Timestamp::now(),
-                    &mut new_uid,
-                );
+                let admitted =
+                    admission::admit(&inventory, &new, old.as_ref(), app.now(), &mut new_uid);
                 let admitted = admitted.map_err(ApiError)?;
 
                 for document in &admitted.created {
@@ -85,7 +79,7 @@ impl AdmissionStep for CloudAdmission {
                 }
             }
             (None, Some(old)) => {
-                admission::admit_deletion(&inventory, old, Timestamp::now()).map_err(ApiError)?;
+                admission::admit_deletion(&inventory, old, app.now()).map_err(ApiError)?;
             }
             (None, None) => {}
         }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dujiang_api::{Code, ConditionStatus, Kind as _};
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{App, Cluster};
 use dujiang_cache::Subscription;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::kinds::{ProjectSpec, TenantSpec};
 use dujiang_service::lock;
@@ -27,7 +27,7 @@ const PAUSE_FACTOR: u32 = 9;
 const DERIVED_KINDS: [&str; 2] = [TenantSpec::PLURAL, ProjectSpec::PLURAL];
 
 pub(crate) struct Cloud {
-    app: App,
+    cluster: Arc<Cluster>,
     inventory: Mutex<(Subscription, Arc<Inventory>)>,
     plan: Mutex<Plan>,
 }
@@ -47,10 +47,10 @@ struct Dependencies {
 }
 
 impl Cloud {
-    pub(crate) fn new(app: &App) -> Self {
+    pub(crate) fn new(cluster: &Arc<Cluster>) -> Self {
         Self {
-            app: app.clone(),
-            inventory: Mutex::new((app.cache.replay(), Arc::default())),
+            cluster: cluster.clone(),
+            inventory: Mutex::new((cluster.cache.replay(), Arc::default())),
             plan: Mutex::default(),
         }
     }
@@ -110,7 +110,7 @@ impl Controller for Cloud {
             return self.plan(cluster).await;
         };
 
-        let outcome = reconcile::run(self.app.clone(), self.inventory(), plural, id).await?;
+        let outcome = reconcile::run(self.cluster.clone(), self.inventory(), plural, id).await?;
         let cache = cluster.cache();
         let Some(document) = cache.document(plural, id) else {
             return Ok(Action::Done);
@@ -132,7 +132,7 @@ impl Controller for Cloud {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "metrics are floating point")]
-fn publish_metrics(app: &Cluster, inventory: &Inventory) {
+fn publish_metrics(cluster: &Cluster, inventory: &Inventory) {
     let mut ready = Vec::new();
     let mut capacity = Vec::new();
     let mut allocated = Vec::new();
@@ -162,17 +162,17 @@ fn publish_metrics(app: &Cluster, inventory: &Inventory) {
         }
     }
 
-    app.metrics.set_gauge(
+    cluster.metrics.set_gauge(
         "pool_ready",
         "1 if the pool's engine is reachable and usable",
         ready,
     );
-    app.metrics.set_gauge(
+    cluster.metrics.set_gauge(
         "pool_capacity",
         "Capacity of the pool, by resource",
         capacity,
     );
-    app.metrics.set_gauge(
+    cluster.metrics.set_gauge(
         "pool_allocated",
         "Requested part of the pool, by resource",
         allocated,

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dujiang_api::Code;
 use dujiang_api::error::chain;
-use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_cluster::Cluster;
 use dujiang_iaas::kinds::{IncusSpec, PoolSpec};
 use dujiang_pki::EngineIdentity;
 use dujiang_service::lock;
@@ -81,8 +81,8 @@ pub(crate) struct Incus {
 }
 
 impl Incus {
-    pub(crate) fn connect(app: &App, spec: &IncusSpec) -> Result<Self> {
-        let engines = app.extension::<Engines>();
+    pub(crate) fn connect(cluster: &Cluster, spec: &IncusSpec) -> Result<Self> {
+        let engines = cluster.extension::<Engines>();
         let mut clients = lock(&engines.clients);
         if !clients.contains_key(&spec.fingerprint) {
             let builder = engines
@@ -101,10 +101,10 @@ impl Incus {
         })
     }
 
-    pub(crate) async fn of_pool(app: &App, pool: &str) -> ApiResult<Self> {
+    pub(crate) async fn of_pool(cluster: &Cluster, pool: &str) -> ApiResult<Self> {
         Ok(Self::connect(
-            app,
-            &app.require::<PoolSpec>(pool).await?.spec.incus,
+            cluster,
+            &cluster.require::<PoolSpec>(pool).await?.spec.incus,
         )?)
     }
 

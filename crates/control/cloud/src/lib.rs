@@ -12,7 +12,7 @@ mod upload;
 mod workflows;
 
 use dujiang_apiserver::Extensions;
-use dujiang_apiserver::controller::Settings;
+use dujiang_cluster::controller::Settings;
 use dujiang_pki::EngineIdentity;
 
 /// Adds the service to an API server. `identity` authenticates it to Incus.
@@ -25,5 +25,7 @@ pub fn register(extensions: &mut Extensions, identity: EngineIdentity) {
     handlers::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);
     extensions.state(incus::Engines::new(identity));
-    extensions.controller(Settings::new(controller::NAME), controller::Cloud::new);
+    extensions.controller(Settings::new(controller::NAME), |app| {
+        controller::Cloud::new(&app.cluster)
+    });
 }

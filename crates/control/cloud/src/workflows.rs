@@ -14,7 +14,6 @@ use dujiang_iaas::kinds::{
 use dujiang_iaas::requests::{DrainMember, RestoreSnapshot, Undelete, UndrainMember};
 use dujiang_store::{Txn, resources};
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -174,7 +173,7 @@ async fn restored(app: &App, plural: &str, id: &str) -> ApiResult<Document> {
     }
 
     // The cloud's own controller purges these by the clock.
-    undelete(&inventory(app).await?, plural, id, Timestamp::now()).map_err(ApiError)
+    undelete(&inventory(app).await?, plural, id, app.now()).map_err(ApiError)
 }
 
 struct UndeleteWorkflow;

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 
 use dujiang_api::migration::Migration;
 use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::{App, codec};
 use dujiang_cache::{APPLIED_MIGRATIONS_PREFIX, Reader};
+use dujiang_cluster::codec;
 use dujiang_database::schema::checksum;
 use dujiang_store::Txn;
 

@@ -9,10 +9,10 @@ use dujiang_api::deletion::FINAL_BACKUP_FINALIZER;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::controller_operation;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_database::operation::{BackupDatabase, RotateCredentials};
 use jiff::SignedDuration;
 
@@ -155,7 +155,7 @@ async fn ensure(
             && attempt.metadata.created_at <= Some(cluster.now() - RETRY_DELAY)
     });
     if is_due {
-        let mut operation = controller_operation(spec, summary, application.scope());
+        let mut operation = controller_operation(spec, summary, application.scope(), cluster.now());
         operation
             .metadata
             .labels

@@ -15,7 +15,7 @@ mod workflows;
 pub use agents::schema_states;
 pub use applied::check_migration_change;
 use dujiang_apiserver::Extensions;
-use dujiang_apiserver::controller::Settings;
+use dujiang_cluster::controller::Settings;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {

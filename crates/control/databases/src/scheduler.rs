@@ -9,10 +9,10 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, UnitId};
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::controller_operation;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_database::operation::VerifyBackup;
 use dujiang_database::report::DatabaseView;
 use dujiang_service::lock;
@@ -88,6 +88,7 @@ impl Controller for TestRestores {
                     OperationSpec::new(&VerifyBackup { database }),
                     &summary,
                     unit.scope(),
+                    cluster.now(),
                 ))
                 .await?;
         }

@@ -10,6 +10,7 @@ use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_applications::encrypt_values;
+use dujiang_cluster::Cluster;
 use dujiang_release::pipeline::{Pipeline, PipelineSecretSpec, PipelineSpec};
 use dujiang_release::release::{FreezeWindowSpec, ReleaseSpec};
 
@@ -112,8 +113,8 @@ fn check_may_change(request: &AdmissionRequest<'_>, pipeline: &Pipeline) -> ApiR
 }
 
 /// The releases that any instance runs or is about to.
-pub(crate) fn releases_in_use(app: &App) -> Vec<String> {
-    let cache = app.cache();
+pub(crate) fn releases_in_use(cluster: &Cluster) -> Vec<String> {
+    let cache = cluster.cache();
     let releases = cache.applications.values().flat_map(|application| {
         application
             .status

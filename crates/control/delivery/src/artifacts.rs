@@ -15,12 +15,13 @@ use dujiang_apiserver::{App, admission};
 use dujiang_artifact::{
     ArtifactError, Layout, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata, registry,
 };
-use dujiang_compliance::{Evaluator, reject_blocking, rulebook, team_and_zone};
+use dujiang_cluster::Cluster;
 use dujiang_pki::ReleaseKey;
 use dujiang_release::pipeline::PipelineSpec;
 use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::{files, lock};
 use dujiang_standards::{Content, Enforcement, Finding, Input, SourceOptions};
+use dujiang_standards_service::{Evaluator, reject_blocking, rulebook, team_and_zone};
 use dujiang_store::Txn;
 use futures_util::{Stream, StreamExt as _};
 use jiff::Timestamp;
@@ -130,12 +131,12 @@ impl ArtifactStore {
     }
 }
 
-pub(crate) fn store(app: &App) -> Arc<ArtifactStore> {
-    app.extension::<Arc<ArtifactStore>>().clone()
+pub(crate) fn store(cluster: &Cluster) -> Arc<ArtifactStore> {
+    cluster.extension::<Arc<ArtifactStore>>().clone()
 }
 
-async fn remote(app: &App) -> ApiResult<Option<RegistrySpec>> {
-    Ok(app
+async fn remote(cluster: &Cluster) -> ApiResult<Option<RegistrySpec>> {
+    Ok(cluster
         .resources
         .get::<RegistrySpec>(REGISTRY_NAME)
         .await?
@@ -143,9 +144,9 @@ async fn remote(app: &App) -> ApiResult<Option<RegistrySpec>> {
 }
 
 /// Verifies a release's signature and digests, and returns the path of its package.
-pub(crate) async fn open(app: &App, release: &ReleaseSpec) -> ApiResult<PathBuf> {
-    let store = store(app);
-    let remote = remote(app).await?;
+pub(crate) async fn open(cluster: &Cluster, release: &ReleaseSpec) -> ApiResult<PathBuf> {
+    let store = store(cluster);
+    let remote = remote(cluster).await?;
     let release = release.clone();
     blocking(move || {
         store
@@ -159,8 +160,8 @@ pub(crate) async fn open(app: &App, release: &ReleaseSpec) -> ApiResult<PathBuf>
 }
 
 /// The metadata of a verified release.
-pub(crate) async fn metadata(app: &App, release: &ReleaseSpec) -> ApiResult<Metadata> {
-    let package = open(app, release).await?;
+pub(crate) async fn metadata(cluster: &Cluster, release: &ReleaseSpec) -> ApiResult<Metadata> {
+    let package = open(cluster, release).await?;
     blocking(move || Ok(read_metadata(&package)?)).await
 }
 
@@ -345,8 +346,8 @@ pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(St
 }
 
 /// Removes this server's copies of all other releases.
-pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
-    let store = store(app);
+pub(crate) async fn retain(cluster: &Cluster, digests: Vec<String>) -> ApiResult<()> {
+    let store = store(cluster);
     blocking(move || {
         let kept: BTreeSet<PathBuf> = digests
             .iter()
@@ -372,9 +373,12 @@ pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
 }
 
 /// The SBOM of each application's release. One that cannot be verified becomes an input error.
-pub(crate) async fn running_releases(app: App, visibility: Visibility) -> ApiResult<Vec<Input>> {
+pub(crate) async fn running_releases(
+    cluster: &Cluster,
+    visibility: Visibility,
+) -> ApiResult<Vec<Input>> {
     let mut inputs = Vec::new();
-    for application in app.cache().applications.values() {
+    for application in cluster.cache().applications.values() {
         let (Some(release), spec) = (&application.spec.release, &application.spec) else {
             continue;
         };
@@ -384,12 +388,15 @@ pub(crate) async fn running_releases(app: App, visibility: Visibility) -> ApiRes
         }
 
         let read = async {
-            metadata(&app, &app.require::<ReleaseSpec>(&release.name).await?.spec)
-                .await?
-                .sbom()
-                .map_err(rejected)
+            metadata(
+                cluster,
+                &cluster.require::<ReleaseSpec>(&release.name).await?.spec,
+            )
+            .await?
+            .sbom()
+            .map_err(rejected)
         };
-        let (team, zone) = team_and_zone(&app, application.scope(), spec.owner.clone()).await?;
+        let (team, zone) = team_and_zone(cluster, application.scope(), spec.owner.clone()).await?;
 
         let name = name_of(&dujiang_release::release::pipeline_of(&release.name)).to_owned();
         let options = SourceOptions {

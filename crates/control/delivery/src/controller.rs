@@ -5,11 +5,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_apiserver::App;
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::controller_operation;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_release::build::BuildProgress;
 use dujiang_release::dora::{DEPLOYMENTS_MAX, DeliveryMetrics, Deployment};
 use dujiang_release::operation::{
@@ -18,11 +17,11 @@ use dujiang_release::operation::{
 use dujiang_release::pipeline::{Pipeline, PipelineSpec};
 use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord, pipeline_of};
 use dujiang_store::Txn;
-use jiff::Timestamp;
 
 use crate::admission::releases_in_use;
+use crate::artifacts;
+use crate::source::GitServers;
 use crate::support::result_of;
-use crate::{artifacts, source};
 
 /// Deployments leave the metrics' window without any event.
 const METRICS_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -77,7 +76,7 @@ impl Controller for Promotions {
 }
 
 /// Looks for new commits in the repository of each pipeline that has a polling interval.
-pub(crate) struct SourcePolling(pub(crate) App);
+pub(crate) struct SourcePolling(pub(crate) GitServers);
 
 #[async_trait]
 impl Controller for SourcePolling {
@@ -108,13 +107,13 @@ impl Controller for SourcePolling {
         };
 
         // A failure is in the pipeline's status, and the team has chosen how often to try.
-        drop(source::poll(&self.0, id).await);
+        drop(self.0.poll(id).await);
         Ok(Action::RequeueAfter(Duration::from_secs(poll_s.into())))
     }
 }
 
 /// Acts on each finished pipeline run and rollout.
-pub(crate) struct Outcomes(pub(crate) App);
+pub(crate) struct Outcomes(pub(crate) GitServers);
 
 #[async_trait]
 impl Controller for Outcomes {
@@ -146,14 +145,14 @@ impl Controller for Outcomes {
         if !operation.spec.is::<RunPipeline>() {
             record_failure(cluster, &operation).await?;
         } else if finished_at > Some(cluster.now() - RESEND_WINDOW) {
-            conclude_run(self.0.clone(), operation).await;
+            conclude_run(&self.0, operation).await;
         }
         Ok(Action::Done)
     }
 }
 
 /// Deletes old releases, and files that belong to none.
-pub(crate) struct Retention(pub(crate) App);
+pub(crate) struct Retention;
 
 #[async_trait]
 impl Controller for Retention {
@@ -165,7 +164,7 @@ impl Controller for Retention {
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
         let pipelines = cluster.resources.list::<PipelineSpec>().await?;
-        prune(&self.0, &pipelines).await?;
+        prune(cluster, &pipelines).await?;
         Ok(Action::RequeueAfter(PRUNE_INTERVAL))
     }
 }
@@ -181,7 +180,7 @@ fn scope_of(cluster: &Cluster, plural: &str, id: &str) -> String {
 
 /// Starts the rollout of the newest eligible release in each automatic stage, and marks those that it passes over.
 async fn promote_automatically(
-    app: &Cluster,
+    cluster: &Cluster,
     mut pipeline: Pipeline,
     releases: &[Release],
 ) -> ApiResult<()> {
@@ -223,6 +222,7 @@ async fn promote_automatically(
             spec,
             &format!("promote {} to {} automatically", newest.name(), stage.name),
             &pipeline.metadata.scope,
+            cluster.now(),
         ))?;
 
         for mut skipped in eligible
@@ -237,7 +237,7 @@ async fn promote_automatically(
                 StageRecord {
                     outcome: StageOutcome::Superseded,
                     operation: None,
-                    at: Timestamp::now(),
+                    at: cluster.now(),
                 },
             );
             txn.save(&skipped)?;
@@ -249,7 +249,7 @@ async fn promote_automatically(
 
     if !txn.writes.is_empty() {
         txn.save(&pipeline)?;
-        app.commit(txn).await?;
+        cluster.commit(txn).await?;
     }
 
     Ok(())
@@ -264,13 +264,12 @@ fn last_reason(operation: &Operation) -> &str {
 }
 
 /// Reports a run's outcome to the Git server.
-async fn conclude_run(app: App, run: Operation) {
+async fn conclude_run(git: &GitServers, run: Operation) {
     let BuildProgress { commit, .. } = result_of(&run);
     let pipeline = &run.spec.target.name;
     let is_failed = run.status.state.is_unsuccessful();
 
-    source::report_status(
-        &app,
+    git.report_status(
         pipeline,
         &commit,
         if is_failed { "failure" } else { "success" },
@@ -280,7 +279,7 @@ async fn conclude_run(app: App, run: Operation) {
 }
 
 /// Records a rollout that started and failed. Its workflow records one that succeeds.
-async fn record_failure(app: &Cluster, operation: &Operation) -> ApiResult<()> {
+async fn record_failure(cluster: &Cluster, operation: &Operation) -> ApiResult<()> {
     let failure = operation
         .status
         .events
@@ -292,11 +291,11 @@ async fn record_failure(app: &Cluster, operation: &Operation) -> ApiResult<()> {
         return Ok(());
     };
 
-    let pipeline = app
+    let pipeline = cluster
         .resources
         .get::<PipelineSpec>(&pipeline_of(&release))
         .await?;
-    let stored = app.resources.get::<ReleaseSpec>(&release).await?;
+    let stored = cluster.resources.get::<ReleaseSpec>(&release).await?;
     let Some((mut pipeline, mut stored)) = pipeline.zip(stored) else {
         return Ok(());
     };
@@ -350,11 +349,11 @@ async fn record_failure(app: &Cluster, operation: &Operation) -> ApiResult<()> {
     );
     txn.save(&stored)?;
 
-    app.commit(txn).await.map(drop)
+    cluster.commit(txn).await.map(drop)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts and seconds are small")]
-fn publish_metrics(app: &Cluster, pipelines: &[&Pipeline]) {
+fn publish_metrics(cluster: &Cluster, pipelines: &[&Pipeline]) {
     type Field = fn(&DeliveryMetrics) -> Option<f64>;
     let gauges: [(&str, &str, Field); 4] = [
         (
@@ -385,11 +384,11 @@ fn publish_metrics(app: &Cluster, pipelines: &[&Pipeline]) {
                 vec![("pipeline", candidate.id().to_owned())],
                 field(&DeliveryMetrics::of(
                     &candidate.status.deployments,
-                    Timestamp::now(),
+                    cluster.now(),
                 ))?,
             ))
         };
-        app.metrics.set_gauge(
+        cluster.metrics.set_gauge(
             name,
             help,
             pipelines.iter().copied().filter_map(sample).collect(),
@@ -397,8 +396,8 @@ fn publish_metrics(app: &Cluster, pipelines: &[&Pipeline]) {
     }
 }
 
-async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
-    let mut needed = releases_in_use(app);
+async fn prune(cluster: &Cluster, pipelines: &[Pipeline]) -> ApiResult<()> {
+    let mut needed = releases_in_use(cluster);
     let mut digests = Vec::new();
     needed.extend(
         pipelines
@@ -407,13 +406,14 @@ async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
             .filter_map(|stage| stage.previous.clone()),
     );
     needed.extend(
-        app.cache()
+        cluster
+            .cache()
             .operations
             .values()
             .filter_map(|operation| Some(rollout_of(&operation.spec)?.release)),
     );
 
-    for release in app.resources.list::<ReleaseSpec>().await? {
+    for release in cluster.resources.list::<ReleaseSpec>().await? {
         let is_recent = pipelines.iter().any(|pipeline| {
             pipeline.id() == release.spec.pipeline
                 && pipeline.status.releases < release.spec.number + RETAINED
@@ -421,14 +421,15 @@ async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
         if is_recent || needed.iter().any(|id| id == release.id()) {
             digests.push(release.spec.digest);
         } else {
-            app.commit(
-                Txn::new()
-                    .check(release.key(), release.metadata.revision)
-                    .delete(release.key()),
-            )
-            .await?;
+            cluster
+                .commit(
+                    Txn::new()
+                        .check(release.key(), release.metadata.revision)
+                        .delete(release.key()),
+                )
+                .await?;
         }
     }
 
-    artifacts::retain(app, digests).await
+    artifacts::retain(cluster, digests).await
 }

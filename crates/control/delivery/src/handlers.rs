@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, Request, State};
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use data_encoding::HEXLOWER_PERMISSIVE;
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationSpec};
@@ -18,7 +18,6 @@ use dujiang_release::dora::DeliveryMetrics;
 use dujiang_release::operation::{RunPipeline, rollout_of};
 use dujiang_release::pipeline::{PipelineSpec, WEBHOOK_SECRET};
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec};
-use jiff::Timestamp;
 use ring::hmac;
 use serde::Deserialize;
 use serde_json::json;
@@ -248,7 +247,7 @@ async fn control_operation(
     };
     let updated = retry_conflicts(|| async {
         let mut operation = own_operation(&app, &name, &id).await?;
-        transition(&mut operation, &caller.name, Timestamp::now())?;
+        transition(&mut operation, &caller.name, app.now())?;
         app.save(operation).await
     });
 
@@ -264,6 +263,6 @@ async fn get_delivery_metrics(
 ) -> ApiResult<Json<DeliveryMetrics>> {
     Ok(Json(DeliveryMetrics::of(
         &app.require::<PipelineSpec>(&name).await?.status.deployments,
-        Timestamp::now(),
+        app.now(),
     )))
 }

@@ -68,7 +68,7 @@ async fn build_request(app: &App, pipeline: Pipeline, commit: String) -> ApiResu
         repository,
         commit,
         secrets,
-        rulebook: json!(dujiang_compliance::rulebook(app, pipeline.scope()).await?),
+        rulebook: json!(dujiang_standards_service::rulebook(app, pipeline.scope()).await?),
         environment,
     })
 }

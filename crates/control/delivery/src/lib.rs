@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 pub use artifacts::ArtifactStore;
 use dujiang_apiserver::Extensions;
-use dujiang_apiserver::controller::Settings;
+use dujiang_cluster::controller::Settings;
 
-/// Adds the service, and the compliance service on which it depends, to an API server that has the cloud's kinds.
+/// Adds the service, and the standards service on which it depends, to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     dujiang_release::register(&mut extensions.kinds);
     extensions
         .admission
         .push(Box::new(admission::DeliveryAdmission));
-    dujiang_compliance::register(extensions, |app, visibility| {
-        Box::pin(artifacts::running_releases(app, visibility))
+    dujiang_standards_service::register(extensions, |cluster, visibility| {
+        Box::pin(artifacts::running_releases(cluster, visibility))
     });
     handlers::routes(&mut extensions.routes);
     host_inputs::routes(&mut extensions.routes);
@@ -33,12 +33,12 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     extensions.state(Arc::new(store));
     extensions.controller(Settings::new("promotions"), |_| controller::Promotions);
     extensions.controller(Settings::new("source-polling"), |app| {
-        controller::SourcePolling(app.clone())
+        controller::SourcePolling(source::GitServers::new(app))
     });
     extensions.controller(Settings::new("delivery-outcomes"), |app| {
-        controller::Outcomes(app.clone())
+        controller::Outcomes(source::GitServers::new(app))
     });
-    extensions.controller(Settings::new("release-retention"), |app| {
-        controller::Retention(app.clone())
+    extensions.controller(Settings::new("release-retention"), |_| {
+        controller::Retention
     });
 }

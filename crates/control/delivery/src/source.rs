@@ -30,6 +30,29 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The CAs that the control host trusts.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
+/// Lets a controller contact Git servers, without access to the key that protects their tokens.
+pub(crate) struct GitServers(App);
+
+impl GitServers {
+    pub(crate) fn new(app: &App) -> Self {
+        Self(app.clone())
+    }
+
+    pub(crate) async fn poll(&self, pipeline: &str) -> ApiResult<Option<String>> {
+        poll(&self.0, pipeline).await
+    }
+
+    pub(crate) async fn report_status(
+        &self,
+        pipeline: &str,
+        commit: &str,
+        state: &str,
+        description: &str,
+    ) {
+        report_status(&self.0, pipeline, commit, state, description).await;
+    }
+}
+
 pub(crate) async fn secrets(app: &App, pipeline: &str) -> ApiResult<BTreeMap<String, Secret>> {
     let stored = app
         .resources
@@ -168,6 +191,7 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
                 spec,
                 &format!("build the new commit {commit:.12}"),
                 pipeline.scope(),
+                app.now(),
             )))?;
         }
 

@@ -1,22 +1,20 @@
 //! Helpers that the handlers, the controller and the workflows share.
 
 use std::fmt::Display;
-use std::time::Duration;
 
 use dujiang_api::Code;
 use dujiang_api::Scope;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, approval};
-use dujiang_compliance::team_and_zone;
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::ApplicationKey;
 use dujiang_release::pipeline::PipelineSpec;
+use dujiang_standards_service::team_and_zone;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
-const WAIT_INTERVAL: Duration = Duration::from_millis(50);
 /// Bounds the size of an operation that waits for changing reasons.
 const WAITING_EVENTS_MAX: usize = 100;
 
@@ -52,16 +50,18 @@ pub(crate) fn result_of<T: DeserializeOwned + Default>(operation: &Operation) ->
 }
 
 /// Makes a step wait, and logs the reason if it is new.
-pub(crate) async fn wait(operation: &mut Operation, reason: impl Into<String>) -> Progress {
+pub(crate) fn wait(
+    operation: &mut Operation,
+    reason: impl Into<String>,
+    now: Timestamp,
+) -> Progress {
     let reason = reason.into();
     let events = &operation.status.events;
     if !reason.is_empty()
         && events.len() < WAITING_EVENTS_MAX
         && events.last().is_none_or(|last| last.reason != reason)
     {
-        operation.status.log("waiting", reason, Timestamp::now());
-    } else {
-        tokio::time::sleep(WAIT_INTERVAL).await;
+        operation.status.log("waiting", reason, now);
     }
 
     Progress::Waiting

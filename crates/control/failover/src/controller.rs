@@ -13,12 +13,12 @@ use dujiang_api::operation::{CurrentStep, Operation, OperationSpec, OperationSta
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::{Kind as _, Revision, UnitId};
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::cell::UnitCell;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::leader;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::cell::UnitCell;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_cluster::leader;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_store::{Txn, TxnOutcome, resources};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::{Change, ControllerState, Decision, Effect, View, decide};

@@ -13,7 +13,7 @@ mod workflows;
 use std::sync::Arc;
 
 use dujiang_apiserver::Extensions;
-use dujiang_apiserver::controller::Settings;
+use dujiang_cluster::controller::Settings;
 pub use evidence::archive::Signing;
 
 /// The API server's built-in extensions plus this service and the host assignments that it acts through.
@@ -29,7 +29,9 @@ pub fn extensions(signing: Signing) -> Extensions {
     extensions
         .admission
         .push(Box::new(placement::InitialPlacement));
-    extensions.controller(controller::SETTINGS, |app| controller::Units(app.clone()));
+    extensions.controller(controller::SETTINGS, |app| {
+        controller::Units(app.cluster.clone())
+    });
     extensions.controller(Settings::new("replica-placement").concurrency(1), |_| {
         placement::ReplicaPlacement::default()
     });

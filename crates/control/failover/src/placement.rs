@@ -9,19 +9,18 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::unit::{PLACED, Phase, Unit, UnitSpec};
 use dujiang_api::{Condition, ConditionStatus, DcId, Kind as _, UnitId};
-use dujiang_apiserver::Cluster;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
-use dujiang_apiserver::cache::ResourceCache;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cache::ResourceCache;
 use dujiang_cache::transaction;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_hosts::placement::zone_of;
 use dujiang_service::lock;
 use dujiang_unit::controller::UNKNOWN_EPOCH;
 use dujiang_unit::placement::Scheduler;
-use jiff::Timestamp;
 use serde_json::json;
 
 /// Any report or change may make room for a waiting replica. This bounds the rate of attempts.
@@ -113,7 +112,7 @@ async fn place_stored(cluster: &Cluster, id: &UnitId) -> ApiResult<()> {
 }
 
 /// A scheduler for forecasts.
-pub(crate) fn cached_scheduler(app: &Cluster, cache: &ResourceCache) -> Scheduler {
+pub(crate) fn cached_scheduler(cluster: &Cluster, cache: &ResourceCache) -> Scheduler {
     let ResourceCache {
         datacenters,
         hosts,
@@ -124,18 +123,18 @@ pub(crate) fn cached_scheduler(app: &Cluster, cache: &ResourceCache) -> Schedule
         datacenters.values(),
         hosts.values(),
         units.values(),
-        |host| app.is_reporting(host),
+        |host| cluster.is_reporting(host),
     )
 }
 
 /// A scheduler for decisions. The caller's transaction conflicts if a host is cordoned or filled meanwhile.
-async fn stored_scheduler(app: &Cluster) -> ApiResult<Scheduler> {
-    let reader = app.cache.read().await?;
+async fn stored_scheduler(cluster: &Cluster) -> ApiResult<Scheduler> {
+    let reader = cluster.cache.read().await?;
     Ok(Scheduler::new(
         reader.list::<DataCenterSpec>(),
         reader.list::<HostSpec>(),
         reader.list::<UnitSpec>(),
-        |host| app.is_reporting(host),
+        |host| cluster.is_reporting(host),
     ))
 }
 
@@ -147,15 +146,15 @@ fn unplaced(unit: &Unit) -> impl Iterator<Item = &DcId> {
 }
 
 /// Places every replica that can be placed, and records why the others cannot. Returns whether the status changed.
-fn place(app: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
-    if !may_place(app, unit) {
+fn place(cluster: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
+    if !may_place(cluster, unit) {
         return false;
     }
 
     let before = unit.status.clone();
     let mut reasons = Vec::new();
     for dc in unplaced(unit).cloned().collect::<Vec<_>>() {
-        match scheduler.place(unit, &dc, zone_of(&app.cache(), unit.scope())) {
+        match scheduler.place(unit, &dc, zone_of(&cluster.cache(), unit.scope())) {
             Ok(placement) => drop(unit.status.placement.insert(dc, placement)),
             Err(reason) => reasons.push(reason.to_string()),
         }
@@ -171,7 +170,7 @@ fn place(app: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
             kind,
             status,
             reason,
-            since: Timestamp::now(),
+            since: cluster.now(),
         });
     }
 
@@ -180,11 +179,11 @@ fn place(app: &Cluster, scheduler: &mut Scheduler, unit: &mut Unit) -> bool {
 
 /// A running primary must first learn that the replica has left its former host. Otherwise it could extend its lease
 /// with that host's promise, while the replica on the new host is promoted.
-fn may_place(app: &Cluster, unit: &Unit) -> bool {
+fn may_place(cluster: &Cluster, unit: &Unit) -> bool {
     let status = &unit.status;
     status.phase == Phase::Initializing
         || status.epoch == UNKNOWN_EPOCH
-        || ObservedState::of(app, unit)
+        || ObservedState::of(cluster, unit)
             .fresh_report(&status.home)
             .is_some_and(|report| report.revision >= unit.metadata.revision)
 }

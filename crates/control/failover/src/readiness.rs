@@ -14,11 +14,10 @@ use dujiang_apiserver::caller::Operator;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
 use dujiang_assignment::{Task, TaskState, Work};
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_hosts::tasks;
 use dujiang_unit::readiness::failover_readiness;
-use jiff::Timestamp;
 use serde_json::Value;
 use utoipa_axum::routes;
 
@@ -51,7 +50,7 @@ async fn get_readiness(State(app): State<App>) -> Json<Readiness> {
     }
 
     Json(Readiness {
-        at: Timestamp::now(),
+        at: app.now(),
         candidates,
     })
 }

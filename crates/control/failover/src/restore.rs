@@ -11,7 +11,7 @@ use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Kind as _, Revision, UnitId};
 use dujiang_apiserver::CREDENTIAL_PREFIXES;
-use dujiang_apiserver::cache::RESTORE_KEY;
+use dujiang_cache::RESTORE_KEY;
 use dujiang_store::backup::BackupEntry;
 use dujiang_store::{Entry, resources};
 use dujiang_unit::controller::mark_stale;

@@ -3,10 +3,10 @@
 use async_trait::async_trait;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::OperationSpec;
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cache::TASKS_PREFIX;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
 
 use crate::records;
 

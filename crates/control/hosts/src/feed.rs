@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use dujiang_api::host::HostSpec;
 use dujiang_api::{HostId, Kind as _};
-use dujiang_apiserver::Cluster;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::{Assignment, AssignmentPatch};
 use dujiang_cache::Change;
+use dujiang_cluster::Cluster;
 use dujiang_pki::Keyring;
 use dujiang_service::lock;
 use tokio::sync::{Notify, mpsc};

@@ -11,11 +11,11 @@ use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{DcId, HostId, Kind as _, Scope};
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::placement::{Candidate, HostLoad, Liveness, PlacementError, Plan, Planner};
 use dujiang_cache::{ResourceCache, Transaction};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_service::lock;
 
 const NAME: &str = "instance-placement";

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use dujiang_api::HostId;
+use dujiang_apiserver::UnfencedStore;
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::{Cluster, UnfencedStore};
 use dujiang_assignment::{Task, Work};
 use dujiang_cache::{Record, ResourceCache, TASKS_PREFIX};
+use dujiang_cluster::Cluster;
 use dujiang_store::Txn;
 
 /// Covers the longest test promotion, and the time to read its result.

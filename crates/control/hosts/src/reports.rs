@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dujiang_api::HostId;
-use dujiang_apiserver::Cluster;
 use dujiang_assignment::WorkReport;
+use dujiang_cluster::Cluster;
 use tokio::sync::watch;
 
 type ByHost = BTreeMap<HostId, Arc<WorkReport>>;

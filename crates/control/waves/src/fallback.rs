@@ -203,7 +203,7 @@ impl Workflow for FallbackWorkflow {
                     .set_state(ImportState::Returned)
                     .await
                     .map_err(failed)?;
-                end_pause(operation, &wave.spec.source);
+                end_pause(operation, &wave.spec.source, ctx.app.now());
             }
             FallbackStep::Unload => session.target.unload().await.map_err(failed)?,
             FallbackStep::Release => set_phase(ctx, wave, WavePhase::Returned)?,

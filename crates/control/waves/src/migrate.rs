@@ -8,7 +8,6 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_migration::{Error, Scope, load};
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 
 use crate::jobs::{Outcome, Reporter};
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
@@ -152,7 +151,7 @@ impl Workflow for MigrateWorkflow {
                 operation.status.log(
                     "held",
                     "the legacy system has sealed the wave",
-                    Timestamp::now(),
+                    ctx.app.now(),
                 );
             }
             MigrateStep::Switch => {
@@ -161,7 +160,7 @@ impl Workflow for MigrateWorkflow {
                     .set_state(ImportState::Live)
                     .await
                     .map_err(failed)?;
-                end_pause(operation, wave.spec.application.as_str());
+                end_pause(operation, wave.spec.application.as_str(), ctx.app.now());
             }
             MigrateStep::Release => set_phase(ctx, wave, WavePhase::Migrated)?,
             _ => {

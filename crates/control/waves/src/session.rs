@@ -105,8 +105,7 @@ pub(crate) fn start_pause(operation: &mut Operation) {
 }
 
 /// Records the end of the hold.
-pub(crate) fn end_pause(operation: &mut Operation, server: &str) {
-    let now = Timestamp::now();
+pub(crate) fn end_pause(operation: &mut Operation, server: &str, now: Timestamp) {
     let mut progress = progress_of(operation);
     let pause_ms = progress
         .held_at
@@ -335,7 +334,7 @@ where
         activity: String::new(),
         ..progress
     }));
-    status.log(event, &summary, Timestamp::now());
+    status.log(event, &summary, app.now());
     if let Some(event) = status.events.last_mut() {
         event.rules = verdicts;
     }

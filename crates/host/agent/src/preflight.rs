@@ -18,6 +18,7 @@ use dujiang_tasks::TaskHandle;
 use dujiang_unit::readiness::may_test_promote;
 use dujiang_unit::safety::required_disk_bytes;
 use jiff::Timestamp;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -144,7 +144,7 @@ fn filter(query: &LogQuery) -> Result<Filter, ErrorResponse> {
     let sources = query.sources.as_deref().map(serde_json::from_str);
     filter.sources = sources
         .transpose()
-        .map_err(|error| Rejection::invalid("sources", &error))?;
+        .map_err(|error| ErrorResponse::invalid("sources", &error))?;
     filter.from = time("from", query.from.as_deref())?;
     filter.to = time("to", query.to.as_deref())?;
     Ok(filter)

@@ -3,13 +3,13 @@
 
 use dujiang_access::totp::{SECRET_BYTES, Secret};
 use dujiang_api::Revision;
+use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::{Result, Store, Txn};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::passwords;
 use super::sessions::digest;
-use crate::codec::{self, Stored};
 
 /// Key prefix.
 const PREFIX: &str = "factors/";

@@ -12,6 +12,7 @@ use cookie::{Cookie, SameSite};
 use data_encoding::HEXLOWER;
 use dujiang_access::Grant;
 use dujiang_api::Revision;
+use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::{Entry, Result, Store, Txn};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,6 @@ use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
 use super::users::{self, User};
-use crate::codec::{self, Stored};
 
 /// Key prefix. A restore drops these records, because revoked tokens would work again.
 pub(crate) const PREFIX: &str = "sessions/";

@@ -1,10 +1,10 @@
 //! Stored users and their login failures. They contain credentials, so the resource API does not serve them.
 
-use crate::codec::{self, Stored};
 use std::collections::BTreeSet;
 
 use dujiang_access::Grant;
 use dujiang_access::lockout::LoginFailures;
+use dujiang_cluster::codec::{self, Stored};
 use dujiang_store::{Result, Store};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

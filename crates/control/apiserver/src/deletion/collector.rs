@@ -1,11 +1,15 @@
 //! The garbage collector: purges a deleted application, pipeline or scope with its parts and the roles in it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use dujiang_access::member::tenant_of;
 use dujiang_api::deletion::{RETENTION_FINALIZER, TombstoneSpec};
 use dujiang_api::{Document, Scope};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::codec;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_store::{Txn, resources};
 
 use super::graph::{DependencyGraph, defined_scope};
@@ -13,10 +17,7 @@ use super::tombstones::reserve_name;
 use crate::audit::{self, AuditContext};
 use crate::authn::{factors, users};
 use crate::caller::Caller;
-use crate::controller::{Action, Controller, Event, Queue};
 use crate::error::ApiResult;
-use crate::state::App;
-use crate::{Cluster, codec};
 
 /// Set before the first part is removed. From then on the deletion is final, whatever the clock or the zone says.
 pub(super) const PURGE_FINALIZER: &str = "dujiang/purge";
@@ -26,14 +27,14 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Its keys are store keys.
 pub(crate) struct GarbageCollector {
-    pub(crate) app: App,
+    pub(crate) cluster: Arc<Cluster>,
 }
 
 #[async_trait]
 impl Controller for GarbageCollector {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         let is_marked = |document: &Document| document.metadata.deleted_at.is_some();
-        let kinds = self.app.kinds.iter().filter(|kind| kind.cascades);
+        let kinds = self.cluster.kinds.iter().filter(|kind| kind.cascades);
         let queue_all = |queue: &mut Queue| {
             let cache = cluster.cache();
             for kind in kinds.clone() {
@@ -79,26 +80,30 @@ impl Controller for GarbageCollector {
 impl GarbageCollector {
     /// Commits the next step of a purge and returns `None`, or else returns when to look again.
     async fn purge_next(&self, key: &str) -> ApiResult<Option<Action>> {
-        let app = &self.app;
-        let graph = DependencyGraph::new(app);
+        let cluster = &self.cluster;
+        let graph = DependencyGraph::new(cluster);
         let Some(target) = graph.get(key).filter(|target| graph.is_deleted(target)) else {
             return Ok(Some(Action::Done));
         };
-        let Some(txn) = next_step(app, &graph, target)? else {
+        let Some(txn) = next_step(cluster, &graph, target)? else {
             return Ok(Some(Action::RequeueAfter(RECHECK_INTERVAL)));
         };
 
         let caller = Caller::requester("controller");
         let action = dujiang_access::Action::ResourcesDelete;
         let event = audit::event(&caller.name, caller.via, caller.from, action, key);
-        let (result, _) = AuditContext::scope(event, app.commit(txn)).await;
+        let (result, _) = AuditContext::scope(event, cluster.commit(txn)).await;
 
         result.map(|_| None)
     }
 }
 
 /// The next write of a purge; `None` while it must wait.
-fn next_step(app: &App, graph: &DependencyGraph<'_>, target: &Document) -> ApiResult<Option<Txn>> {
+fn next_step(
+    cluster: &Cluster,
+    graph: &DependencyGraph<'_>,
+    target: &Document,
+) -> ApiResult<Option<Txn>> {
     let finalizers = &target.metadata.finalizers;
     let has_other_finalizers = finalizers
         .iter()
@@ -109,7 +114,7 @@ fn next_step(app: &App, graph: &DependencyGraph<'_>, target: &Document) -> ApiRe
     }
 
     if !finalizers.contains(PURGE_FINALIZER) {
-        let is_expired = graph.purge_at(target).is_some_and(|at| at <= app.now());
+        let is_expired = graph.purge_at(target).is_some_and(|at| at <= cluster.now());
         if !is_expired && !impact.parts.is_empty() {
             return Ok(None);
         }
@@ -131,7 +136,7 @@ fn next_step(app: &App, graph: &DependencyGraph<'_>, target: &Document) -> ApiRe
             .parts
             .iter()
             .rfind(|part| part.metadata.finalizers.is_empty());
-        return part.map(|part| removal(app, graph, part)).transpose();
+        return part.map(|part| removal(cluster, graph, part)).transpose();
     }
 
     let cleanup = match defined_scope(target) {
@@ -140,16 +145,16 @@ fn next_step(app: &App, graph: &DependencyGraph<'_>, target: &Document) -> ApiRe
     };
 
     cleanup
-        .map_or_else(|| removal(app, graph, target), Ok)
+        .map_or_else(|| removal(cluster, graph, target), Ok)
         .map(Some)
 }
 
-fn removal(app: &App, graph: &DependencyGraph<'_>, document: &Document) -> ApiResult<Txn> {
+fn removal(cluster: &Cluster, graph: &DependencyGraph<'_>, document: &Document) -> ApiResult<Txn> {
     let key = graph.key(document);
     let mut txn = Txn::new()
         .check(&*key, document.metadata.revision)
         .delete(key);
-    reserve_name(app, document, &mut txn)?;
+    reserve_name(cluster, document, &mut txn)?;
 
     Ok(txn)
 }

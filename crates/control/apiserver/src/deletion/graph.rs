@@ -6,9 +6,8 @@ use dujiang_api::operation::{OperationSpec, OperationState};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Document, DynKind, Kind as _, Registry, Scope};
 use dujiang_cache::Reader;
+use dujiang_cluster::Cluster;
 use jiff::{SignedDuration, Timestamp};
-
-use crate::state::App;
 
 /// The retention period outside any zone: one week.
 const DEFAULT_RETENTION_HOURS: u32 = 168;
@@ -37,10 +36,10 @@ pub(super) fn defined_scope(document: &Document) -> Option<Scope> {
 
 impl<'a> DependencyGraph<'a> {
     /// The graph of the cached resources.
-    pub fn new(app: &'a App) -> Self {
+    pub fn new(cluster: &'a Cluster) -> Self {
         Self {
-            kinds: &app.kinds,
-            resources: app.cache.reader(),
+            kinds: &cluster.kinds,
+            resources: cluster.cache.reader(),
         }
     }
 

@@ -8,16 +8,17 @@ use dujiang_api::platform::{ApplicationSpec, Empty};
 use dujiang_api::scope::ScopeLevel;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Code, Document, Kind as _, Object};
+use dujiang_cluster::Cluster;
 use dujiang_store::Txn;
 use uuid::Uuid;
 
 use super::graph::{DependencyGraph, defined_scope};
 use crate::error::{ApiError, ApiResult};
-use crate::state::App;
 
 /// Whether a tombstone exists for a store key.
-pub fn is_reserved(app: &App, key: &str) -> bool {
-    app.cache
+pub fn is_reserved(cluster: &Cluster, key: &str) -> bool {
+    cluster
+        .cache
         .reader()
         .record(&TombstoneSpec::key(&TombstoneSpec::name_for(key)))
         .is_some()
@@ -34,12 +35,12 @@ fn application_uid(graph: &DependencyGraph<'_>, unit: &Document) -> Option<Strin
 }
 
 /// Adds a tombstone to the transaction that removes `document`, if its kind needs one.
-pub fn reserve_name(app: &App, document: &Document, txn: &mut Txn) -> ApiResult<()> {
+pub fn reserve_name(cluster: &Cluster, document: &Document, txn: &mut Txn) -> ApiResult<()> {
     if !needs_tombstone(document) {
         return Ok(());
     }
 
-    let graph = DependencyGraph::new(app);
+    let graph = DependencyGraph::new(cluster);
     let key = graph.key(document);
     let name = TombstoneSpec::name_for(&key);
     let spec = TombstoneSpec {
@@ -50,7 +51,7 @@ pub fn reserve_name(app: &App, document: &Document, txn: &mut Txn) -> ApiResult<
 
     let mut tombstone = Object::new(name, spec, Empty {});
     tombstone.metadata.uid = Uuid::new_v4().to_string();
-    tombstone.metadata.created_at = Some(app.now());
+    tombstone.metadata.created_at = Some(cluster.now());
     if let Some(earlier) = graph.resources.record(&tombstone.key()) {
         tombstone.metadata.revision = earlier.entry.revision;
     }
@@ -59,10 +60,10 @@ pub fn reserve_name(app: &App, document: &Document, txn: &mut Txn) -> ApiResult<
 }
 
 /// Fails with 409 if the name of a new resource belonged to another owner.
-pub(super) fn check_name(app: &App, new: &Document) -> ApiResult<()> {
-    let graph = DependencyGraph::new(app);
+pub(super) fn check_name(cluster: &Cluster, new: &Document) -> ApiResult<()> {
+    let graph = DependencyGraph::new(cluster);
     let key = graph.key(new);
-    if !needs_tombstone(new) || !is_reserved(app, &key) {
+    if !needs_tombstone(new) || !is_reserved(cluster, &key) {
         return Ok(());
     }
 

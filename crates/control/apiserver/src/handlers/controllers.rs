@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use dujiang_api::controller::ControllerView;
+use dujiang_cluster::controller::Statistics;
 
-use crate::controller::Statistics;
 use crate::state::App;
 
 /// Lists the leader's controllers with their last results. Like a write, the request must reach the leader.

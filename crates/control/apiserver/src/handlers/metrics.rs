@@ -10,12 +10,12 @@ use dujiang_api::ConditionStatus;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Durability;
+use dujiang_cluster::controller::Statistics;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-use crate::controller::Statistics;
 use crate::error::{ApiError, ApiResult};
 use crate::flow_control::FlowControl;
 use crate::state::App;

@@ -11,6 +11,7 @@ use dujiang_api::resource::ResourceList;
 use dujiang_api::selector::Selector;
 use dujiang_api::{Code, Document, DynKind, Kind};
 use dujiang_cache::{Record, transaction};
+use dujiang_cluster::codec;
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::IntoParams;
@@ -23,7 +24,7 @@ use crate::precondition::{Precondition, WriteQuery, resource_response};
 use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::visibility::Visibility;
-use crate::{codec, deletion, operations};
+use crate::{deletion, operations};
 
 /// Maximum page size, which keeps a page below a few MiB.
 const PAGE_MAX: usize = 500;

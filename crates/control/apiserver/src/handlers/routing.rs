@@ -27,7 +27,7 @@ const SPACING_PER_GATEWAY: Duration = Duration::from_millis(1);
 /// Returns the current routing table.
 #[utoipa::path(get, path = "/v1/routing", tag = "gateways", responses((status = 200, body = RoutingTable)))]
 pub(super) async fn table(State(app): State<App>) -> axum::Json<RoutingTable> {
-    let table = app.table.borrow().clone();
+    let table = app.routing_tables().borrow().clone();
     axum::Json(RoutingTable::clone(&table))
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn watch(
     Extension(disconnect): Extension<Disconnect>,
     Query(query): Query<WatchQuery>,
 ) -> ApiResult<Response> {
-    let mut tables = app.table.subscribe();
+    let mut tables = app.routing_tables();
     let events = app.extension::<RoutingEvents>().clone();
     respond(&app, &caller, disconnect, |sender| async move {
         let mut sent = None;

@@ -8,11 +8,11 @@ use axum::response::Response;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::Status;
 use dujiang_api::{Code, Kind as _};
+use dujiang_cluster::controller::SINGLETON;
 use dujiang_service::http::Disconnect;
 use serde::Deserialize;
 
 use crate::caller::Caller;
-use crate::controller::SINGLETON;
 use crate::error::{ApiError, ApiResult, store_unreachable};
 use crate::state::App;
 use crate::stream::{Closed, encode, respond};

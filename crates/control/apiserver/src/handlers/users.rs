@@ -9,6 +9,7 @@ use dujiang_access::member;
 use dujiang_api::Code;
 use dujiang_api::operation::{ChangeUser, OperationResponse, UserChange};
 use dujiang_cache::transaction;
+use dujiang_cluster::codec::{self, Stored};
 use jiff::Timestamp;
 
 use crate::approval::works_alone;
@@ -16,7 +17,6 @@ use crate::authn::factors;
 use crate::authn::users;
 use crate::body::Json;
 use crate::caller::Caller;
-use crate::codec::{self, Stored};
 use crate::error::{ApiError, ApiResult};
 use crate::operations;
 use crate::precondition::Precondition;

@@ -8,19 +8,20 @@ use axum::response::Response;
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_api::selector::Selector;
 use dujiang_api::{Document, Revision};
+use dujiang_cluster::codec;
 use dujiang_service::http::Disconnect;
 use dujiang_store::{Entry, Event, Watch};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::resources::parse_selector;
+use crate::authz;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::stream::{Closed, Sender, respond};
 use crate::visibility::Visibility;
-use crate::{authz, codec};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::{Code, Revision};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_service::lock;
 use dujiang_workflow::Driver as _;
 
 use super::runner::ServerDriver;
 use super::workflow::{Execution, lookup};
-use crate::controller::{Action, Controller, Event, Queue, Settings};
 use crate::error::{ApiError, ApiResult};
-use crate::state::{App, Cluster};
+use crate::state::App;
 
 /// The name of the operations controller.
 pub const CONTROLLER: &str = "operations";

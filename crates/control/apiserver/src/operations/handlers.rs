@@ -157,7 +157,7 @@ async fn reject(
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
     update(&app, &name, |operation| {
-        Ok(dujiang_workflow::reject(operation, &by, Timestamp::now())?)
+        Ok(dujiang_workflow::reject(operation, &by, app.now())?)
     })
     .await
 }
@@ -241,7 +241,7 @@ async fn update_status(
             ));
         }
 
-        dujiang_workflow::merge(operation, status.clone(), Timestamp::now())?;
+        dujiang_workflow::merge(operation, status.clone(), app.now())?;
         if operation.status.events.len() > EVENTS_MAX && !operation.status.state.is_finished() {
             return Err(ApiError::new(
                 Code::Rejected,
@@ -269,7 +269,7 @@ fn interrupt(
         );
         return Err(ApiError::new(Code::Rejected, detail));
     }
-    Ok(transition(operation, by, Timestamp::now())?)
+    Ok(transition(operation, by, app.now())?)
 }
 
 async fn update(

@@ -5,10 +5,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 
-use crate::controller::{Action, Controller, Event, Queue, SINGLETON};
 use crate::error::ApiResult;
-use crate::state::Cluster;
 
 /// Finished operations retained: years of history in a few MiB.
 const FINISHED_MAX: usize = 2_000;

@@ -5,7 +5,7 @@ use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, Operat
 use dujiang_api::scope::{name_of, without_tags};
 use dujiang_api::{Code, Scope};
 use dujiang_store::Txn;
-use dujiang_workflow::{Progress, Rejection};
+use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -23,12 +23,6 @@ const AWAITING_MAX: usize = 100;
 const REQUEST_BYTES_MAX: usize = dujiang_store::limits::VALUE_BYTES_MAX - (64 << 10);
 /// Length of a name's `TYPE-TARGET` prefix that leaves space for the suffix in a DNS label.
 const NAME_PREFIX_MAX: usize = 46;
-
-impl From<Rejection> for ApiError {
-    fn from(rejection: Rejection) -> Self {
-        Self::new(Code::Rejected, rejection.to_string())
-    }
-}
 
 /// An admitted operation that is not yet stored.
 pub struct Submitted {
@@ -63,9 +57,9 @@ impl Submitted {
                 );
             }
         } else if entry.execution == Execution::Inline {
-            dujiang_workflow::advance(&entry.steps, &mut operation.status, Timestamp::now());
+            dujiang_workflow::advance(&entry.steps, &mut operation.status, app.now());
             if entry.workflow.run(&mut ctx, 0, &mut operation).await? == Progress::Done {
-                dujiang_workflow::advance(&entry.steps, &mut operation.status, Timestamp::now());
+                dujiang_workflow::advance(&entry.steps, &mut operation.status, app.now());
             }
         }
 
@@ -87,7 +81,7 @@ pub async fn submit<P: Params>(app: &App, caller: &Caller, params: &P) -> ApiRes
 /// Validates a request against its workflow, the unfinished operations and the admission chain.
 pub(super) async fn admit(app: &App, caller: &Caller, spec: OperationSpec) -> ApiResult<Submitted> {
     let mut ctx = Context::new(app);
-    let now = Timestamp::now();
+    let now = app.now();
 
     let admission = lookup(app, &spec.kind)?
         .workflow
@@ -144,7 +138,7 @@ pub(super) async fn approve(
     mut operation: Operation,
 ) -> ApiResult<OperationResponse> {
     require_person(caller)?;
-    dujiang_workflow::approve(&mut operation, &caller.name, Timestamp::now())?;
+    dujiang_workflow::approve(&mut operation, &caller.name, app.now())?;
 
     let mut ctx = Context::new(app);
     ctx.is_approval = true;
@@ -228,22 +222,32 @@ pub(super) fn outdated(subject: &str) -> ApiError {
 /// An operation that a running `parent` starts on behalf of its requester. The parent's authorization and approval cover it.
 ///
 /// It has the parent's scope. A parent that spans scopes must set that of the child's target.
-pub fn child_operation(parent: &Operation, spec: OperationSpec, summary: &str) -> Operation {
+pub fn child_operation(
+    parent: &Operation,
+    spec: OperationSpec,
+    summary: &str,
+    now: Timestamp,
+) -> Operation {
     admitted(
         spec.by(&parent.spec.requested_by),
         &format!("{summary}, as part of {}", parent.name()),
         parent.scope(),
+        now,
     )
 }
 
 /// An operation that a controller starts. `scope` is that of its target.
-pub fn controller_operation(spec: OperationSpec, summary: &str, scope: &Scope) -> Operation {
-    admitted(spec.by("controller"), summary, scope)
+pub fn controller_operation(
+    spec: OperationSpec,
+    summary: &str,
+    scope: &Scope,
+    now: Timestamp,
+) -> Operation {
+    admitted(spec.by("controller"), summary, scope, now)
 }
 
-fn admitted(spec: OperationSpec, summary: &str, scope: &Scope) -> Operation {
+fn admitted(spec: OperationSpec, summary: &str, scope: &Scope, now: Timestamp) -> Operation {
     let name = generate_name(&spec.kind, &spec.target.name);
-    let now = Timestamp::now();
     let mut operation = dujiang_workflow::request(&name, spec, summary, None, now);
     operation.metadata.scope = scope.clone();
     operation.metadata.uid = Uuid::new_v4().to_string();

@@ -15,16 +15,15 @@ use dujiang_api::operation::{
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{UnitId, validation};
+use dujiang_cluster::cell::WriteGuard;
 use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::Value;
 use utoipa::ToSchema as _;
 
 use super::references;
 use crate::approval::Requirement;
 use crate::caller::Caller;
-use crate::cell::WriteGuard;
 use crate::error::{ApiError, ApiResult};
 use crate::scopes::RequestScope;
 use crate::state::App;
@@ -166,7 +165,7 @@ impl Context {
         let mut active: Vec<Operation> = reader.unfinished(filter).into_iter().cloned().collect();
 
         active.retain_mut(|operation| {
-            dujiang_workflow::expire(&mut operation.status, Timestamp::now());
+            dujiang_workflow::expire(&mut operation.status, self.app.now());
             match operation.status.state {
                 OperationState::Awaiting => !self.is_approval,
                 state => !state.is_finished(),

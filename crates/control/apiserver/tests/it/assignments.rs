@@ -220,8 +220,12 @@ async fn outcome_survives_restarts_until_its_operation_ends() {
         database: UNIT.parse().unwrap(),
         full: true,
     };
-    let mut operation =
-        controller_operation(OperationSpec::new(&backup), "test", &Scope::built_in());
+    let mut operation = controller_operation(
+        OperationSpec::new(&backup),
+        "test",
+        &Scope::built_in(),
+        server.app().now(),
+    );
     operation.status.paused = true;
     let mut operation = server.app().save(operation).await.unwrap();
 

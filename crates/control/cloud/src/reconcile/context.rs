@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use dujiang_api::{Code, ConditionStatus, Kind, Object, ObjectMeta};
-use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
+use dujiang_cluster::Cluster;
 use dujiang_iaas::kinds::{ProvisionState, ProvisionStatus, set_ready};
 use dujiang_iaas::{Allocation, Inventory};
 use dujiang_store::Txn;
-use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::incus::{self, Error, Incus};
@@ -36,7 +35,7 @@ pub(super) enum Progress {
 
 /// The environment of one reconciliation.
 pub(super) struct Context {
-    pub(super) app: App,
+    pub(super) cluster: Arc<Cluster>,
     pub(super) inventory: Arc<Inventory>,
 }
 
@@ -47,7 +46,7 @@ impl Context {
             .pools
             .get(pool)
             .ok_or_else(|| Error::failed(format!("pool {pool} does not exist")))?;
-        Incus::connect(&self.app, &found.spec.incus)
+        Incus::connect(&self.cluster, &found.spec.incus)
     }
 
     pub(super) fn is_clustered(&self, pool: &str) -> bool {
@@ -76,7 +75,7 @@ impl Context {
     pub(super) fn is_expired(&self, metadata: &ObjectMeta) -> bool {
         self.inventory
             .purge_at(metadata)
-            .is_some_and(|at| at <= Timestamp::now())
+            .is_some_and(|at| at <= self.cluster.now())
     }
 
     /// Whether a resource must be removed now. One that was never created has nothing to retain.
@@ -101,12 +100,12 @@ impl Context {
                 return Ok(());
             }
 
-            match self.app.save(new).await {
+            match self.cluster.save(new).await {
                 Err(error) if error.0.code == Code::RevisionConflict => {}
                 result => return result.map(drop),
             }
 
-            match self.app.resources.get::<K>(object.id()).await? {
+            match self.cluster.resources.get::<K>(object.id()).await? {
                 Some(stored) if stored.metadata.uid == object.metadata.uid => current = stored,
                 _ => return Ok(()),
             }
@@ -118,7 +117,7 @@ impl Context {
         let txn = Txn::new()
             .check(object.key(), object.metadata.revision)
             .delete(object.key());
-        match self.app.commit(txn).await {
+        match self.cluster.commit(txn).await {
             Ok(_) => tracing::info!(kind = K::PLURAL, name = object.id(), "purged"),
             Err(error) if error.0.code == Code::RevisionConflict => return Ok(Outcome::Waiting),
             Err(error) => return Err(error),
@@ -171,7 +170,7 @@ impl Context {
 
         let change = |stored: &mut Object<K>| {
             let status = &mut stored.status;
-            let now = Timestamp::now();
+            let now = self.cluster.now();
             if status.provisioned != observed.provisioned {
                 status.provisioned = observed.provisioned;
                 status.provisioned_at = Some(now);

@@ -10,8 +10,8 @@ mod storage;
 use std::sync::Arc;
 
 use dujiang_api::{Kind, Object, Scope};
-use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
+use dujiang_cluster::Cluster;
 use dujiang_iaas::inventory::Table;
 use dujiang_iaas::kinds::{
     EnvironmentSpec, ExternalSystemSpec, ImageSpec, MachineSpec, NetworkSpec, PoolSpec,
@@ -112,12 +112,12 @@ pub(crate) fn objects(inventory: &Inventory) -> Vec<(Key, String, String)> {
 
 /// Reconciles one object.
 pub(crate) async fn run(
-    app: App,
+    cluster: Arc<Cluster>,
     inventory: Arc<Inventory>,
     plural: &str,
     id: &str,
 ) -> ApiResult<Outcome> {
-    let ctx = &Context { app, inventory };
+    let ctx = &Context { cluster, inventory };
     macro_rules! dispatch {
         ($($kind:ty, $table:ident => $reconcile:path;)*) => {
             match plural {

@@ -12,7 +12,6 @@ use dujiang_iaas::inventory::within;
 use dujiang_iaas::kinds::{
     ExternalSystemSpec, NetworkSpec, ProvisionState, ProvisionStatus, network_of, set_ready,
 };
-use jiff::Timestamp;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -216,7 +215,7 @@ pub(super) async fn check_health(
             &mut stored.status.conditions,
             ready,
             &reason,
-            Timestamp::now(),
+            ctx.cluster.now(),
         )
     })
     .await?;

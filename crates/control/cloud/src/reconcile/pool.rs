@@ -4,7 +4,6 @@ use dujiang_api::{ConditionStatus, Object};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::Allocation;
 use dujiang_iaas::kinds::{ImageSpec, MemberState, PoolSpec, PoolStatus, set_ready};
-use jiff::Timestamp;
 use serde_json::Value;
 
 use super::context::{Context, Outcome};
@@ -30,7 +29,7 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
         };
 
         status.allocated = ctx.inventory.allocated(pool.name());
-        set_ready(&mut status.conditions, ready, reason, Timestamp::now());
+        set_ready(&mut status.conditions, ready, reason, ctx.cluster.now());
     };
 
     ctx.update(pool, change).await?;

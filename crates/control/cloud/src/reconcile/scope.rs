@@ -3,7 +3,6 @@
 use dujiang_api::{Kind, Object};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::kinds::{EnvironmentSpec, ScopeStatus};
-use jiff::Timestamp;
 
 use super::context::{Context, Outcome};
 
@@ -21,7 +20,7 @@ pub(super) async fn reconcile_environment(
     ctx: &Context,
     environment: &Object<EnvironmentSpec>,
 ) -> ApiResult<Outcome> {
-    let now = Timestamp::now();
+    let now = ctx.cluster.now();
     let expire = |stored: &mut Object<EnvironmentSpec>| {
         if stored.spec.expires_at.is_some_and(|expiry| expiry <= now) {
             stored.metadata.deleted_at.get_or_insert(now);

@@ -10,7 +10,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::discard::DiscardReport;
 use dujiang_database::operation::{ActivateCopy, DeleteCopy};
 use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX};
@@ -119,14 +119,14 @@ impl Workflow for ActivateWorkflow {
                 operation.status.fail(
                     "superseded",
                     "a later activation has replaced this one",
-                    Timestamp::now(),
+                    ctx.app.now(),
                 );
                 Ok(Progress::Waiting)
             }
             ActivateStep::Promote if unit.status.phase == Phase::Serving => {
                 operation
                     .status
-                    .log("serving", unit.status.reason, Timestamp::now());
+                    .log("serving", unit.status.reason, ctx.app.now());
                 Ok(Progress::Done)
             }
             ActivateStep::Promote => {
@@ -138,6 +138,7 @@ impl Workflow for ActivateWorkflow {
                     error.unwrap_or_else(|| {
                         "the copy is promoted, and the standbys clone it".to_owned()
                     }),
+                    ctx.app.now(),
                 ))
             }
             ActivateStep::Report => {
@@ -259,7 +260,7 @@ async fn report(
                 .as_ref()
                 .is_some_and(|step| now < step.since + REPORT_TIMEOUT) =>
         {
-            return Ok(wait(operation, error.0.detail));
+            return Ok(wait(operation, error.0.detail, app.now()));
         }
         Err(error) => {
             operation

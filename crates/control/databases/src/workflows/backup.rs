@@ -10,7 +10,6 @@ use dujiang_database::command::Command;
 use dujiang_database::operation::BackupDatabase;
 use dujiang_database::series::Backup;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{COPY_TIMEOUT_S, require_repository, wait};
@@ -43,6 +42,7 @@ impl Workflow for BackupWorkflow {
             return Ok(wait(
                 operation,
                 format!("{} is not serving", params.database),
+                ctx.app.now(),
             ));
         }
 
@@ -59,7 +59,7 @@ impl Workflow for BackupWorkflow {
         {
             Ok(Poll::Done(backup)) => backup,
             Ok(Poll::Running) => return Ok(Progress::Waiting),
-            Ok(Poll::Unreachable(cause)) => return Ok(wait(operation, cause)),
+            Ok(Poll::Unreachable(cause)) => return Ok(wait(operation, cause, ctx.app.now())),
             Err(error) => {
                 // A cutover that has begun meanwhile explains the failure, and the next attempt sees it.
                 let cache = ctx.app.cache();
@@ -83,7 +83,7 @@ impl Workflow for BackupWorkflow {
         }
 
         let reason = format!("backup {} and its WAL are in the repository", backup.label);
-        operation.status.log("completed", reason, Timestamp::now());
+        operation.status.log("completed", reason, ctx.app.now());
         operation.status.result = Some(json!(backup));
         Ok(Progress::Done)
     }

@@ -9,7 +9,6 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_database::operation::CancelSession;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::Value;
 
 use super::steps::run_job;
@@ -80,7 +79,7 @@ impl Workflow for CancelSessionWorkflow {
         operation.status.log(
             "signalled",
             format!("session {pid} in {} was signalled", unit.status.home),
-            Timestamp::now(),
+            ctx.app.now(),
         );
 
         Ok(Progress::Done)

@@ -11,7 +11,6 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::operation::{ActivateCopy, DeleteCopy};
 use dujiang_database::report::REPLACED_COPY_PREFIX;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 
 use super::steps::{APPROVAL_TTL, check_exclusive, delete_everywhere};
 use crate::agents::{self, rejected};
@@ -62,7 +61,7 @@ impl Workflow for DeleteCopyWorkflow {
         operation.status.log(
             "deleted",
             format!("{database} has no copy {copy} any more"),
-            Timestamp::now(),
+            ctx.app.now(),
         );
         Ok(Progress::Done)
     }

@@ -14,7 +14,6 @@ use dujiang_database::operation::FinalizeUpgrade;
 use dujiang_store::Check;
 use dujiang_unit::controller::handover;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{EXCLUSIVE, change_approval, check_exclusive, retry_on_primary, stored};
@@ -78,7 +77,7 @@ impl Workflow for FinalizeWorkflow {
             "{} is deleted; its hosts keep its files, and its backups remain",
             retired.name()
         );
-        operation.status.log("finalized", reason, Timestamp::now());
+        operation.status.log("finalized", reason, ctx.app.now());
         operation.status.result = Some(json!(owner.id()));
         Ok(Progress::Done)
     }

@@ -18,7 +18,6 @@ use dujiang_database::operation::{
     FleetJob, FleetOperation, FleetProgress, RollBackUpgrade, UpgradeDatabase, WaveMember,
 };
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{change_approval, require_repository, stored};
@@ -197,7 +196,7 @@ async fn advance(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let total = progress.waves.len();
-    let now = Timestamp::now();
+    let now = ctx.app.now();
     let is_open = |(_, wave): &(usize, &mut Vec<WaveMember>)| {
         wave.iter()
             .any(|member| member.state != OperationState::Succeeded)
@@ -240,6 +239,7 @@ async fn advance(
                     .await?
                     .for_unit(&member.unit),
                 &format!("{} {}", job.name(), member.unit),
+                ctx.app.now(),
             );
             child.metadata.scope = ctx
                 .app

@@ -13,7 +13,6 @@ use dujiang_database::command::Command;
 use dujiang_database::operation::{MigrateDatabase, MigrationPlan};
 use dujiang_database::schema::{SchemaDrift, checksum};
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{
@@ -82,7 +81,7 @@ impl Workflow for MigrateWorkflow {
         let Some(migration) = next else {
             operation
                 .status
-                .log("migrated", "no migration is pending", Timestamp::now());
+                .log("migrated", "no migration is pending", ctx.app.now());
             return Ok(Progress::Done);
         };
 
@@ -90,6 +89,7 @@ impl Workflow for MigrateWorkflow {
             return Ok(wait(
                 operation,
                 format!("{database} is {}", unit.status.phase),
+                ctx.app.now(),
             ));
         }
 
@@ -121,11 +121,11 @@ impl Workflow for MigrateWorkflow {
                 operation.status.log(
                     "applied",
                     format!("migration {version}, SHA-256 {sum}: {}", excerpt.trim_end()),
-                    Timestamp::now(),
+                    ctx.app.now(),
                 );
             }
             Poll::Running => {}
-            Poll::Unreachable(cause) => return Ok(wait(operation, cause)),
+            Poll::Unreachable(cause) => return Ok(wait(operation, cause, ctx.app.now())),
         }
 
         Ok(Progress::Waiting)

@@ -12,7 +12,6 @@ use dujiang_database::operation::RestoreDatabase;
 use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX, VERIFICATION_COPY};
 use dujiang_database::series::{RecoveryTarget, describe_windows};
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{
@@ -76,7 +75,7 @@ impl Workflow for RestoreWorkflow {
             )));
         }
 
-        if matches!(to, RecoveryTarget::Time(time) if *time > Timestamp::now()) {
+        if matches!(to, RecoveryTarget::Time(time) if *time > ctx.app.now()) {
             let windows = view
                 .backups()
                 .map(|backups| format!("; {}", describe_windows(&backups.windows)));
@@ -141,7 +140,7 @@ impl Workflow for RestoreWorkflow {
             "the copy {copy} in {dc} holds {database} as of {:.0}",
             restored.recovered_until.unwrap_or_default()
         );
-        operation.status.log("restored", reason, Timestamp::now());
+        operation.status.log("restored", reason, ctx.app.now());
         operation.status.result = Some(json!({"dc": dc, "series": series, "copy": restored}));
         Ok(Progress::Done)
     }

@@ -9,7 +9,6 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::TransferCommand;
 use dujiang_database::operation::RotateCredentials;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 
 use super::steps::retry_on_primary;
 
@@ -64,7 +63,7 @@ impl Workflow for RotateWorkflow {
             operation.status.log(
                 "rotated",
                 "the database rejects the earlier passwords",
-                Timestamp::now(),
+                ctx.app.now(),
             );
         }
 

@@ -95,16 +95,16 @@ pub(super) async fn retry_on_primary(
         Err(error) if error.0.status >= 500 => Err(error),
         Err(error) => {
             tasks::repeat(app, operation).await?;
-            Ok(wait(operation, error.0.detail))
+            Ok(wait(operation, error.0.detail, app.now()))
         }
     }
 }
 
 /// Records why a step waits, unless the last event does.
-pub(super) fn wait(operation: &mut Operation, reason: String) -> Progress {
+pub(super) fn wait(operation: &mut Operation, reason: String, now: Timestamp) -> Progress {
     let events = &operation.status.events;
     if events.len() < WAITING_EVENTS_MAX && events.last().is_none_or(|last| last.reason != reason) {
-        operation.status.log("waiting", reason, Timestamp::now());
+        operation.status.log("waiting", reason, now);
     }
     Progress::Waiting
 }
@@ -121,7 +121,7 @@ pub(super) async fn run_job<T: DeserializeOwned>(
         Poll::Done(result) => return Ok(Some(result)),
         Poll::Running => {}
         Poll::Unreachable(cause) => {
-            wait(operation, cause);
+            wait(operation, cause, app.now());
         }
     }
 
@@ -235,7 +235,13 @@ pub(super) async fn plan_restore(
                 None => return Ok(Progress::Waiting),
             }
         }
-        ref phase => return Ok(wait(operation, format!("{} is {phase}", unit.name()))),
+        ref phase => {
+            return Ok(wait(
+                operation,
+                format!("{} is {phase}", unit.name()),
+                app.now(),
+            ));
+        }
     };
 
     let written = status
@@ -275,7 +281,7 @@ pub(super) async fn plan_restore(
             operation.status.log(
                 "warning",
                 "the unit has no primary, so its last commits may not be archived",
-                Timestamp::now(),
+                app.now(),
             );
         }
         Some(status) if series.is_none() || series == written => {
@@ -310,7 +316,7 @@ pub(super) async fn plan_restore(
     operation.status.log(
         "restoring",
         format!("restoring backup {} in {dc}", backup.label),
-        Timestamp::now(),
+        app.now(),
     );
     operation.status.result = Some(json!(RestorePlan {
         dc,

@@ -22,14 +22,13 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::{Command, CopyProgress, Publisher, TransferCommand};
 use dujiang_database::series::Backup;
 use dujiang_hosts::tasks;
 use dujiang_unit::controller::{handover, undrained_gateways};
 use dujiang_unit::durability;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -243,7 +242,7 @@ async fn finish(
             operation.status.log(
                 "warning",
                 format!("{reason}; a rollback copies the data again"),
-                Timestamp::now(),
+                app.now(),
             );
             return Ok(Progress::Done);
         }
@@ -262,7 +261,7 @@ async fn finish(
                 "{target} serves; {source} is kept until `dujiang db upgrade finalize {target}`"
             )
         };
-        operation.status.log("completed", reason, Timestamp::now());
+        operation.status.log("completed", reason, app.now());
     }
 
     Ok(progress)
@@ -354,7 +353,7 @@ impl Attempt<'_> {
     }
 
     fn log(&mut self, name: &str, reason: String) -> Progress {
-        self.operation.status.log(name, reason, Timestamp::now());
+        self.operation.status.log(name, reason, self.ctx.app.now());
         Progress::Done
     }
 
@@ -432,6 +431,7 @@ impl Attempt<'_> {
                 return Ok(wait(
                     self.operation,
                     reason.unwrap_or_else(|| "both primaries must serve".to_owned()),
+                    self.ctx.app.now(),
                 ));
             }
         };
@@ -489,6 +489,7 @@ impl Attempt<'_> {
                             "{} % of {tables} tables are copied",
                             ready * 10 / tables * 10
                         ),
+                        self.ctx.app.now(),
                     )
                 }
                 None => Progress::Waiting,

@@ -13,13 +13,12 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::Command;
 use dujiang_database::operation::{DatabaseChange, UpdateDatabase};
 use dujiang_database::report::DatabaseView;
 use dujiang_unit::controller::{check_standby_restart, move_rejection};
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -206,7 +205,7 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
     let unit = app.require::<UnitSpec>(id.as_str()).await?;
     let view = agents::view(app, &unit);
     match next_action(app, &unit, &view, &progress.home)? {
-        RollingAction::Wait(reason) => Ok(wait(operation, reason)),
+        RollingAction::Wait(reason) => Ok(wait(operation, reason, ctx.app.now())),
         RollingAction::Restart(dc) => {
             let reason = format!(
                 "the standby in {dc} restarts for {}",
@@ -216,7 +215,7 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
             // The replica is briefly unavailable if it is restarting already.
             agents::try_call::<()>(app, &unit, &dc, Command::Restart).await?;
             ctx.retry_after = Some(CALL_INTERVAL);
-            Ok(wait(operation, reason))
+            Ok(wait(operation, reason, ctx.app.now()))
         }
         RollingAction::Move(_) if progress.moves.len() >= MOVES_MAX => Err(rejected(format!(
             "the moves keep failing; see {}",
@@ -231,11 +230,12 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
                     to,
                 }),
                 &reason,
+                ctx.app.now(),
             );
             ctx.txn.save(&child)?;
             progress.moves.push(child.name().to_owned());
             operation.status.result = Some(json!(progress));
-            operation.status.log("moving", reason, Timestamp::now());
+            operation.status.log("moving", reason, ctx.app.now());
 
             Ok(Progress::Waiting)
         }
@@ -245,7 +245,7 @@ async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> A
                 .as_deref()
                 .unwrap_or_default();
             let reason = format!("all replicas run PostgreSQL {version} with the current settings");
-            operation.status.log("updated", reason, Timestamp::now());
+            operation.status.log("updated", reason, ctx.app.now());
             Ok(Progress::Done)
         }
     }

@@ -10,7 +10,6 @@ use dujiang_database::operation::VerifyBackup;
 use dujiang_database::report::{DatabaseCopy, VERIFICATION_COPY};
 use dujiang_database::series::RecoveryTarget;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{
@@ -100,7 +99,7 @@ impl Workflow for VerifyWorkflow {
                         "recovered until {:.0}; {check}",
                         copy.recovered_until.unwrap_or_default()
                     ),
-                    Timestamp::now(),
+                    ctx.app.now(),
                 );
                 operation.status.result = Some(json!(copy));
 

@@ -13,7 +13,6 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
 use dujiang_database::operation::GrantWriteAccess;
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 
 use super::steps::APPROVAL_TTL;
 
@@ -51,12 +50,12 @@ impl Workflow for WriteAccessWorkflow {
     }
 
     async fn run(
-        _: &mut Context,
+        ctx: &mut Context,
         params: &GrantWriteAccess,
         (): (),
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
-        let now = Timestamp::now();
+        let now = ctx.app.now();
         let user = &operation.spec.requested_by;
         let reason = format!(
             "{user} can run `dujiang db psql {} --write` until {:.0}",
@@ -85,7 +84,7 @@ pub(crate) async fn remaining(app: &App, caller: &Caller, unit: &str) -> ApiResu
             .iter()
             .find(|event| event.name == "granted")?
             .at;
-        Duration::try_from((granted + DURATION).duration_since(Timestamp::now())).ok()
+        Duration::try_from((granted + DURATION).duration_since(app.now())).ok()
     };
     app.resources
         .list::<OperationSpec>()

@@ -126,7 +126,7 @@ async fn request(ctx: &mut Context, records: &Records, operation: &mut Operation
     let rollout = admission::new_object(application.name(), spec).in_scope(application.scope());
 
     let reason = format!("{} starts in all data centers", records.release.name());
-    operation.status.log("starting", reason, Timestamp::now());
+    operation.status.log("starting", reason, ctx.app.now());
     Ok(ctx.txn.save(&rollout)?)
 }
 
@@ -151,7 +151,7 @@ pub(super) async fn start(
         .status
         .step
         .as_ref()
-        .is_some_and(|step| step.since + FIRST_START_GRACE < Timestamp::now());
+        .is_some_and(|step| step.since + FIRST_START_GRACE < ctx.app.now());
     if let Some(reason) = failure(application).filter(|_| !is_first || is_late) {
         return Err(rejected(reason));
     }
@@ -166,7 +166,11 @@ pub(super) async fn start(
 
     let pending =
         condition(application).filter(|condition| condition.status == ConditionStatus::Unknown);
-    Ok(wait(operation, pending.map_or("", |condition| &condition.reason)).await)
+    Ok(wait(
+        operation,
+        pending.map_or("", |condition| &condition.reason),
+        ctx.app.now(),
+    ))
 }
 
 /// Requests the stage's `verify` paths from the new instances, through a gateway.
@@ -199,7 +203,7 @@ pub(super) async fn probe(
 
         // A gateway with an older table would send the requests to the stable version.
         let Some(gateway) = gateway.filter(|_| has_current_routes(app)) else {
-            return Ok(wait(operation, "").await);
+            return Ok(wait(operation, "", app.now()));
         };
 
         let client = anonymous_http_client(app.trust.ca.certificate())
@@ -230,7 +234,7 @@ pub(super) async fn probe(
                         response.status()
                     )));
                 }
-                Err(error) => return Ok(wait(operation, chain(&error)).await),
+                Err(error) => return Ok(wait(operation, chain(&error), app.now())),
             }
         }
     }
@@ -241,7 +245,7 @@ pub(super) async fn probe(
             "all instances are ready, and {} paths responded with 2xx",
             paths.len()
         ),
-        Timestamp::now(),
+        app.now(),
     );
 
     Ok(Progress::Done)
@@ -351,12 +355,12 @@ pub(super) async fn analyze(
         .zip(steps.get(count.wrapping_sub(1)))
     {
         if current.epochs != epochs {
-            current.restart(epochs, Timestamp::now());
+            current.restart(epochs, ctx.app.now());
             wait(
                 operation,
                 "a unit has changed its home, so the step's analysis starts again",
-            )
-            .await;
+                ctx.app.now(),
+            );
             return route(
                 ctx,
                 rollout,
@@ -372,11 +376,11 @@ pub(super) async fn analyze(
             step.duration_s,
             seen,
             &baseline,
-            Timestamp::now(),
+            ctx.app.now(),
         ) {
             Decision::Wait(_) => return Ok(Progress::Waiting),
             Decision::Fail(reason) => {
-                log_verdict(operation, count, current, false);
+                log_verdict(operation, count, current, false, ctx.app.now());
                 operation.status.abort = Some(format!(
                     "rolled back at step {count} ({}): {reason}",
                     current.description
@@ -385,22 +389,22 @@ pub(super) async fn analyze(
             }
             Decision::Pass if !current.is_passed => {
                 current.is_passed = true;
-                log_verdict(operation, count, current, true);
-                pause_if(step.pause && mode == Mode::Normal, operation);
+                log_verdict(operation, count, current, true, ctx.app.now());
+                pause_if(step.pause && mode == Mode::Normal, operation, ctx.app.now());
             }
             Decision::Pass => {}
         }
     }
 
     if operation.status.paused {
-        return Ok(wait(operation, "").await);
+        return Ok(wait(operation, "", ctx.app.now()));
     }
 
     let Some(step) = steps.get(count) else {
         return Ok(Progress::Done);
     };
 
-    let mut next = StepAnalysis::new(step.describe(), epochs, Timestamp::now());
+    let mut next = StepAnalysis::new(step.describe(), epochs, ctx.app.now());
     next.is_passed = !step.has_customers();
     operation.status.log(
         "canary",
@@ -412,7 +416,11 @@ pub(super) async fn analyze(
         ),
         next.started_at,
     );
-    pause_if(next.is_passed && mode == Mode::Normal, operation);
+    pause_if(
+        next.is_passed && mode == Mode::Normal,
+        operation,
+        ctx.app.now(),
+    );
     route(
         ctx,
         rollout,
@@ -423,7 +431,7 @@ pub(super) async fn analyze(
     Ok(Progress::Waiting)
 }
 
-fn pause_if(is_gate: bool, operation: &mut Operation) {
+fn pause_if(is_gate: bool, operation: &mut Operation, now: Timestamp) {
     if is_gate {
         operation.status.paused = true;
         operation.status.log(
@@ -432,12 +440,18 @@ fn pause_if(is_gate: bool, operation: &mut Operation) {
                 "waiting for `dujiang rollout promote {}`",
                 operation.spec.target.name
             ),
-            Timestamp::now(),
+            now,
         );
     }
 }
 
-fn log_verdict(operation: &mut Operation, number: usize, step: &StepAnalysis, holds: bool) {
+fn log_verdict(
+    operation: &mut Operation,
+    number: usize,
+    step: &StepAnalysis,
+    holds: bool,
+    now: Timestamp,
+) {
     let [canary, stable] = [&step.canary, &step.stable].map(|sample| {
         format!(
             "{} requests, {} errors, p95 ≤ {} ms",
@@ -447,11 +461,9 @@ fn log_verdict(operation: &mut Operation, number: usize, step: &StepAnalysis, ho
         )
     });
     let detail = format!("canary: {canary}; stable: {stable}");
-    operation.status.log(
-        if holds { "passed" } else { "regression" },
-        &detail,
-        Timestamp::now(),
-    );
+    operation
+        .status
+        .log(if holds { "passed" } else { "regression" }, &detail, now);
 
     let verdict = Verdict {
         name: format!("step {number}: {}", step.description),

@@ -16,15 +16,14 @@ use dujiang_apiserver::approval::APPROVAL_TTL;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, admission};
 use dujiang_artifact::Metadata;
-use dujiang_compliance::{input_of_resource, team_and_zone};
 use dujiang_release::migrations::check_compatible;
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage};
 use dujiang_release::project::{initial_spec, with_fields};
 use dujiang_release::release::{FreezeWindowSpec, Release, ReleaseSpec};
 use dujiang_standards::{Finding, SourceOptions};
+use dujiang_standards_service::{input_of_resource, team_and_zone};
 use dujiang_store::Txn;
-use jiff::Timestamp;
 use serde_json::json;
 
 use crate::artifacts;
@@ -205,7 +204,7 @@ impl Records {
         };
         match windows
             .iter()
-            .find(|window| window.spec.covers(self.pipeline.id(), Timestamp::now()))
+            .find(|window| window.spec.covers(self.pipeline.id(), app.now()))
         {
             Some(it) => Err(rejected(format!(
                 "changes are frozen until {:.0} ({}); an operator can use --emergency",

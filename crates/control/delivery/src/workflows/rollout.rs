@@ -20,7 +20,6 @@ use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec, StageOutcome, StageRecord};
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::plan::{Mode, Plan, Records, RolloutRequest, put};
@@ -157,10 +156,14 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         }
 
         if let Some(older) = older.filter(|_| step == RolloutStep::Queue) {
-            return Ok(wait(operation, format!("queued behind {}", older.name())).await);
+            return Ok(wait(
+                operation,
+                format!("queued behind {}", older.name()),
+                ctx.app.now(),
+            ));
         }
         if operation.status.paused && step != RolloutStep::Analyze {
-            return Ok(wait(operation, "").await);
+            return Ok(wait(operation, "", ctx.app.now()));
         }
 
         match advance::<P>(ctx, params, step, &mut progress, operation).await {
@@ -169,7 +172,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
                 operation.status.fail(
                     "failed",
                     format!("{}; the release keeps serving", error.0.detail),
-                    Timestamp::now(),
+                    ctx.app.now(),
                 );
                 Ok(Progress::Waiting)
             }
@@ -295,7 +298,9 @@ async fn advance<P: RolloutRequest>(
         RolloutStep::Analyze if !progress.is_first && !is_rollback => {
             return canary::analyze(ctx, &records, P::MODE, progress, operation).await;
         }
-        RolloutStep::Analyze if operation.status.paused => return Ok(wait(operation, "").await),
+        RolloutStep::Analyze if operation.status.paused => {
+            return Ok(wait(operation, "", ctx.app.now()));
+        }
         RolloutStep::Switch if !progress.is_first => return switch(ctx, &records, operation).await,
         RolloutStep::Finalize => {
             return finalize(ctx, records, is_rollback, progress, operation).await;
@@ -308,7 +313,7 @@ async fn advance<P: RolloutRequest>(
                     records.release.name(),
                     records.stage.name
                 ),
-                Timestamp::now(),
+                ctx.app.now(),
             );
             record(
                 ctx,
@@ -395,7 +400,7 @@ async fn check(
     operation.status.log(
         "checked",
         format!("{} has a valid signature: {digest}", records.release.name()),
-        Timestamp::now(),
+        ctx.app.now(),
     );
     operation
         .status
@@ -432,13 +437,13 @@ async fn switch(
         operation.status.log(
             "switching",
             format!("all customers use {}", records.release.name()),
-            Timestamp::now(),
+            ctx.app.now(),
         );
         return Ok(Progress::Waiting);
     }
 
     if !current.is_ready || current.traffic != *wanted || !canary::has_current_routes(&ctx.app) {
-        return Ok(wait(operation, "").await);
+        return Ok(wait(operation, "", ctx.app.now()));
     }
 
     let spec = Plan::new(&ctx.app, records).await?.spec;
@@ -461,11 +466,11 @@ async fn finalize(
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
     let application = records.application()?;
-    let now = Timestamp::now();
+    let now = ctx.app.now();
     let stage = records.stage.name.clone();
     let failure = canary::failure(application);
     if failure.is_none() && !canary::is_updated(application) {
-        return Ok(wait(operation, "").await);
+        return Ok(wait(operation, "", ctx.app.now()));
     }
 
     if let Ok((rollout, _)) = canary::running(&records, operation) {
@@ -554,7 +559,7 @@ fn record(
         StageRecord {
             outcome,
             operation: Some(operation.name().to_owned()),
-            at: Timestamp::now(),
+            at: ctx.app.now(),
         },
     );
     Ok(ctx.txn.save(&release)?)

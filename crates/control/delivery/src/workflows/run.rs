@@ -89,7 +89,11 @@ impl Workflow for RunWorkflow {
                     other.spec.is::<RunPipeline>() && other.spec.target == operation.spec.target
                 };
                 if let [Some(older), _] = competitors(app, operation, is_sibling) {
-                    return Ok(wait(operation, format!("queued behind {}", older.name())).await);
+                    return Ok(wait(
+                        operation,
+                        format!("queued behind {}", older.name()),
+                        ctx.app.now(),
+                    ));
                 }
 
                 progress.host = source::build_host(app, &params.pipeline)?.to_string();
@@ -101,7 +105,7 @@ impl Workflow for RunWorkflow {
                 operation.status.log(
                     "assigned",
                     format!("{} builds {}", progress.host, progress.commit),
-                    Timestamp::now(),
+                    ctx.app.now(),
                 );
                 source::report_status(
                     app,
@@ -120,7 +124,9 @@ impl Workflow for RunWorkflow {
             RunStep::Release => {
                 let package = match source::download(app, &host, &format!("{path}/package")).await {
                     Ok(response) => artifacts::receive(app, response.bytes_stream()).await?,
-                    Err(error) => return unreachable(operation, &host, &error.0.detail).await,
+                    Err(error) => {
+                        return unreachable(operation, &host, &error.0.detail, ctx.app.now());
+                    }
                 };
                 let release = artifacts::create(
                     app,
@@ -137,7 +143,7 @@ impl Workflow for RunWorkflow {
                 operation.status.log(
                     "released",
                     format!("{} is {digest}", name_of(&name)),
-                    Timestamp::now(),
+                    ctx.app.now(),
                 );
                 ctx.txn = txn;
                 progress.release = Some(name);
@@ -168,9 +174,11 @@ async fn follow(
 
     let reported: BuildProgress = match tasks::poll(app, operation, "build", &host, work).await? {
         TaskState::Blocked(cause) if cause == tasks::UNREACHABLE => {
-            return unreachable(operation, host.as_str(), &cause).await;
+            return unreachable(operation, host.as_str(), &cause, app.now());
         }
-        TaskState::Blocked(cause) => return Ok(wait(operation, format!("{host}: {cause}")).await),
+        TaskState::Blocked(cause) => {
+            return Ok(wait(operation, format!("{host}: {cause}"), app.now()));
+        }
         TaskState::Failed(cause) => {
             return Err(rejected(format!("{host} cannot run the build: {cause}")));
         }
@@ -205,16 +213,21 @@ async fn follow(
     })
 }
 
-async fn unreachable(operation: &mut Operation, host: &str, cause: &str) -> ApiResult<Progress> {
+fn unreachable(
+    operation: &mut Operation,
+    host: &str,
+    cause: &str,
+    now: Timestamp,
+) -> ApiResult<Progress> {
     let reason = format!("{host} does not respond");
     let is_lost = operation
         .status
         .events
         .last()
-        .is_some_and(|last| last.reason == reason && last.at + HOST_TIMEOUT < Timestamp::now());
+        .is_some_and(|last| last.reason == reason && last.at + HOST_TIMEOUT < now);
     if is_lost {
         return Err(rejected(format!("{reason}: {cause}; start another run")));
     }
 
-    Ok(wait(operation, reason).await)
+    Ok(wait(operation, reason, now))
 }

@@ -13,7 +13,6 @@ use dujiang_database::operation::{FleetJob, FleetOperation, MigrationPlan};
 use dujiang_release::migrations::expand_count;
 use dujiang_release::operation::RolloutProgress;
 use dujiang_workflow::Progress;
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::plan::Records;
@@ -51,7 +50,7 @@ pub(super) async fn migrate(
         return Ok(if child.state.is_finished() {
             Progress::Done
         } else {
-            wait(operation, "").await
+            wait(operation, "", ctx.app.now())
         });
     }
 
@@ -78,7 +77,7 @@ pub(super) async fn migrate(
     }
 
     if phases.is_empty() || phases.contains(&Phase::Initializing) {
-        return Ok(wait(operation, "creating the database").await);
+        return Ok(wait(operation, "creating the database", ctx.app.now()));
     }
 
     let mut applied = i32::MAX;
@@ -89,7 +88,7 @@ pub(super) async fn migrate(
                 applied = applied.min(state.applied.keys().last().copied().unwrap_or(0));
                 checksums.insert(unit.to_string(), state.applied);
             }
-            Err(cause) => return Ok(wait(operation, cause).await),
+            Err(cause) => return Ok(wait(operation, cause, ctx.app.now())),
         }
     }
 
@@ -125,7 +124,7 @@ pub(super) async fn migrate(
         operation.status.log(
             "migrations",
             format!("{id} is to have the schema version {last}"),
-            Timestamp::now(),
+            ctx.app.now(),
         );
         return Ok(Progress::Waiting);
     };
@@ -141,13 +140,18 @@ pub(super) async fn migrate(
         wave_size: WAVE_SIZE,
     });
 
-    let mut child = child_operation(operation, spec, &format!("migrate {id} to version {last}"));
+    let mut child = child_operation(
+        operation,
+        spec,
+        &format!("migrate {id} to version {last}"),
+        ctx.app.now(),
+    );
     child.metadata.scope = records.environment();
     ctx.txn.save(&child)?;
     operation.status.log(
         if is_final { "contract" } else { "expand" },
         format!("{} migrates {id} to version {last}", child.name()),
-        Timestamp::now(),
+        ctx.app.now(),
     );
     progress.migration = Some(child.metadata.name);
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::{Code, Revision};
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_evidence::{Envelope, Kind, Link, Outcome, Report, Signer};
 use dujiang_store::{Entry, Txn, TxnOutcome};
 use serde::de::DeserializeOwned;
@@ -35,8 +35,8 @@ pub struct Signing {
     pub platform: String,
 }
 
-pub(super) fn signing(app: &Cluster) -> &Signing {
-    app.extension::<Arc<Signing>>()
+pub(super) fn signing(cluster: &Cluster) -> &Signing {
+    cluster.extension::<Arc<Signing>>()
 }
 
 pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
@@ -44,10 +44,10 @@ pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
 }
 
 /// Adds the platform's name and versions to a report, signs it and appends it to the chain.
-pub(super) async fn append(app: &Cluster, mut report: Report) -> ApiResult<Envelope> {
-    let signing = signing(app);
+pub(super) async fn append(cluster: &Cluster, mut report: Report) -> ApiResult<Envelope> {
+    let signing = signing(cluster);
     report.platform.clone_from(&signing.platform);
-    report.versions.extend(app.observed().versions());
+    report.versions.extend(cluster.observed().versions());
     report.versions.insert(
         "dujiang@control".to_owned(),
         env!("CARGO_PKG_VERSION").to_owned(),
@@ -55,7 +55,7 @@ pub(super) async fn append(app: &Cluster, mut report: Report) -> ApiResult<Envel
 
     let key = format!("{PREFIX}{}", report.id);
     for _ in 0..ATTEMPTS {
-        let head = app.store().get(HEAD_KEY).await?;
+        let head = cluster.store().get(HEAD_KEY).await?;
         report.previous = head.as_ref().map(decode).transpose()?;
 
         let envelope = Envelope::sign(&report, &signing.key).map_err(internal)?;
@@ -69,7 +69,7 @@ pub(super) async fn append(app: &Cluster, mut report: Report) -> ApiResult<Envel
             .put(&key, json!(envelope).to_string())
             .put(HEAD_KEY, json!(link).to_string());
 
-        match app
+        match cluster
             .store()
             .transact(txn)
             .await
@@ -77,7 +77,10 @@ pub(super) async fn append(app: &Cluster, mut report: Report) -> ApiResult<Envel
         {
             TxnOutcome::Committed(_) => {
                 if (report.kind, report.outcome) == (Kind::Drill, Outcome::Failed) {
-                    app.metrics.drill_failed.set(report.created_at.as_second());
+                    cluster
+                        .metrics
+                        .drill_failed
+                        .set(report.created_at.as_second());
                 }
                 return Ok(envelope);
             }
@@ -98,19 +101,20 @@ pub(super) async fn append(app: &Cluster, mut report: Report) -> ApiResult<Envel
 }
 
 /// All reports, by id.
-pub(super) async fn list(app: &Cluster) -> ApiResult<BTreeMap<String, Envelope>> {
-    let entries = app.store().list(PREFIX).await?.entries;
+pub(super) async fn list(cluster: &Cluster) -> ApiResult<BTreeMap<String, Envelope>> {
+    let entries = cluster.store().list(PREFIX).await?.entries;
     entries
         .iter()
         .map(|entry| Ok((entry.key[PREFIX.len()..].to_owned(), decode(entry)?)))
         .collect()
 }
 
-pub(super) async fn get(app: &Cluster, id: &str) -> ApiResult<Option<Envelope>> {
+pub(super) async fn get(cluster: &Cluster, id: &str) -> ApiResult<Option<Envelope>> {
     if dujiang_api::OperationId::new(id).is_err() {
         return Ok(None);
     }
-    app.store()
+    cluster
+        .store()
         .get(&format!("{PREFIX}{id}"))
         .await?
         .as_ref()
@@ -140,13 +144,16 @@ impl Controller for Retention {
     }
 }
 
-async fn prune(app: &Cluster) -> dujiang_store::Result<()> {
-    let mut entries = app.store().list(PREFIX).await?.entries;
+async fn prune(cluster: &Cluster) -> dujiang_store::Result<()> {
+    let mut entries = cluster.store().list(PREFIX).await?.entries;
     entries.sort_by_key(|entry| entry.created);
     entries.truncate(entries.len().saturating_sub(RETAINED_MAX));
     for entry in entries {
         // Reports never change, so a conflict means that it is already deleted.
-        let _ = app.store().delete_if(&entry.key, entry.revision).await?;
+        let _ = cluster
+            .store()
+            .delete_if(&entry.key, entry.revision)
+            .await?;
     }
 
     Ok(())

@@ -7,7 +7,7 @@ use dujiang_api::operation::{
 };
 use dujiang_api::report::CutoverStats;
 use dujiang_api::{DcId, Epoch, HostId};
-use dujiang_apiserver::transitions::Transition;
+use dujiang_cluster::transitions::Transition;
 use dujiang_evidence::{
     FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict,
 };

@@ -12,7 +12,6 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
 use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Report, Verdict};
-use jiff::Timestamp;
 use utoipa_axum::routes;
 
 use super::archive::{self, internal};
@@ -93,7 +92,7 @@ async fn create_evidence(
     let mut report = Report {
         requested_by,
         approved_by: Vec::new(),
-        created_at: Timestamp::now(),
+        created_at: app.now(),
         ..report
     };
     let mut archived = archive::list(&app).await?;

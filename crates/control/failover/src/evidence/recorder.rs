@@ -8,10 +8,10 @@ use async_trait::async_trait;
 use dujiang_api::operation::{Failover, Operation, OperationSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Code, DcId, OperationId, Revision};
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Workflows;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
 use dujiang_service::lock;
 use jiff::Timestamp;
 
@@ -105,20 +105,33 @@ async fn queue_backlog(cluster: &Cluster, revision: Revision) -> ApiResult<Actio
 }
 
 /// When the old home last reported before a failover. Unknown once it has reported again.
-fn last_home_report(app: &Cluster, operation: &Operation) -> Option<Timestamp> {
+fn last_home_report(cluster: &Cluster, operation: &Operation) -> Option<Timestamp> {
     let Failover { unit, from } = operation.spec.parse()?;
-    let host = app.cache().units.get(&unit)?.status.host_in(&from)?.clone();
-    let at = app.now() - app.clock.since(app.observed().agents.get(&host)?.at);
+    let host = cluster
+        .cache()
+        .units
+        .get(&unit)?
+        .status
+        .host_in(&from)?
+        .clone();
+    let at = cluster.now()
+        - cluster
+            .clock
+            .since(cluster.observed().agents.get(&host)?.at);
     (at <= operation.status.events.first()?.at).then_some(at)
 }
 
-async fn record(app: &Cluster, id: &OperationId, last_report: Option<Timestamp>) -> ApiResult<()> {
-    let Some(operation) = app.resources.get::<OperationSpec>(id.as_str()).await? else {
+async fn record(
+    cluster: &Cluster,
+    id: &OperationId,
+    last_report: Option<Timestamp>,
+) -> ApiResult<()> {
+    let Some(operation) = cluster.resources.get::<OperationSpec>(id.as_str()).await? else {
         return Ok(());
     };
 
     if !operation.status.state.is_finished()
-        || !app
+        || !cluster
             .extension::<Workflows>()
             .yields_evidence(&operation.spec.kind)
     {
@@ -128,14 +141,14 @@ async fn record(app: &Cluster, id: &OperationId, last_report: Option<Timestamp>)
     let mut facts = compose::Observations::default();
     if let Some(id) = operation.spec.unit() {
         let epoch = operation.status.events.last().map(|event| event.epoch);
-        let unit = app.resources.get::<UnitSpec>(id.as_str()).await?;
+        let unit = cluster.resources.get::<UnitSpec>(id.as_str()).await?;
         facts.from = former_home(&operation);
         facts.to = unit
             .filter(|unit| Some(unit.status.epoch) == epoch)
             .map(|unit| unit.status.home);
-        facts.last_home_report = last_report.or_else(|| last_home_report(app, &operation));
+        facts.last_home_report = last_report.or_else(|| last_home_report(cluster, &operation));
 
-        let observed = app.observed();
+        let observed = cluster.observed();
         facts.transitions = observed.transitions.of(&id);
         for (host, gateway) in &observed.gateways {
             let stats = gateway
@@ -149,7 +162,7 @@ async fn record(app: &Cluster, id: &OperationId, last_report: Option<Timestamp>)
         }
     }
 
-    archive::append(app, compose::report(&operation, facts, app.now())).await?;
+    archive::append(cluster, compose::report(&operation, facts, cluster.now())).await?;
     tracing::info!(operation = %id, "evidence written");
     Ok(())
 }

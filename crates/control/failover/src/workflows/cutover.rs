@@ -74,10 +74,11 @@ pub(super) fn waiver_event(
     reason: String,
     unit: &Unit,
     waiver: &Admission,
+    now: Timestamp,
 ) -> OperationEvent {
     OperationEvent {
         name: name.to_owned(),
-        at: Timestamp::now(),
+        at: now,
         epoch: unit.status.epoch,
         reason,
         rules: waiver.rules.clone(),

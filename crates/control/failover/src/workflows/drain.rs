@@ -8,7 +8,6 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_workflow::{Progress, Step};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::cutover::rejected;
@@ -100,7 +99,7 @@ async fn set_drained(
         // A repeated drain keeps the original requester.
         if data_center.name() == dc.as_str() && data_center.status.drained.is_some() != drain {
             let requested_by = operation.spec.requested_by.clone();
-            let at = Timestamp::now();
+            let at = ctx.app.now();
             data_center.status.drained = drain.then_some(Drained { requested_by, at });
             ctx.txn.save(&data_center)?;
             result.changed = true;

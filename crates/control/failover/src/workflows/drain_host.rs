@@ -12,11 +12,11 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_hosts::placement::{check_drain, zone_of};
 use dujiang_unit::controller::move_rejection;
 use dujiang_workflow::{Progress, Step};
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use serde_json::json;
 
 use super::cordon::{require_idle, set_phase};
@@ -116,16 +116,14 @@ impl Workflow for DrainHostWorkflow {
                     .status
                     .step
                     .as_ref()
-                    .map_or_else(Timestamp::now, |step| step.since);
-                if Timestamp::now() < since + SignedDuration::from_secs(ttl_s.unwrap_or(0).into()) {
+                    .map_or_else(|| ctx.app.now(), |step| step.since);
+                if ctx.app.now() < since + SignedDuration::from_secs(ttl_s.unwrap_or(0).into()) {
                     return Ok(Progress::Waiting);
                 }
 
-                operation.status.log(
-                    "drained",
-                    format!("{host} holds no replica"),
-                    Timestamp::now(),
-                );
+                operation
+                    .status
+                    .log("drained", format!("{host} holds no replica"), ctx.app.now());
                 set_phase(ctx, host, HostPhase::Drained).await
             }
         }
@@ -227,10 +225,10 @@ async fn evacuate(
                     unit: id.clone(),
                     to,
                 });
-                let mut child = child_operation(operation, spec, &reason);
+                let mut child = child_operation(operation, spec, &reason, ctx.app.now());
                 child.metadata.scope = unit.scope().clone();
                 ctx.txn.save(&child)?;
-                operation.status.log("moving", reason, Timestamp::now());
+                operation.status.log("moving", reason, ctx.app.now());
                 return Ok(Progress::Waiting);
             }
             Err(reason) => ("waiting", format!("{id} cannot move yet: {reason}")),
@@ -256,7 +254,7 @@ async fn evacuate(
         .last()
         .is_none_or(|last| last.reason != reason)
     {
-        operation.status.log(event, reason, Timestamp::now());
+        operation.status.log(event, reason, ctx.app.now());
     }
 
     Ok(Progress::Waiting)

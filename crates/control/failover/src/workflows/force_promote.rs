@@ -11,7 +11,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_unit::controller::{UNKNOWN_EPOCH, check_force_promote, force};
 use dujiang_unit::rpo::potential_data_loss;
 use dujiang_workflow::{Progress, Step};
@@ -57,10 +57,13 @@ impl Workflow for ForcePromoteWorkflow {
             && let Some(mut blocked) = ctx.app.resources.get::<OperationSpec>(id.as_str()).await?
         {
             let reason = format!("superseded by the forced promotion {}", operation.name());
-            blocked
-                .status
-                .events
-                .push(waiver_event("superseded", reason, &unit, &risk));
+            blocked.status.events.push(waiver_event(
+                "superseded",
+                reason,
+                &unit,
+                &risk,
+                ctx.app.now(),
+            ));
             blocked.status.set_state(OperationState::Failed);
             ctx.txn.save(&blocked)?;
         }
@@ -69,7 +72,7 @@ impl Workflow for ForcePromoteWorkflow {
         operation
             .status
             .events
-            .push(waiver_event("forced", reason, &unit, &risk));
+            .push(waiver_event("forced", reason, &unit, &risk, ctx.app.now()));
         unit.status = force(
             &unit,
             &params.to,

@@ -8,7 +8,7 @@ use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_unit::controller::{Decision, decide, move_rejection};
 use dujiang_workflow::{Progress, Step};
 

@@ -9,7 +9,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_unit::controller::request_rebuild;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;

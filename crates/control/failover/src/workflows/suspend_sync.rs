@@ -8,7 +8,7 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
 use dujiang_apiserver::state::App;
-use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_cluster::unit_state::ObservedState;
 use dujiang_unit::controller::{check_suspend_sync, suspend_sync};
 use dujiang_workflow::{Progress, Step};
 
@@ -55,6 +55,7 @@ impl Workflow for SuspendSyncWorkflow {
             unit.status.reason.clone(),
             &unit,
             &risk,
+            ctx.app.now(),
         ));
         ctx.txn.save(&unit)?;
 

@@ -78,7 +78,7 @@ pub(crate) async fn check(kind: &str, case: &mut dyn Case) {
         let (driver, _) = ServerDriver::new(&app, kind).unwrap();
         let operation = case.started().unwrap_or_else(|| {
             let spec = driver.spec(&params).unwrap();
-            let mut operation = controller_operation(spec, "test", &Scope::PLATFORM);
+            let mut operation = controller_operation(spec, "test", &Scope::PLATFORM, app.now());
             operation.spec = operation.spec.by("test");
             operation
         });

@@ -145,7 +145,8 @@ impl UnitCell {
         granted.then_some(lease_ms)
     }
 
-    pub(crate) fn waiting(&self) -> String {
+    /// Why the unit controller last made no transition; empty before its first decision.
+    pub fn waiting(&self) -> String {
         lock(&self.waiting).clone()
     }
 

@@ -9,17 +9,17 @@ use axum::Json;
 use axum::extract::{Extension, State};
 use dujiang_api::Scope;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_apiserver::Cluster;
-use dujiang_apiserver::controller::{Action, Controller, Event, Queue};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::visibility::Visibility;
-use dujiang_apiserver::{App, admission, codec};
+use dujiang_apiserver::{App, admission};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::codec;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_standards::scorecard::{Score, Scorecard, scorecards};
 use dujiang_standards::{Budget, Enforcement, Input, Report, StandardSpec, built_in};
 use dujiang_store::Txn;
 use futures_util::future::try_join_all;
-use jiff::Timestamp;
 use utoipa_axum::routes;
 
 use crate::evaluation::{
@@ -41,13 +41,16 @@ pub(crate) fn routes(all: &mut Routes) {
     );
 }
 
-async fn scan(app: &App, visibility: &Visibility) -> ApiResult<BTreeMap<String, Scorecard>> {
-    let mut inputs = stored_inputs(app, visibility, None).await?;
-    inputs.extend(app.extension::<RunningReleases>()(app.clone(), visibility.clone()).await?);
+async fn scan(
+    cluster: &Cluster,
+    visibility: &Visibility,
+) -> ApiResult<BTreeMap<String, Scorecard>> {
+    let mut inputs = stored_inputs(cluster, visibility, None).await?;
+    inputs.extend(cluster.extension::<RunningReleases>()(cluster, visibility.clone()).await?);
 
     let scans = by_tenant(inputs)
         .into_iter()
-        .map(|(tenant, inputs)| scan_tenant(app, tenant, inputs));
+        .map(|(tenant, inputs)| scan_tenant(cluster, tenant, inputs));
     let mut report = Report::default();
     for part in try_join_all(scans).await? {
         report.append(part);
@@ -57,17 +60,17 @@ async fn scan(app: &App, visibility: &Visibility) -> ApiResult<BTreeMap<String, 
 }
 
 /// Each tenant has a budget of its own, so that its rules and documents cannot fail the scan of another.
-async fn scan_tenant(app: &App, tenant: Scope, inputs: Vec<Input>) -> ApiResult<Report> {
+async fn scan_tenant(cluster: &Cluster, tenant: Scope, inputs: Vec<Input>) -> ApiResult<Report> {
     let evaluator = Evaluator {
-        app,
+        cluster,
         scope: &tenant,
         budget: Budget::new(TENANT_CPU_MAX),
     };
     let mut report = evaluator
-        .check(rulebook(app, &tenant).await?, inputs)
+        .check(rulebook(cluster, &tenant).await?, inputs)
         .await?;
 
-    let (team, _) = team_and_zone(app, &tenant, None).await?;
+    let (team, _) = team_and_zone(cluster, &tenant, None).await?;
     for finding in report
         .findings
         .iter_mut()
@@ -115,7 +118,7 @@ const SCAN: &str = "scan";
 const FIRST_SCAN_DELAY: Duration = Duration::from_secs(15);
 
 /// Waivers expire without any event, so it scans periodically while there are applications.
-pub(crate) struct Scanner(pub(crate) App);
+pub(crate) struct Scanner;
 
 #[async_trait]
 impl Controller for Scanner {
@@ -131,21 +134,21 @@ impl Controller for Scanner {
 
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
         if key == SEED {
-            seed(&self.0).await?;
+            seed(cluster).await?;
             return Ok(Action::Done);
         }
         if cluster.cache().applications.is_empty() {
             return Ok(Action::Done);
         }
 
-        record(&self.0, &scan(&self.0, &Visibility::All).await?).await?;
+        record(cluster, &scan(cluster, &Visibility::All).await?).await?;
         Ok(Action::RequeueAfter(SCAN_INTERVAL))
     }
 }
 
 /// Publishes each built-in standard once, at `warn`.
-async fn seed(app: &App) -> ApiResult<()> {
-    let mut seeded: BTreeSet<String> = codec::read(app.store().as_ref(), SEEDED_KEY)
+async fn seed(cluster: &Cluster) -> ApiResult<()> {
+    let mut seeded: BTreeSet<String> = codec::read(cluster.store().as_ref(), SEEDED_KEY)
         .await?
         .map(|record| record.value)
         .unwrap_or_default();
@@ -154,20 +157,21 @@ async fn seed(app: &App) -> ApiResult<()> {
         .into_iter()
         .filter(|(id, _)| seeded.insert(id.clone()))
     {
-        if app.resources.get::<StandardSpec>(&id).await?.is_none() {
+        if cluster.resources.get::<StandardSpec>(&id).await?.is_none() {
             txn.save(&admission::new_object(&id, spec))?;
         }
     }
 
     if !txn.writes.is_empty() {
-        app.commit(txn.put(SEEDED_KEY, codec::encode(&seeded)?))
+        cluster
+            .commit(txn.put(SEEDED_KEY, codec::encode(&seeded)?))
             .await?;
     }
 
     Ok(())
 }
 
-async fn record(app: &App, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()> {
+async fn record(cluster: &Cluster, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()> {
     let mut samples = Vec::new();
     for (team, scorecard) in teams {
         for (label, enforcement) in [
@@ -189,7 +193,7 @@ async fn record(app: &App, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()>
         }
     }
 
-    app.metrics.set_gauge(
+    cluster.metrics.set_gauge(
         "standard_violations",
         "Findings of the last scan that no waiver covers",
         samples,
@@ -201,15 +205,16 @@ async fn record(app: &App, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()>
             .map(|(team, it)| (team, it.total))
             .collect::<BTreeMap<_, _>>(),
     )?;
-    let key = format!("{TREND_PREFIX}{}", Timestamp::now().strftime("%F"));
-    let days = app.store().list(TREND_PREFIX).await?.entries;
+    let key = format!("{TREND_PREFIX}{}", cluster.now().strftime("%F"));
+    let days = cluster.store().list(TREND_PREFIX).await?.entries;
 
     if days.iter().all(|day| day.key != key || day.value != scores) {
         let expired = days.iter().rev().skip(TREND_DAYS);
-        app.commit(expired.fold(Txn::new().put(key, scores), |txn, day| {
-            txn.delete(&*day.key)
-        }))
-        .await?;
+        cluster
+            .commit(expired.fold(Txn::new().put(key, scores), |txn, day| {
+                txn.delete(&*day.key)
+            }))
+            .await?;
     }
 
     Ok(())

@@ -1,4 +1,4 @@
-//! The compliance service of the control plane: enforces architecture standards at admission, and scans what runs.
+//! The standards service of the control plane: enforces architecture standards at admission, and scans what runs.
 //!
 //! The evaluator is in `dujiang-standards`; this crate connects it to the store and the API server.
 
@@ -10,7 +10,7 @@ mod scan;
 use std::sync::Arc;
 
 use dujiang_apiserver::Extensions;
-use dujiang_apiserver::controller::Settings;
+use dujiang_cluster::controller::Settings;
 pub use evaluation::{
     RunningReleases, input_of_resource, reject_blocking, rulebook, team_and_zone,
 };
@@ -25,5 +25,5 @@ pub fn register(extensions: &mut Extensions, running: RunningReleases) {
     scan::routes(&mut extensions.routes);
     extensions.state(running);
     extensions.state(Arc::new(evaluator::Queues::default()));
-    extensions.controller(Settings::new("standards"), |app| scan::Scanner(app.clone()));
+    extensions.controller(Settings::new("standards"), |_| scan::Scanner);
 }

@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, timeout};
 use crate::error::chain;
 
 /// Key prefix of the election records.
-pub(crate) const PREFIX: &str = "control/";
+const PREFIX: &str = "control/";
 const LEADER_KEY: &str = "control/leader";
 const HEARTBEAT_KEY: &str = "control/heartbeat";
 /// How often a follower polls; short relative to the election timeout.
@@ -100,7 +100,7 @@ impl Leader {
     }
 
     /// The leader's name; empty if unknown.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.state().leader.clone()
     }
 
@@ -115,7 +115,7 @@ impl Leader {
     }
 
     /// Whether the store has responded recently.
-    pub(crate) fn is_store_reachable(&self) -> bool {
+    pub fn is_store_reachable(&self) -> bool {
         !self.store.is_shared() || self.state().last_contact.elapsed() < STALE_AFTER
     }
 

@@ -6,12 +6,12 @@ use dujiang_api::operation::{Move, Operation};
 use dujiang_api::report::{GatewayReport, ReplicaReport};
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::{DcId, HostId, UnitId};
+use dujiang_cache::ResourceCache;
 use dujiang_unit::Timing;
 use dujiang_unit::controller::{Observation, View};
 use dujiang_unit::safety::{SafetyContext, Serving};
 use jiff::Timestamp;
 
-use crate::cache::ResourceCache;
 use crate::observed::Observed;
 use crate::state::Cluster;
 
@@ -27,14 +27,14 @@ pub struct ObservedState {
 
 impl ObservedState {
     /// Takes a snapshot of the reports from the hosts on which `unit` has its replicas.
-    pub fn of(app: &Cluster, unit: &Unit) -> Self {
-        let cache = app.cache();
-        let observed = app.observed();
+    pub fn of(cluster: &Cluster, unit: &Unit) -> Self {
+        let cache = cluster.cache();
+        let observed = cluster.observed();
         let mut state = Self {
             reports: BTreeMap::new(),
             gateways: BTreeMap::new(),
-            now_ms: app.now_ms(),
-            wall: app.now(),
+            now_ms: cluster.now_ms(),
+            wall: cluster.now(),
             timing: Timing::of(unit.status.timing),
             context: SafetyContext {
                 timing: cache.timing(),
@@ -51,7 +51,7 @@ impl ObservedState {
                 continue;
             };
 
-            let age_ms = app.age_ms(seen.at);
+            let age_ms = cluster.age_ms(seen.at);
             let report = seen.report.units.get(&id).cloned();
             state
                 .reports
@@ -72,8 +72,8 @@ impl ObservedState {
             }
         }
 
-        state.gateways = gateways(app, &cache, &observed, &id, unit);
-        state.context.serving = Some(serving(app, &cache, &observed, unit));
+        state.gateways = gateways(cluster, &cache, &observed, &id, unit);
+        state.context.serving = Some(serving(cluster, &cache, &observed, unit));
         state.context.active_moves = earlier_moves(&cache, &id);
         state
     }
@@ -108,7 +108,7 @@ impl ObservedState {
 /// The gateways' reports about a unit, by data center. A cutover waits for every live gateway; otherwise only the one on
 /// the primary's host matters.
 fn gateways(
-    app: &Cluster,
+    cluster: &Cluster,
     cache: &ResourceCache,
     observed: &Observed,
     id: &UnitId,
@@ -128,7 +128,7 @@ fn gateways(
             continue;
         };
 
-        let age_ms = app.age_ms(seen.at);
+        let age_ms = cluster.age_ms(seen.at);
         if age_ms > Timing::of(unit.status.timing).gateway_alive_ms() {
             continue;
         }
@@ -158,9 +158,9 @@ fn gateways(
 }
 
 /// The data centers that could serve the unit: those in which its host reports, or, without a replica, any host.
-fn serving(app: &Cluster, cache: &ResourceCache, observed: &Observed, unit: &Unit) -> Serving {
+fn serving(cluster: &Cluster, cache: &ResourceCache, observed: &Observed, unit: &Unit) -> Serving {
     let timing = Timing::of(unit.status.timing);
-    let is_fresh = |at| app.age_ms(at) <= timing.fresh_ms;
+    let is_fresh = |at| cluster.age_ms(at) <= timing.fresh_ms;
     let is_available = |dc: &&DcId| {
         let Some(host) = unit.status.host_in(dc) else {
             return observed
@@ -178,7 +178,7 @@ fn serving(app: &Cluster, cache: &ResourceCache, observed: &Observed, unit: &Uni
             && observed
                 .gateways
                 .get(host)
-                .is_none_or(|seen| app.age_ms(seen.at) <= timing.gateway_alive_ms())
+                .is_none_or(|seen| cluster.age_ms(seen.at) <= timing.gateway_alive_ms())
     };
 
     Serving {

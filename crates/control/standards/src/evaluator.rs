@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use dujiang_api::error::chain;
 use dujiang_api::{Code, Scope};
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::request;
 use dujiang_apiserver::visibility::Visibility;
-use dujiang_apiserver::{App, request};
+use dujiang_cluster::Cluster;
 use dujiang_service::lock;
 use dujiang_standards::{Budget, Finding, Input, Job, Report, Rulebook, SandboxError};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
@@ -80,16 +81,16 @@ pub(crate) async fn request_ended() -> ApiError {
 
 /// Runs jobs on behalf of one scope, within one budget.
 pub struct Evaluator<'a> {
-    pub(crate) app: &'a App,
+    pub(crate) cluster: &'a Cluster,
     pub(crate) scope: &'a Scope,
     pub(crate) budget: Budget,
 }
 
 impl<'a> Evaluator<'a> {
     /// Uses the budget of the current request. A workflow step gets a new one.
-    pub fn new(app: &'a App, scope: &'a Scope) -> Self {
+    pub fn new(cluster: &'a Cluster, scope: &'a Scope) -> Self {
         Self {
-            app,
+            cluster,
             scope,
             budget: request::local(),
         }
@@ -97,7 +98,7 @@ impl<'a> Evaluator<'a> {
 
     /// A job that exceeds the budget yields one [`Finding::unchecked`], and thus never passes.
     pub(crate) async fn run(&self, job: Job) -> ApiResult<Report> {
-        let queues = self.app.extension::<Arc<Queues>>();
+        let queues = self.cluster.extension::<Arc<Queues>>();
         let result = tokio::select! {
             result = queues.run(self.scope, &self.budget, job) => result,
             error = request_ended() => return Err(error),
@@ -117,7 +118,7 @@ impl<'a> Evaluator<'a> {
 
     /// Checks inputs. The tenant's rules run after the group's and apart from them, so they cannot suppress a finding.
     pub async fn check(&self, mut rulebook: Rulebook, inputs: Vec<Input>) -> ApiResult<Report> {
-        let now = self.app.now();
+        let now = self.cluster.now();
         let own = Rulebook {
             waivers: rulebook.waivers.clone(),
             ..Rulebook::of_tenant(std::mem::take(&mut rulebook.tenant_standards))

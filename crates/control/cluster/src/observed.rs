@@ -7,10 +7,10 @@ use dujiang_api::protocol::AgentReport;
 use dujiang_api::report::GatewayReport;
 use dujiang_api::validation::join;
 use dujiang_api::{DcId, HostId, UnitId};
+use dujiang_cache::ResourceCache;
 use dujiang_unit::rpo::LagTracker;
-use jiff::Timestamp;
 
-use crate::cache::ResourceCache;
+use crate::clock::Clock;
 use crate::transitions::Transitions;
 
 /// Ended sessions remembered per agent, so that their delayed reports are ignored.
@@ -54,11 +54,12 @@ pub struct GatewayObservation {
 
 impl Observed {
     /// Records an agent's report. Returns `false` if it is stale.
-    pub(crate) fn agent(&mut self, host: &HostId, report: AgentReport, at: Instant) -> bool {
+    pub(crate) fn agent(&mut self, host: &HostId, report: AgentReport, clock: &Clock) -> bool {
+        let at = clock.instant();
         self.data_centers.insert(report.dc.clone(), at);
         let Some(latest) = self.agents.get_mut(host) else {
             let ended_sessions = VecDeque::new();
-            self.transitions.record(None, &report, Timestamp::now());
+            self.transitions.record(None, &report, clock.now());
             self.agents.insert(
                 host.clone(),
                 AgentObservation {
@@ -87,7 +88,7 @@ impl Observed {
         }
 
         self.transitions
-            .record(Some(&latest.report), &report, Timestamp::now());
+            .record(Some(&latest.report), &report, clock.now());
         latest.report = report;
         latest.at = at;
         true
@@ -182,7 +183,7 @@ mod tests {
             observed.agent(
                 &"a".parse().unwrap(),
                 report(session, sequence),
-                Instant::now(),
+                &Clock::default(),
             )
         };
         assert!(take("s1", 1));

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::{AppId, Code, Document, Kind, Object, Scope, ScopeLevel};
-use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_cache::{Record, Transaction};
+use dujiang_cluster::Cluster;
 use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_standards::{
     Content, Finding, Input, RESOURCE_KINDS, Rulebook, StandardSpec, TenantStandardSpec,
@@ -22,12 +22,12 @@ const PLATFORM_TEAM: &str = "platform";
 const QUOTED_FINDINGS_MAX: usize = 5;
 
 /// Lists further inputs for the scan: the SBOMs of the visible releases that run.
-pub type RunningReleases = fn(App, Visibility) -> BoxFuture<'static, ApiResult<Vec<Input>>>;
+pub type RunningReleases = fn(&Cluster, Visibility) -> BoxFuture<'_, ApiResult<Vec<Input>>>;
 
 /// The standards and waivers that can apply in the tenant of `scope`, without their examples. Until the built-in
 /// standards are stored, they apply as shipped.
-pub async fn rulebook(app: &App, scope: &Scope) -> ApiResult<Rulebook> {
-    let reader = app.cache.read().await?;
+pub async fn rulebook(cluster: &Cluster, scope: &Scope) -> ApiResult<Rulebook> {
+    let reader = cluster.cache.read().await?;
     let mut rulebook = Rulebook::default();
     for record in reader.records(&StandardSpec::key("")) {
         let standard = readable::<StandardSpec>(record)?;
@@ -95,7 +95,7 @@ pub fn reject_blocking<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> A
 }
 
 /// The team that a resource or its application declares. It only groups scorecards: the scope decides what applies.
-fn declared_team(app: &App, document: &Document) -> Option<String> {
+fn declared_team(cluster: &Cluster, document: &Document) -> Option<String> {
     if let Some(owner) = document.spec["owner"].as_str() {
         return Some(owner.to_owned());
     }
@@ -107,7 +107,8 @@ fn declared_team(app: &App, document: &Document) -> Option<String> {
     };
     let application: AppId = application.parse().ok()?;
 
-    app.cache()
+    cluster
+        .cache()
         .applications
         .get(&application)?
         .spec
@@ -117,7 +118,7 @@ fn declared_team(app: &App, document: &Document) -> Option<String> {
 
 /// The team and the zone of something in `scope`.
 pub async fn team_and_zone(
-    app: &App,
+    cluster: &Cluster,
     scope: &Scope,
     owner: Option<String>,
 ) -> ApiResult<(String, String)> {
@@ -127,7 +128,12 @@ pub async fn team_and_zone(
         None => scope.truncate(ScopeLevel::Project).to_string(),
     };
     let environment = match scope.level() {
-        ScopeLevel::Environment => app.resources.get::<EnvironmentSpec>(&scope.id()).await?,
+        ScopeLevel::Environment => {
+            cluster
+                .resources
+                .get::<EnvironmentSpec>(&scope.id())
+                .await?
+        }
         _ => None,
     };
 
@@ -142,13 +148,13 @@ pub async fn team_and_zone(
 
 /// A resource with its zone and team. `old` is its stored version.
 pub async fn input_of_resource(
-    app: &App,
+    cluster: &Cluster,
     document: Document,
     old: Option<Document>,
 ) -> ApiResult<Input> {
     let scope = document.inner_scope();
-    let owner = declared_team(app, &document);
-    let (team, zone) = team_and_zone(app, &scope, owner).await?;
+    let owner = declared_team(cluster, &document);
+    let (team, zone) = team_and_zone(cluster, &scope, owner).await?;
     let zone = document.spec["zone"]
         .as_str()
         .filter(|_| document.kind == EnvironmentSpec::KIND)
@@ -168,11 +174,11 @@ pub async fn input_of_resource(
 
 /// The visible resources of the kinds that standards can judge, except deleted ones.
 pub(crate) async fn stored_inputs(
-    app: &App,
+    cluster: &Cluster,
     visibility: &Visibility,
     subject_kind: Option<&str>,
 ) -> ApiResult<Vec<Input>> {
-    let cache = app.cache.current().await?;
+    let cache = cluster.cache.current().await?;
     let mut documents = BTreeMap::new();
     for (kind, plural) in RESOURCE_KINDS {
         if subject_kind.is_none_or(|wanted| has_subjects(kind, wanted)) {
@@ -192,7 +198,7 @@ pub(crate) async fn stored_inputs(
             // A transaction of its own reads the cache, and keeps these reads out of the caller's.
             inputs.push(
                 Transaction::new()
-                    .run(input_of_resource(app, document.clone(), None))
+                    .run(input_of_resource(cluster, document.clone(), None))
                     .await?,
             );
         }

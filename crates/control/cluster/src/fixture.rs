@@ -5,9 +5,8 @@ use dujiang_api::platform::Application;
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::unit::Unit;
 use dujiang_api::{DcId, HostId, Kind, Object, Resource, Revision};
+use dujiang_cache::ResourceCache;
 use serde_json::{Value, json};
-
-use crate::cache::ResourceCache;
 
 pub(crate) fn dc(name: &str) -> DcId {
     DcId::new(name).unwrap()

@@ -14,10 +14,13 @@ use prometheus_client::registry::Registry;
 
 /// Labels of a request. `route` is the path pattern, which bounds the cardinality.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct RequestLabels {
-    pub(crate) method: &'static str,
-    pub(crate) route: String,
-    pub(crate) status: u16,
+pub struct RequestLabels {
+    /// The HTTP method, or `other`.
+    pub method: &'static str,
+    /// The path pattern, such as `/v1/{kind}`.
+    pub route: String,
+    /// The HTTP status code.
+    pub status: u16,
 }
 
 /// The labels of a sample.
@@ -27,11 +30,15 @@ type GaugeFamily = Family<Labels, Gauge<f64, AtomicU64>>;
 /// Process metrics.
 #[derive(Debug, Clone)]
 pub struct Metrics {
-    pub(crate) requests: Family<RequestLabels, Counter>,
-    pub(crate) request_seconds: Histogram,
+    /// API requests that were answered.
+    pub requests: Family<RequestLabels, Counter>,
+    /// Their latency.
+    pub request_seconds: Histogram,
     pub(crate) leases_granted: Counter,
-    pub(crate) streams: Gauge,
-    pub(crate) connections: Gauge,
+    /// Open event streams.
+    pub streams: Gauge,
+    /// Open connections of all listeners.
+    pub connections: Gauge,
     /// Unit updates that the controller committed.
     pub changes: Counter,
     /// Unit updates that failed their revision check.
@@ -73,7 +80,8 @@ impl Metrics {
         lock(&self.gauges).clear();
     }
 
-    pub(crate) fn into_registry(self) -> Registry {
+    /// The registry for one scrape, with the prefix `dujiang_control`.
+    pub fn into_registry(self) -> Registry {
         let mut registry = Registry::with_prefix("dujiang_control");
         registry.register("http_requests", "HTTP requests served", self.requests);
         registry.register(

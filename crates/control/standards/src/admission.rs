@@ -42,7 +42,7 @@ impl AdmissionStep for StandardsAdmission {
             StandardSpec::KIND | TenantStandardSpec::KIND => {
                 admit_standard(app, request, &new).await
             }
-            WaiverSpec::KIND => admit_waiver(request, new),
+            WaiverSpec::KIND => admit_waiver(request, new, app.now()),
             kind if RESOURCE_KINDS.iter().any(|(known, _)| *known == kind) => {
                 admit_resource(app, request, new).await
             }
@@ -192,7 +192,11 @@ async fn admit_standard(
     Ok(())
 }
 
-fn admit_waiver(request: &mut AdmissionRequest<'_>, mut new: Document) -> ApiResult<()> {
+fn admit_waiver(
+    request: &mut AdmissionRequest<'_>,
+    mut new: Document,
+    now: Timestamp,
+) -> ApiResult<()> {
     if request.old.as_ref().is_some_and(|old| old.spec == new.spec) {
         return Ok(());
     }
@@ -202,7 +206,6 @@ fn admit_waiver(request: &mut AdmissionRequest<'_>, mut new: Document) -> ApiRes
         .map_err(ApiError::internal)?
         .spec
         .expires_at;
-    let now = Timestamp::now();
 
     if expires_at <= now || expires_at > now + WAIVER_DURATION_MAX {
         return Err(ApiError::invalid(

@@ -7,10 +7,9 @@ use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::{AppId, HostId};
+use dujiang_cache::ResourceCache;
 use dujiang_routing::table::{ApplicationRoute, CanaryRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
-
-use crate::cache::ResourceCache;
 
 /// Builds the table, with the cache's revision as its version. It reads only what [`may_differ`] compares.
 pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {

@@ -1,0 +1,292 @@
+//! [`Cluster`]: the context of every controller.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
+
+use axum::http::Extensions;
+use dujiang_api::ids::check_name;
+use dujiang_api::report::GatewayReport;
+use dujiang_api::{Code, Document, DynKind, HostId, Kind, Object, Registry, Revision, UnitId};
+use dujiang_cache::{Cache, ResourceCache, TransactionalStore};
+use dujiang_routing::RoutingTable;
+use dujiang_service::lock;
+use dujiang_store::fenced::Fenced;
+use dujiang_store::{Entry, Resources, Store, Txn, TxnOutcome, resources};
+use dujiang_unit::Timing;
+use dujiang_unit::controller::ControllerState;
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+use crate::cell::UnitCell;
+use crate::clock::Clock;
+use crate::codec;
+use crate::error::{ApiError, ApiResult};
+use crate::events::Events;
+use crate::leader::{Leader, ms_between};
+use crate::metrics::Metrics;
+use crate::observed::Observed;
+use crate::routing::{may_differ, next_table, routing_table};
+
+/// Wraps the fenced store, for example to audit its writes.
+type Layer<'a> = &'a (dyn Fn(Arc<dyn Store>) -> Arc<dyn Store> + Sync);
+
+/// What a control server knows about the platform, and its means to change that.
+#[derive(Debug)]
+pub struct Cluster {
+    /// Typed access to the store. Writes are fenced by the leader's term, and audited within a request.
+    pub resources: Resources,
+    /// The registered kinds.
+    pub kinds: Registry,
+    /// Wakes controllers.
+    pub events: Events,
+    /// The time source.
+    pub clock: Clock,
+    /// The indexed cache of all resources.
+    pub cache: Cache,
+    /// Process metrics.
+    pub metrics: Metrics,
+    /// Leader election.
+    pub leader: Arc<Leader>,
+    table: watch::Sender<Arc<RoutingTable>>,
+    started: Instant,
+    observed: Mutex<Observed>,
+    units: Mutex<BTreeMap<UnitId, Arc<UnitCell>>>,
+    extensions: Extensions,
+}
+
+impl Cluster {
+    /// Fills the cache. `name` identifies this server in the election, and a [`Clock`] among `extensions` replaces the system's.
+    pub async fn load(
+        store: Arc<dyn Store>,
+        election_store: Arc<dyn Store>,
+        layer: Layer<'_>,
+        name: String,
+        kinds: Registry,
+        extensions: Extensions,
+    ) -> dujiang_store::Result<Arc<Self>> {
+        let clock = extensions.get::<Clock>().cloned().unwrap_or_default();
+        assert!(
+            !(clock.is_paused() && store.is_shared()),
+            "an election needs the system clock"
+        );
+
+        let started = clock.instant();
+        let leader = Leader::new(election_store, name, started);
+        let election = Arc::clone(&leader);
+        let fenced: Arc<dyn Store> = Arc::new(Fenced::new(store, move || election.fencing_token()));
+
+        let election = Arc::clone(&leader);
+        let term = Box::new(move || election.term());
+        let cache = Cache::load(Arc::clone(&fenced), kinds.clone(), term).await?;
+        let store = TransactionalStore::new(layer(fenced), cache.clone());
+
+        Ok(Arc::new(Self {
+            resources: Resources::new(Arc::new(store)),
+            table: watch::Sender::new(Arc::new(routing_table(&cache.snapshot()))),
+            events: Events::default(),
+            metrics: Metrics::default(),
+            observed: Mutex::default(),
+            units: Mutex::default(),
+            kinds,
+            clock,
+            cache,
+            leader,
+            started,
+            extensions,
+        }))
+    }
+
+    /// Keeps the cache and the routing table current. Returns only after a lasting store failure.
+    pub async fn follow_store(self: Arc<Self>) -> dujiang_store::Error {
+        let update_routes = |old: &ResourceCache, new: &ResourceCache| {
+            if may_differ(old, new) {
+                self.update_routes(new);
+            }
+        };
+        self.cache.follow(&update_routes).await
+    }
+
+    /// A value added with `Extensions::state`. Panics if there is none.
+    pub fn extension<T: Send + Sync + 'static>(&self) -> &T {
+        self.extensions
+            .get()
+            .unwrap_or_else(|| panic!("{} is not registered", std::any::type_name::<T>()))
+    }
+
+    /// The store behind [`Self::resources`].
+    pub fn store(&self) -> &Arc<dyn Store> {
+        self.resources.store()
+    }
+
+    /// The kind with this plural, or a 404 error.
+    pub fn kind(&self, plural: &str) -> ApiResult<&DynKind> {
+        let unknown = || format!("{plural:?} is not a resource kind; see /v1/api-resources");
+        self.kinds
+            .get(plural)
+            .ok_or_else(|| ApiError::new(Code::RouteUnknown, unknown()))
+    }
+
+    /// Reads a resource's store entry. An invalid name has none.
+    pub async fn entry(&self, plural: &str, name: &str) -> ApiResult<Option<Entry>> {
+        if check_name(name).is_err() {
+            return Ok(None);
+        }
+        Ok(self.store().get(&format!("{plural}/{name}")).await?)
+    }
+
+    /// Reads a resource. A corrupt one becomes a placeholder, so that it can still be authorized and deleted.
+    pub async fn document(&self, kind: &DynKind, name: &str) -> ApiResult<Option<Document>> {
+        let decode = |entry: Entry| {
+            codec::document(&entry)
+                .unwrap_or_else(|_| kind.placeholder(name).with_revision(entry.revision))
+        };
+        Ok(self.entry(&kind.info.plural, name).await?.map(decode))
+    }
+
+    /// Reads all resources of some kinds, except corrupt ones and, given a `tenant`, those of other tenants.
+    pub async fn documents(
+        &self,
+        plurals: &[&str],
+        tenant: Option<&str>,
+    ) -> ApiResult<Vec<Document>> {
+        let reader = self.cache.read().await?;
+        let is_selected = |document: &&Document| {
+            tenant.is_none_or(|tenant| {
+                document
+                    .inner_scope()
+                    .tenant()
+                    .is_none_or(|owner| owner == tenant)
+            })
+        };
+
+        let documents = plurals.iter().flat_map(|plural| reader.documents(plural));
+        Ok(documents.filter(is_selected).cloned().collect())
+    }
+
+    /// Reads a resource, or fails with 404.
+    pub async fn require<K: Kind>(&self, name: &str) -> ApiResult<Object<K>> {
+        let entry = self.entry(K::PLURAL, name).await?;
+        Ok(resources::decode(
+            &entry.ok_or_else(|| ApiError::not_found(K::KIND, name))?,
+        )?)
+    }
+
+    /// Commits a transaction, or fails with 412 if one of its checks fails. The cache then has the write.
+    pub async fn commit(&self, txn: Txn) -> ApiResult<Revision> {
+        match self
+            .store()
+            .transact(txn)
+            .await
+            .map_err(|error| ApiError::of_write(&error))?
+        {
+            TxnOutcome::Committed(revision) => {
+                // The write is durable even if the watch lags, and transactions wait for it themselves.
+                let _ = self.cache.reach(revision).await;
+                Ok(revision)
+            }
+            TxnOutcome::Conflict { key, .. } => Err(ApiError::new(
+                Code::RevisionConflict,
+                format!("{key} was modified concurrently; try again"),
+            )),
+        }
+    }
+
+    /// Writes a resource that is unchanged since it was read, and returns it with its new revision.
+    pub async fn save<K: Kind>(&self, resource: Object<K>) -> ApiResult<Object<K>> {
+        let mut txn = Txn::new();
+        txn.save(&resource)?;
+        Ok(resource.with_revision(self.commit(txn).await?))
+    }
+
+    /// Wall-clock time by [`Self::clock`].
+    pub fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// Milliseconds since startup. The clock may stop during suspend, which only lengthens waits for lease expiry.
+    pub fn now_ms(&self) -> u64 {
+        ms_between(self.started, self.clock.instant())
+    }
+
+    /// Milliseconds since `at`.
+    pub fn age_ms(&self, at: Instant) -> u64 {
+        self.now_ms().saturating_sub(ms_between(self.started, at))
+    }
+
+    /// The cached resources. They may be stale, so writes based on them must check revisions.
+    pub fn cache(&self) -> Arc<ResourceCache> {
+        self.cache.snapshot()
+    }
+
+    /// The timeouts of the platform's timing profile. A unit's own are those of the profile in its status.
+    pub fn timing(&self) -> Timing {
+        Timing::of(self.cache().timing())
+    }
+
+    /// Whether the latest report of a host's agent is fresh.
+    pub fn is_reporting(&self, host: &HostId) -> bool {
+        self.observed()
+            .agents
+            .get(host)
+            .is_some_and(|seen| self.age_ms(seen.at) <= self.timing().fresh_ms)
+    }
+
+    /// The latest reports.
+    pub fn observed(&self) -> MutexGuard<'_, Observed> {
+        lock(&self.observed)
+    }
+
+    /// A unit's in-memory state. Call it only for existing units, to bound memory.
+    pub fn unit(&self, unit: &UnitId) -> Arc<UnitCell> {
+        let create = || Arc::new(UnitCell::new(ControllerState::new(self.now_ms())));
+        Arc::clone(lock(&self.units).entry(unit.clone()).or_insert_with(create))
+    }
+
+    /// Records the report of an existing host's gateway.
+    pub fn record_gateway_report(&self, host: &HostId, report: GatewayReport) {
+        self.observed()
+            .gateway(host.clone(), report, self.clock.instant());
+        self.events.gateway_reported(host);
+    }
+
+    /// The current routing table and its successors.
+    pub fn routing_tables(&self) -> watch::Receiver<Arc<RoutingTable>> {
+        self.table.subscribe()
+    }
+
+    /// The version of the current routing table, which is at least as new as [`Self::cache`].
+    pub fn routing_version(&self) -> Revision {
+        self.table.borrow().version
+    }
+
+    /// Drops the state of deleted units.
+    pub fn retain_units(&self, cache: &ResourceCache) {
+        lock(&self.units).retain(|unit, _| cache.units.contains_key(unit));
+    }
+
+    /// Resets all unit state for a new term, accounting for the previous leader's leases.
+    pub(crate) fn reset_units(&self) {
+        let previous = self.leader.previous_term();
+        let create = || {
+            Arc::new(UnitCell::new(ControllerState::after(
+                previous.clone(),
+                self.now_ms(),
+            )))
+        };
+        *lock(&self.units) = self
+            .cache()
+            .units
+            .keys()
+            .map(|unit| (unit.clone(), create()))
+            .collect();
+    }
+
+    /// Updates the routing table for a snapshot that is about to be published.
+    fn update_routes(&self, cache: &ResourceCache) {
+        let current = Arc::clone(&self.table.borrow());
+        if let Some(next) = next_table(&current, cache) {
+            self.table.send_replace(Arc::new(next));
+        }
+    }
+}
