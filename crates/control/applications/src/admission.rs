@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::settings::{ConfigSpec, ENCRYPTED_PREFIX, SecretSpec};
+use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, Code, Document, Kind, Object};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
@@ -23,6 +24,13 @@ impl AdmissionStep for ApplicationAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let caller = request.caller;
         let old = request.old.as_ref();
+
+        if let (Some(old), None) = (old, &request.new)
+            && !caller.has_certificate()
+            && !request.approved
+        {
+            return check_deletion(app, old);
+        }
 
         // The rollout that the change belongs to has checked its privileges, and has been approved.
         let Some(new) = request.new.as_mut().filter(|_| !request.by_controller) else {
@@ -158,6 +166,30 @@ fn check_privileges(
         "changing {change} requires an operator certificate; use one, or edit the platform manifest"
     );
 
+    Err(ApiError::new(Code::Forbidden, detail))
+}
+
+/// Only an operator certificate can create an application on the SDK, and so only that can destroy its data.
+fn check_deletion(app: &App, old: &Document) -> ApiResult<()> {
+    if old.kind != ApplicationSpec::KIND || old.spec["sdk"] != true {
+        return Ok(());
+    }
+
+    let key = ApplicationSpec::key(old.id());
+    if app
+        .cache
+        .reader()
+        .referring::<UnitSpec>(&key)
+        .next()
+        .is_none()
+    {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "deleting {} with its units requires an operator certificate",
+        old.name()
+    );
     Err(ApiError::new(Code::Forbidden, detail))
 }
 

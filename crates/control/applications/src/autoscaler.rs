@@ -94,7 +94,9 @@ impl Controller for Autoscaling {
 
     async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
         let cache = cluster.cache();
-        let application = cache.get::<ApplicationSpec>(id);
+        let application = cache
+            .get::<ApplicationSpec>(id)
+            .filter(|application| application.is_active());
         let Some((application, spec)) =
             application.and_then(|application| Some((application, application.spec.autoscale?)))
         else {

@@ -170,7 +170,12 @@ permit (
 @id("applications")
 permit (
     principal,
-    action in [Action::"resources.write", Action::"resources.delete", Action::"applications.run"],
+    action in [
+        Action::"resources.write",
+        Action::"resources.delete",
+        Action::"applications.run",
+        Action::"workloads.restore"
+    ],
     resource
 )
 when {

@@ -4,7 +4,7 @@ use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, RETENTION_FINALIZER};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::validation::join;
-use dujiang_api::{Code, Document, DynKind, Kind as _};
+use dujiang_api::{Code, Document, DynKind, Kind as _, ObjectMeta};
 use dujiang_store::{Txn, resources};
 
 use super::collector::PURGE_FINALIZER;
@@ -22,11 +22,17 @@ fn rejected(detail: String) -> ApiError {
     ApiError::new(Code::Rejected, detail)
 }
 
-fn deleted(document: &Document) -> ApiError {
+fn deleted(name: &str) -> ApiError {
     rejected(format!(
-        "{} is deleted; restore it with `dujiang undelete`, or wait until it is purged",
-        document.name()
+        "{name} is deleted; restore it with `dujiang undelete`, or wait until it is purged"
     ))
+}
+
+/// Fails with 409 if the resource is deleted.
+pub(crate) fn require_live(metadata: &ObjectMeta) -> ApiResult<()> {
+    metadata
+        .deleted_at
+        .map_or(Ok(()), |_| Err(deleted(&metadata.name)))
 }
 
 /// Returns the resource as marked for deletion. Fails with 409 if its kind forbids that, or if it is in use.
@@ -114,7 +120,7 @@ pub(crate) fn admit_write(
                 && after.is_subset(before)
                 && before.difference(after).all(is_removable);
             if !only_removes_finalizers {
-                return Err(deleted(old));
+                return Err(deleted(old.name()));
             }
         }
         Some(_) => {}
@@ -133,7 +139,7 @@ pub(crate) fn admit_write(
         .into_iter()
         .find(|dependency| graph.is_deleted(dependency) && !existing.contains(dependency));
 
-    added.map_or(Ok(()), |dependency| Err(deleted(dependency)))
+    added.map_or(Ok(()), |dependency| Err(deleted(dependency.name())))
 }
 
 /// Operations on parts stay possible: the units of a deleted application are still backed up and moved.
@@ -147,7 +153,9 @@ fn admit_operation(graph: &DependencyGraph<'_>, operation: &Document) -> ApiResu
     }
 
     match graph.get(&format!("{}/{}", spec.target.kind, spec.target.name)) {
-        Some(target) if graph.cascades(target) && graph.is_deleted(target) => Err(deleted(target)),
+        Some(target) if graph.cascades(target) && graph.is_deleted(target) => {
+            Err(deleted(target.name()))
+        }
         _ => Ok(()),
     }
 }

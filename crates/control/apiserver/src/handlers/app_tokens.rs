@@ -6,6 +6,7 @@ use dujiang_api::auth::{AppToken, AppTokenRequest, Jwks};
 use dujiang_api::platform::Application;
 
 use crate::body::Json;
+use crate::deletion::require_live;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
@@ -40,6 +41,7 @@ pub(super) async fn issue_app_token(
 
 /// Signs a token if the platform is the application's issuer.
 pub fn issue(app: &App, application: &Application, request: &AppTokenRequest) -> ApiResult<String> {
+    require_live(&application.metadata)?;
     let name = application.id();
     if let Some(auth) = &application.spec.auth {
         let detail = format!(

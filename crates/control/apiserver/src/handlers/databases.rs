@@ -18,6 +18,7 @@ use dujiang_pki::{Keyring, READ_ONLY_DATABASE_ROLE, SpiffeId};
 use futures_util::future::join_all;
 
 use crate::body::Json;
+use crate::deletion::require_live;
 use crate::error::{ApiError, ApiResult, chain};
 use crate::proxy;
 use crate::state::App;
@@ -34,7 +35,7 @@ pub(super) async fn credentials(
     Path(name): Path<String>,
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<DatabaseCredentials>> {
-    app.require::<ApplicationSpec>(&name).await?;
+    require_live(&app.require::<ApplicationSpec>(&name).await?.metadata)?;
     let ca = &app.trust.ca;
     let keyring = Keyring::new(app.trust.secret.0.as_bytes());
     let cache = app.cache();

@@ -13,6 +13,7 @@ use crate::admission::{self, AdmissionRequest};
 use crate::approval::APPROVAL_TTL;
 use crate::authn::passwords;
 use crate::caller::Caller;
+use crate::deletion::DependencyGraph;
 use crate::error::ApiResult;
 use crate::state::App;
 use crate::{join_tokens, user_changes};
@@ -177,11 +178,20 @@ impl Workflow for DeleteWorkflow {
     const ACTION: Option<Action> = None;
     const EVIDENCE: bool = false;
 
-    async fn admit(_: &mut Context, _: &Caller, params: &Delete) -> ApiResult<Admission> {
-        Ok(
-            Admission::new(format!("delete {}/{}", params.kind, params.object))
-                .approval(APPROVAL_TTL),
-        )
+    async fn admit(ctx: &mut Context, _: &Caller, params: &Delete) -> ApiResult<Admission> {
+        let key = format!("{}/{}", params.kind, params.object);
+        let graph = DependencyGraph::new(&ctx.app);
+        let parts = graph
+            .get(&key)
+            .map(|target| graph.describe(&graph.impact(target).parts, target))
+            .unwrap_or_default();
+
+        let summary = if parts.is_empty() {
+            format!("delete {key}")
+        } else {
+            format!("delete {key} with {}", parts.join(", "))
+        };
+        Ok(Admission::new(summary).approval(APPROVAL_TTL))
     }
 
     async fn run(

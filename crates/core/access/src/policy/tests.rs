@@ -66,7 +66,10 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         }
         Action::DatabasesRead => matches!(role, Role::Operator | Role::Auditor),
         Action::LogsRead => matches!(role, Role::Operator | Role::ApplicationTeam | Role::Auditor),
-        Action::ResourcesWrite | Action::ResourcesDelete | Action::ApplicationsRun => {
+        Action::ResourcesWrite
+        | Action::ResourcesDelete
+        | Action::WorkloadsRestore
+        | Action::ApplicationsRun => {
             role == Role::Administrator || role == Role::ApplicationTeam && kind == "applications"
         }
         Action::TokensWrite
@@ -74,7 +77,6 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::AccessTokensWrite
         | Action::AppTokensIssue
         | Action::MachinesExec
-        | Action::WorkloadsRestore
         | Action::StoreBackup => role == Role::Administrator,
         Action::MembersRead => matches!(
             role,
