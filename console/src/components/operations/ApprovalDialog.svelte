@@ -34,6 +34,7 @@
   {#each requestSummary(operation)?.split('; ') ?? [] as line, index (index)}<p lang="en">{line}</p>{/each}
   <Properties
     items={[
+      [t().fields.scope, operation.metadata.scope],
       [t().fields.requested_by, spec.requested_by],
       [t().approval.deadline, status.approval && formatTime(status.approval.expires_at)],
     ]}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_api::diff::Diff;
+use dujiang_api::diff::{Diff, FieldChange};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
@@ -112,7 +112,7 @@ impl<'a> AdmissionRequest<'a> {
 
     /// Whether the admitted write must wait for approval.
     pub(crate) async fn needs_approval(&self, app: &App) -> ApiResult<bool> {
-        if self.is_harmless() {
+        if self.is_harmless() && self.deleted_parts(app).is_empty() {
             return self.requirement.applies(app, self.caller, false).await;
         }
 
@@ -134,6 +134,25 @@ impl<'a> AdmissionRequest<'a> {
     /// What the admitted write changes, with secrets redacted.
     pub(crate) fn diff(&self) -> Diff {
         self.kind.diff(self.old.as_ref(), self.new.as_ref())
+    }
+
+    /// The resources that an admitted deletion takes with it, as `parts.KIND.NAME` with their UIDs.
+    pub(crate) fn deleted_parts(&self, app: &App) -> Diff {
+        let Some(marked) = &self.marked else {
+            return Diff::new();
+        };
+
+        let graph = deletion::DependencyGraph::new(app);
+        let mut parts = Diff::new();
+        for part in graph.impact(marked).parts {
+            let removal = FieldChange {
+                old: Some(part.metadata.uid.as_str().into()),
+                new: None,
+            };
+            parts.insert(format!("parts.{}.{}", part.kind, part.name()), removal);
+        }
+
+        parts
     }
 
     /// The input with which to repeat an admitted put; `None` for a deletion. It has the admitted spec, in which secrets

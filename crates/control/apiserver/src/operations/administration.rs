@@ -86,7 +86,10 @@ pub(crate) async fn defer_write(app: &App, request: &AdmissionRequest<'_>) -> Ap
         submit(app, request.caller, &Delete { kind, object, uid }).await?
     };
 
-    show_changes(&mut submitted.response.operation, request.diff())?;
+    let mut changes = request.diff();
+    changes.extend(request.deleted_parts(app));
+    show_changes(&mut submitted.response.operation, changes)?;
+
     Ok(submitted)
 }
 
@@ -119,9 +122,12 @@ async fn readmit(
         .as_ref()
         .and_then(|approval| approval.by.clone());
     admission::admit(app, &mut request).await?;
-    if apply.is_some() {
-        check_shown(operation, &request.diff())?;
-    }
+
+    let changes = match apply {
+        Some(_) => request.diff(),
+        None => request.deleted_parts(app),
+    };
+    check_shown(operation, &changes)?;
 
     Ok(request.into_txn()?.1)
 }

@@ -180,7 +180,7 @@ async fn changing_command_requires_certificate() {
     };
     assert_eq!(
         status_of(&team, Method::PUT, shop, &with("instances", json!(2))).await,
-        200
+        202
     );
 
     for (field, value) in [

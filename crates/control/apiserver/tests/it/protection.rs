@@ -361,3 +361,24 @@ async fn zone_decides_on_approval() {
     let refused = problem(replacement.send().await.unwrap()).await;
     assert!(refused.detail.contains("under a new name"), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_takes_only_the_parts_that_were_shown() {
+    let mut server = TestServer::with_platform().await;
+    server
+        .put("/v1/configs/shop", &json!({"spec": {"values": {}}}))
+        .await;
+    add_approver(&mut server).await;
+
+    let request = server.request(Method::DELETE, "/v1/applications/shop?cascade=true");
+    let deletion = expect_awaiting(request.send().await.unwrap()).await;
+    let shown = &deletion.operation.status.approval.as_ref().unwrap().changes;
+    assert!(shown.contains_key("parts.Config.shop"), "{shown:?}");
+
+    let secret = json!({"spec": {"secrets": {}}});
+    approve_as_another(&server, server.try_put("/v1/secrets/shop", &secret).await).await;
+
+    let request = server.request_as("operator/another", Method::POST, &approval(&deletion));
+    let refused = problem(request.send().await.unwrap()).await;
+    assert!(refused.detail.contains("parts.Secret.shop"), "{refused}");
+}

@@ -23,8 +23,12 @@ pub struct Args {
 /// Runs the command.
 pub fn run(Args { target, yes }: &Args, context: &Context) -> Result<(), Failure> {
     if !yes {
-        let Operation { spec, status, .. } =
-            context.get(&format!("/v1/operations/{}", target.operation))?;
+        let Operation {
+            metadata,
+            spec,
+            status,
+            ..
+        } = context.get(&format!("/v1/operations/{}", target.operation))?;
         let changes = status
             .approval
             .iter()
@@ -34,6 +38,9 @@ pub fn run(Args { target, yes }: &Args, context: &Context) -> Result<(), Failure
             details.push(printable(&format!("{} {}", spec.kind, spec.params)));
         }
 
+        if !metadata.scope.is_platform() {
+            eprintln!("scope: {}", metadata.scope);
+        }
         for event in &status.events {
             eprintln!("{}: {}", event.name, printable(&event.reason));
         }
