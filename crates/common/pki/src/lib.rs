@@ -26,6 +26,7 @@ mod reload;
 mod revocation;
 mod spiffe;
 mod tls;
+mod trust_anchor;
 mod uds;
 
 pub mod jwt;
@@ -56,4 +57,5 @@ pub use spiffe::{
     AGENT_DATABASE_ROLE, DBA_DATABASE_ROLE, MAINTENANCE_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE,
     REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME, SpiffeId, application_dns_name,
 };
+pub use trust_anchor::anchor_without_applications;
 pub use uds::{UdsListener, accept_uds, connect_uds};

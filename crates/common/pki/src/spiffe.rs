@@ -23,9 +23,12 @@ pub const MAINTENANCE_DATABASE_ROLE: &str = "dujiang_maintenance";
 /// Common name that distinguishes etcd members from etcd clients.
 pub const STORE_COMMON_NAME: &str = "etcd";
 
+/// The parent of every [`application_dns_name`].
+pub(crate) const APPLICATION_DOMAIN: &str = "application.invalid";
+
 /// The DNS name in an application's certificates, for clients that verify servers by name only. It does not resolve.
 pub fn application_dns_name(application: &str) -> String {
-    format!("{application}.application.invalid")
+    format!("{application}.{APPLICATION_DOMAIN}")
 }
 
 /// The function of a certificate's holder.

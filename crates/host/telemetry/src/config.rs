@@ -200,8 +200,8 @@ fn receiver(url: &str, mail: Option<&MailSpec>) -> (&'static str, Value) {
 }
 
 /// TLS configuration for Alertmanager gossip between data centers.
-pub(crate) fn peers(identity: &Path) -> Value {
-    let mut server = web(identity, identity);
+pub(crate) fn peers(identity: &Path, client_ca: &Path) -> Value {
+    let mut server = web(identity, client_ca);
     server["tls_client_config"] = tls(identity);
     server
 }

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_pki::{Bundle, anchor_without_applications};
+
 use crate::config::{self, Files};
 use crate::engine::{Backend, Engine, Program};
 use crate::inventory::Inventory;
@@ -74,9 +76,16 @@ impl Engines {
 
         let ca = PrivateCa::generate(&dir, &options.dc, &options.identity, options.listen.ip())?;
         write(&dir.join("rules.yml"), include_str!("../rules/alerts.yml"))?;
+
+        // A peer reads and writes the silences of all tenants.
+        let peers_ca = dir.join("peers-ca.pem");
+        write(
+            &peers_ca,
+            &anchor_without_applications(&Bundle::read(&options.identity_file)?)?,
+        )?;
         write(
             &dir.join("peers.yml"),
-            &config::peers(&options.identity_file).to_string(),
+            &config::peers(&options.identity_file, &peers_ca).to_string(),
         )?;
 
         let addresses = Addresses::after(options.listen);

@@ -381,5 +381,24 @@ async fn replicates_silences() {
     fixture
         .wait_for("the silence elsewhere", silences_seen)
         .await;
+
+    let application = fixture.client("dc/a/application/shop");
+    let collector = fixture.address(0);
+    let gossip = format!("https://{}:{}", collector.ip(), collector.port() + 4);
+    let is_refused = async || {
+        let response = application
+            .get(&gossip)
+            .timeout(std::time::Duration::from_secs(5))
+            .send()
+            .await;
+        format!("{response:?}")
+            .contains("BadCertificate")
+            .then_some(())
+    };
+    fixture
+        .wait_for("the refusal of an application", is_refused)
+        .await;
+    assert!(application.get(silences(0)).send().await.is_err());
+
     tokio::join!(a.stop(), b.stop());
 }

@@ -1,0 +1,44 @@
+//! A trust anchor for engines that verify a client's CA, but cannot check its role.
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, GeneralSubtree, IsCa, Issuer,
+    KeyPair, NameConstraints, SubjectPublicKeyInfo,
+};
+
+use crate::bundle::Bundle;
+use crate::error::Error;
+use crate::spiffe::APPLICATION_DOMAIN;
+
+/// The bundle's CA as a PEM certificate with a name constraint (RFC 5280, section 4.2.1.10) that excludes applications.
+///
+/// It has the CA's name and public key. A throwaway key signs it, because the signature of a trust anchor is not verified.
+pub fn anchor_without_applications(bundle: &Bundle) -> Result<String, Error> {
+    let der = bundle.ca_der()?;
+    let (_, ca) = x509_parser::parse_x509_certificate(&der)
+        .map_err(|error| Error::Invalid(format!("the CA certificate is invalid: {error}")))?;
+
+    let mut name = DistinguishedName::new();
+    for (kind, attribute) in [
+        (
+            DnType::OrganizationName,
+            ca.subject().iter_organization().next(),
+        ),
+        (DnType::CommonName, ca.subject().iter_common_name().next()),
+    ] {
+        if let Some(value) = attribute.and_then(|attribute| attribute.as_str().ok()) {
+            name.push(kind, value);
+        }
+    }
+
+    let mut params = CertificateParams::default();
+    params.distinguished_name = name;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.name_constraints = Some(NameConstraints {
+        permitted_subtrees: Vec::new(),
+        excluded_subtrees: vec![GeneralSubtree::DnsName(APPLICATION_DOMAIN.to_owned())],
+    });
+
+    let public_key = SubjectPublicKeyInfo::from_der(ca.public_key().raw)?;
+    let issuer = Issuer::new(params.clone(), KeyPair::generate()?);
+    Ok(params.signed_by(&public_key, &issuer)?.pem())
+}
