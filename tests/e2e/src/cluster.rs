@@ -44,6 +44,19 @@ const CLAIM_PORT: u16 = 6_999;
 const ACCOUNTS: u32 = 60;
 const LISTS_JOURNAL: &str = "lists.jsonl";
 
+/// Why the binaries under test could not be built.
+#[derive(Debug, thiserror::Error)]
+enum BuildError {
+    #[error("the test binary has no parent directory")]
+    NoParent,
+    #[error("the test is not in a target directory")]
+    OutsideTarget,
+    #[error("{stderr}")]
+    Cargo { stderr: String },
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
 /// A platform of three data centers with three units, one at home in each.
 #[derive(Debug)]
 pub struct Cluster {
@@ -461,33 +474,30 @@ const BUILT_ENV: &str = "DUJIANG_BUILT";
 
 /// The directory of up-to-date binaries, built on first use.
 fn binaries() -> Result<PathBuf, Failure> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    static BUILT: OnceLock<Result<PathBuf, BuildError>> = OnceLock::new();
     if let Some(dir) = std::env::var_os(BUILT_ENV) {
         return Ok(dir.into());
     }
 
     BUILT
         .get_or_init(build)
-        .clone()
+        .as_ref()
+        .cloned()
         .map_err(|error| Failure::failed(format!("cannot build the binaries: {error}")))
 }
 
-fn build() -> Result<PathBuf, String> {
+fn build() -> Result<PathBuf, BuildError> {
     // Tests are in TARGET/PROFILE/deps, binaries in TARGET/PROFILE.
-    let test = std::env::current_exe().map_err(|error| error.to_string())?;
-    let dir = test
-        .parent()
-        .ok_or("the test binary has no parent directory")?;
+    let test = std::env::current_exe()?;
+    let dir = test.parent().ok_or(BuildError::NoParent)?;
     let profile = if dir.ends_with("deps") {
         dir.parent()
     } else {
         Some(dir)
     };
 
-    let profile = profile.ok_or("the test is not in a target directory")?;
-    let target = profile
-        .parent()
-        .ok_or("the test is not in a target directory")?;
+    let profile = profile.ok_or(BuildError::OutsideTarget)?;
+    let target = profile.parent().ok_or(BuildError::OutsideTarget)?;
     let mut command =
         process::Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command
@@ -497,13 +507,12 @@ fn build() -> Result<PathBuf, String> {
         command.arg("--release");
     }
 
-    let output = command
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .output()
-        .map_err(|error| error.to_string())?;
+    let output = command.current_dir(env!("CARGO_MANIFEST_DIR")).output()?;
     if output.status.success() {
         Ok(profile.to_owned())
     } else {
-        Err(String::from_utf8_lossy(&output.stderr).into_owned())
+        Err(BuildError::Cargo {
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        })
     }
 }

@@ -23,6 +23,7 @@ pub struct Networks {
 }
 
 /// A manifest with three data centers and three bank units, plus the lists application if it has arguments.
+#[expect(clippy::too_many_lines, reason = "one fixture")]
 pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     use std::fmt::Write as _;
     let prefix = &networks.prefix;

@@ -5,22 +5,20 @@ use std::path::{Path, PathBuf};
 
 /// A certificate or key could not be generated, loaded or used.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Error {
     /// A file cannot be read or written.
     #[error("cannot {operation} {}", path.display())]
     File {
         /// The attempted operation.
         operation: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The cause.
         #[source]
         source: io::Error,
     },
     /// A file has invalid content.
     #[error("{} is not usable: {reason}", path.display())]
     Unusable {
-        /// The file.
         path: PathBuf,
         /// What is wrong with it.
         reason: String,

@@ -10,6 +10,17 @@ use crate::public::{PublicAcceptor, ServerCertificate};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Why a file yields no certificate. Causes are text, so that a repeated failure compares equal and is logged once.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum LoadError {
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the certificate has expired")]
+    Expired,
+}
+
 /// Keeps an acceptor's certificates in sync with PEM files.
 #[derive(Debug, Clone)]
 pub struct CertificateReloader {
@@ -21,7 +32,7 @@ pub struct CertificateReloader {
 struct CertificateFile {
     path: PathBuf,
     /// The result of the last read, which includes the private key.
-    content: Option<Result<String, String>>,
+    content: Option<Result<String, LoadError>>,
     loaded: Option<ServerCertificate>,
 }
 
@@ -81,7 +92,8 @@ impl CertificateReloader {
 
 impl CertificateFile {
     fn reload(&mut self) {
-        let content = fs::read_to_string(&self.path).map_err(|error| error.to_string());
+        let content = fs::read_to_string(&self.path)
+            .map_err(|error| LoadError::Unreadable(error.to_string()));
         if self.content.as_ref() == Some(&content) {
             return;
         }
@@ -94,18 +106,19 @@ impl CertificateFile {
                 self.loaded = Some(certificate);
             }
             Err(error) => {
-                tracing::error!(%file, error, previous_kept = self.loaded.is_some(), "cannot load the TLS certificate");
+                tracing::error!(%file, %error, previous_kept = self.loaded.is_some(), "cannot load the TLS certificate");
             }
         }
 
         self.content = Some(content);
     }
 
-    fn parse(&self, pem: &str) -> Result<ServerCertificate, String> {
-        let certificate = ServerCertificate::from_pem(pem).map_err(|error| error.to_string())?;
+    fn parse(&self, pem: &str) -> Result<ServerCertificate, LoadError> {
+        let certificate = ServerCertificate::from_pem(pem)
+            .map_err(|error| LoadError::Invalid(error.to_string()))?;
         // Without an alternative an expired certificate is presented, so that clients report the cause.
         if self.loaded.is_some() && certificate.not_after() < SystemTime::now() {
-            return Err("the certificate has expired".to_owned());
+            return Err(LoadError::Expired);
         }
         Ok(certificate)
     }

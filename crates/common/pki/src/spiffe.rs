@@ -212,7 +212,7 @@ impl SpiffeId {
         self.host.as_ref()
     }
 
-    /// The platform.
+    /// The installation that issued the identity.
     pub fn platform(&self) -> &PlatformId {
         &self.platform
     }
@@ -222,7 +222,7 @@ impl SpiffeId {
         self.dc.as_ref()
     }
 
-    /// The role.
+    /// What its holder may act as.
     pub fn role(&self) -> Role {
         self.role
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::files::FileKind;
 use crate::kinds::{Enforcement, StandardSpec};
@@ -14,16 +14,42 @@ const SKIPPED: [&str; 3] = ["node_modules", "target", "vendor"];
 const METADATA_FILE: &str = "standard.yaml";
 const BUILT_IN: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/built_in.rs"));
 
+/// Why a directory of sources or standards cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DirectoryError {
+    #[error("cannot list {dir}: {error}")]
+    List { dir: PathBuf, error: io::Error },
+    #[error("cannot read {path}: {error}")]
+    Read { path: PathBuf, error: io::Error },
+    #[error("{path} is not a regular file")]
+    NotRegular { path: PathBuf },
+    #[error("{path} exceeds 16 MiB")]
+    TooLarge { path: PathBuf },
+    #[error("{dir} contains no {METADATA_FILE}")]
+    NoStandards { dir: PathBuf },
+    #[error("{id}/{name} is missing")]
+    MissingFile { id: String, name: String },
+    #[error("{id}/{METADATA_FILE}: {error}")]
+    Metadata {
+        id: String,
+        error: Box<serde_saphyr::Error>,
+    },
+}
+
 /// Text files by relative path.
 pub type Files = BTreeMap<String, String>;
 
 /// Reads the selected files below a directory. Links to directories are not followed.
-fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, String> {
+fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, DirectoryError> {
     let mut files = Files::new();
     let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         let entries = fs::read_dir(&dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        for entry in entries.map_err(|error| format!("cannot list {}: {error}", dir.display()))? {
+        for entry in entries.map_err(|error| DirectoryError::List {
+            dir: dir.clone(),
+            error,
+        })? {
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
             let relative = path
@@ -38,7 +64,7 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
                 );
             } else if is_selected(&relative) {
                 if !path.is_file() {
-                    return Err(format!("{} is not a regular file", path.display()));
+                    return Err(DirectoryError::NotRegular { path });
                 }
 
                 let mut text = String::new();
@@ -48,8 +74,8 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
                     Ok(length) if length as u64 <= FILE_BYTES_MAX => {
                         drop(files.insert(relative, text))
                     }
-                    Ok(_) => return Err(format!("{} exceeds 16 MiB", path.display())),
-                    Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
+                    Ok(_) => return Err(DirectoryError::TooLarge { path }),
+                    Err(error) => return Err(DirectoryError::Read { path, error }),
                 }
             }
         }
@@ -59,12 +85,12 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
 }
 
 /// Reads the files of a project that may have subjects.
-pub fn read_project(dir: &Path) -> Result<Files, String> {
+pub fn read_project(dir: &Path) -> Result<Files, DirectoryError> {
     read_files(dir, |path| FileKind::of(path).is_some())
 }
 
 /// Reads one standard's directory, or a directory of those, by ID. Fails if there is none.
-pub fn read_standards(dir: &Path) -> Result<BTreeMap<String, StandardSpec>, String> {
+pub fn read_standards(dir: &Path) -> Result<BTreeMap<String, StandardSpec>, DirectoryError> {
     let mut files = read_files(dir, |_| true)?;
     if files.contains_key(METADATA_FILE) {
         let id = dir
@@ -80,7 +106,9 @@ pub fn read_standards(dir: &Path) -> Result<BTreeMap<String, StandardSpec>, Stri
 
     let standards = assemble(&files)?;
     if standards.is_empty() {
-        Err(format!("{} contains no {METADATA_FILE}", dir.display()))
+        Err(DirectoryError::NoStandards {
+            dir: dir.to_owned(),
+        })
     } else {
         Ok(standards)
     }
@@ -100,7 +128,7 @@ pub fn built_in() -> BTreeMap<String, StandardSpec> {
     standards
 }
 
-fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, String> {
+fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, DirectoryError> {
     let mut standards = BTreeMap::new();
     for (id, _) in files.keys().filter_map(|path| path.split_once('/')) {
         if standards.contains_key(id) {
@@ -110,10 +138,18 @@ fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, String> {
         let file = |name: &str| {
             files
                 .get(&format!("{id}/{name}"))
-                .ok_or_else(|| format!("{id}/{name} is missing"))
+                .ok_or_else(|| DirectoryError::MissingFile {
+                    id: id.to_owned(),
+                    name: name.to_owned(),
+                })
         };
-        let mut spec: StandardSpec = serde_saphyr::from_str(file(METADATA_FILE)?)
-            .map_err(|error| format!("{id}/{METADATA_FILE}: {error}"))?;
+        let mut spec: StandardSpec =
+            serde_saphyr::from_str(file(METADATA_FILE)?).map_err(|error| {
+                DirectoryError::Metadata {
+                    id: id.to_owned(),
+                    error: Box::new(error),
+                }
+            })?;
         spec.rule.clone_from(file("rule.rego")?);
 
         let prefix = format!("{id}/examples/");

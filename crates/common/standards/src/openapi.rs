@@ -9,6 +9,19 @@ const METHODS: [&str; 7] = ["get", "put", "post", "delete", "patch", "head", "op
 const NODES_MAX: usize = 200_000;
 const DEPTH_MAX: usize = 64;
 
+/// Why the operations of an OpenAPI document cannot be listed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DocumentError {
+    #[error("it is not an OpenAPI 3 document")]
+    UnsupportedVersion,
+    #[error("the reference {reference} does not lead into this document")]
+    ExternalReference { reference: String },
+    #[error("a reference leads to itself")]
+    CircularReference,
+    #[error("the schemas are too large or too deeply nested")]
+    TooComplex,
+}
+
 /// A property of a request or response body.
 struct Field {
     is_required: bool,
@@ -31,7 +44,7 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 impl<'a> Reader<'a> {
-    fn resolve(&self, mut value: &'a Value) -> Result<&'a Value, String> {
+    fn resolve(&self, mut value: &'a Value) -> Result<&'a Value, DocumentError> {
         for _ in 0..DEPTH_MAX {
             let Some(reference) = value["$ref"].as_str() else {
                 return Ok(value);
@@ -40,11 +53,11 @@ impl<'a> Reader<'a> {
             let target = reference
                 .strip_prefix('#')
                 .and_then(|pointer| self.document.pointer(pointer));
-            value = target.ok_or_else(|| {
-                format!("the reference {reference} does not lead into this document")
+            value = target.ok_or_else(|| DocumentError::ExternalReference {
+                reference: reference.to_owned(),
             })?;
         }
-        Err("a reference leads to itself".to_owned())
+        Err(DocumentError::CircularReference)
     }
 
     /// Adds the properties of a schema, by dotted path.
@@ -54,11 +67,11 @@ impl<'a> Reader<'a> {
         path: &str,
         is_required: bool,
         fields: &mut BTreeMap<String, Field>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DocumentError> {
         let schema = self.resolve(schema)?;
         self.visited += 1;
         if self.visited > NODES_MAX || self.enclosing.len() > DEPTH_MAX {
-            return Err("the schemas are too large or too deeply nested".to_owned());
+            return Err(DocumentError::TooComplex);
         }
 
         if !schema.is_object()
@@ -101,12 +114,16 @@ impl<'a> Reader<'a> {
         body: &'a Value,
         root: &str,
         fields: &mut BTreeMap<String, Field>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DocumentError> {
         entries(&self.resolve(body)?["content"])
             .try_for_each(|(_, media)| self.walk(&media["schema"], root, true, fields))
     }
 
-    fn operation(&mut self, (url, item): (&str, &'a Value), method: &str) -> Result<Value, String> {
+    fn operation(
+        &mut self,
+        (url, item): (&str, &'a Value),
+        method: &str,
+    ) -> Result<Value, DocumentError> {
         let operation = &item[method];
         let mut request = BTreeMap::new();
         let mut response = BTreeMap::new();
@@ -148,7 +165,7 @@ impl<'a> Reader<'a> {
         let types = |fields: &BTreeMap<String, Field>| -> Value {
             fields
                 .iter()
-                .map(|(path, it)| (path.clone(), it.kind.clone()))
+                .map(|(path, field)| (path.clone(), field.kind.clone()))
                 .collect()
         };
 
@@ -156,19 +173,19 @@ impl<'a> Reader<'a> {
             "name": format!("{} {url}", method.to_uppercase()), "method": method, "url": url, "path": format!("paths.{url}.{method}"),
             "is_secured": items(security).next().is_some() && items(security).all(|requirement| entries(requirement).next().is_some()),
             "is_deprecated": operation["deprecated"] == true,
-            "required": request.iter().filter(|(_, it)| it.is_required).map(|(path, _)| path).collect::<Vec<_>>(),
+            "required": request.iter().filter(|(_, field)| field.is_required).map(|(path, _)| path).collect::<Vec<_>>(),
             "request": types(&request), "response": types(&response), "error_media_types": error_media_types,
         }))
     }
 }
 
 /// The operations by method and path, in which the names of parameters are left out.
-fn operations(document: &Value) -> Result<BTreeMap<String, Value>, String> {
+fn operations(document: &Value) -> Result<BTreeMap<String, Value>, DocumentError> {
     if !document["openapi"]
         .as_str()
         .is_some_and(|version| version.starts_with("3."))
     {
-        return Err("it is not an OpenAPI 3 document".to_owned());
+        return Err(DocumentError::UnsupportedVersion);
     }
 
     let mut reader = Reader {
@@ -196,7 +213,7 @@ fn operations(document: &Value) -> Result<BTreeMap<String, Value>, String> {
 }
 
 /// The facts of a document. `previous` is the version that consumers use.
-pub(crate) fn facts(document: &Value, previous: Option<&Value>) -> Result<Value, String> {
+pub(crate) fn facts(document: &Value, previous: Option<&Value>) -> Result<Value, DocumentError> {
     // An invalid previous version must not block its own repair.
     let previous = previous
         .and_then(|previous| operations(previous).ok())

@@ -18,6 +18,13 @@ const FORBIDDEN: [&str; 5] = [
     "units.parse",
 ];
 
+/// Rego syntax that a rule must not use.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TokenError {
+    #[error("`{token}` is not allowed in a rule; amounts are integers of minor units")]
+    Forbidden { token: String },
+}
+
 /// A path from the root of the input.
 pub(crate) type FieldPath = Vec<String>;
 
@@ -49,7 +56,7 @@ fn tokens(mut rest: &str) -> Vec<&str> {
 }
 
 /// The paths that must exist in the input. Fails if the rule uses a forbidden construct.
-pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String> {
+pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, TokenError> {
     let tokens = tokens(rule);
     let mut required = BTreeSet::new();
     let mut depth = 0_usize;
@@ -60,9 +67,9 @@ pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String>
             || token.starts_with(|character: char| character.is_ascii_digit())
                 && token.contains('.')
         {
-            return Err(format!(
-                "`{token}` is not allowed in a rule; amounts are integers of minor units"
-            ));
+            return Err(TokenError::Forbidden {
+                token: (*token).to_owned(),
+            });
         }
 
         depth = (depth + usize::from(*token == "{")).saturating_sub(usize::from(*token == "}"));

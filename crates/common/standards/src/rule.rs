@@ -12,11 +12,26 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::cpu_time::{Usage, within_cpu_time};
-use crate::references::{FieldPath, exists, required_fields};
+use crate::references::{FieldPath, TokenError, exists, required_fields};
 
 const PACKAGE: &str = "data.standard";
 const VIOLATIONS: &str = "data.standard.violations";
 const CACHED_MAX: usize = 1_024;
+
+/// Why a rule cannot be compiled or evaluated, which counts as a violation.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RuleError {
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    #[error("{diagnostic}")]
+    Engine { diagnostic: String },
+    #[error("the package must be `standard`, not `{package}`")]
+    WrongPackage { package: String },
+    #[error("the input lacks {path}, which the rule examines")]
+    MissingInput { path: String },
+    #[error("`violations` must be a set of objects with a message, and a path or a line: {error}")]
+    InvalidResult { error: serde_json::Error },
+}
 
 /// Compiled rules by their text.
 static CACHE: Mutex<BTreeMap<String, Arc<Rule>>> = Mutex::new(BTreeMap::new());
@@ -52,7 +67,7 @@ fn one_line(error: impl std::fmt::Display) -> String {
 }
 
 impl Rule {
-    pub(crate) fn compile(text: &str) -> Result<Arc<Self>, String> {
+    pub(crate) fn compile(text: &str) -> Result<Arc<Self>, RuleError> {
         if let Some(rule) = lock(&CACHE).get(text) {
             return Ok(rule.clone());
         }
@@ -63,12 +78,13 @@ impl Rule {
 
         let package = engine
             .add_policy("rule.rego".to_owned(), text.to_owned())
-            .map_err(one_line)?;
+            .map_err(|error| RuleError::Engine {
+                diagnostic: one_line(error),
+            })?;
         if package != PACKAGE {
-            return Err(format!(
-                "the package must be `standard`, not `{}`",
-                package.trim_start_matches("data.")
-            ));
+            return Err(RuleError::WrongPackage {
+                package: package.trim_start_matches("data.").to_owned(),
+            });
         }
 
         let rule = Arc::new(Self {
@@ -90,12 +106,11 @@ impl Rule {
         input: &Value,
         converted: &regorus::Value,
         limit: Duration,
-    ) -> Result<Vec<Violation>, String> {
+    ) -> Result<Vec<Violation>, RuleError> {
         if let Some(path) = self.required.iter().find(|path| !exists(input, path)) {
-            return Err(format!(
-                "the input lacks {}, which the rule examines",
-                path.join(".")
-            ));
+            return Err(RuleError::MissingInput {
+                path: path.join("."),
+            });
         }
         let mut engine = lock(&self.engine);
         engine.set_input(converted.clone());
@@ -104,12 +119,14 @@ impl Rule {
                 limit,
                 check_interval: NonZeroU32::MIN,
             });
-            engine.eval_rule(VIOLATIONS.to_owned()).map_err(one_line)
+            engine
+                .eval_rule(VIOLATIONS.to_owned())
+                .map_err(|error| RuleError::Engine {
+                    diagnostic: one_line(error),
+                })
         })?;
 
         let violations = serde_json::to_value(result).and_then(serde_json::from_value);
-        violations.map_err(|error| {
-            format!("`violations` must be a set of objects with a message, and a path or a line: {error}")
-        })
+        violations.map_err(|error| RuleError::InvalidResult { error })
     }
 }

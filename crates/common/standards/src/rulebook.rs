@@ -55,7 +55,7 @@ pub struct Finding {
     pub name: String,
     /// The subject's team.
     pub team: String,
-    /// The file.
+    /// The file that has the defect, if the subject came from one.
     pub file: Option<String>,
     /// The line, counted from 1.
     pub line: Option<usize>,
@@ -227,8 +227,9 @@ impl Rulebook {
         let converted = serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined);
         let locate = subject.locator();
 
-        for ((id, spec), is_tenants) in all.filter(|((_, it), _)| {
-            it.scope == subject.kind && (it.zones.is_empty() || it.zones.contains(&subject.zone))
+        for ((id, spec), is_tenants) in all.filter(|((_, standard), _)| {
+            standard.scope == subject.kind
+                && (standard.zones.is_empty() || standard.zones.contains(&subject.zone))
         }) {
             let limit = if is_tenants {
                 TENANT_TIME_MAX

@@ -7,8 +7,8 @@ use crate::rulebook::{Finding, Rulebook};
 
 /// A log with one run. Waived findings are suppressed results.
 pub fn sarif(rulebook: &Rulebook, findings: &[Finding]) -> Value {
-    let rules = rulebook.standards.iter().chain(&rulebook.tenant_standards).map(|(id, it)| {
-        json!({"id": id, "shortDescription": {"text": it.title.en}, "fullDescription": {"text": it.rationale.en}, "help": {"text": it.remedy.en}})
+    let rules = rulebook.standards.iter().chain(&rulebook.tenant_standards).map(|(id, standard)| {
+        json!({"id": id, "shortDescription": {"text": standard.title.en}, "fullDescription": {"text": standard.rationale.en}, "help": {"text": standard.remedy.en}})
     });
     let results = findings.iter().map(|finding| {
         let level = match finding.level {

@@ -92,7 +92,7 @@ impl Subject {
         Self::new(
             "OpenApi",
             name,
-            openapi::facts(document, previous).map_err(|cause| (None, cause)),
+            openapi::facts(document, previous).map_err(|error| (None, error.to_string())),
         )
     }
 

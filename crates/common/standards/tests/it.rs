@@ -134,7 +134,7 @@ fn missing_field_or_broken_rule_is_never_a_pass() {
     ] {
         let findings = check_at(&custom("Application", &module), "dujiang.yaml", PROJECT, 0);
         assert!(
-            matches!(&findings[..], [it] if it.is_error && it.standard == "custom" && it.message.contains(cause)),
+            matches!(&findings[..], [finding] if finding.is_error && finding.standard == "custom" && finding.message.contains(cause)),
             "{module}: {findings:?}"
         );
     }
@@ -178,7 +178,7 @@ fn no_rule_no_subject_or_unparsable_file_is_an_error() {
     ] {
         let findings = check_at(&rulebook, path, text, 0);
         assert!(
-            matches!(&findings[..], [it] if it.is_error && it.is_violation() && it.to_string().contains(cause)),
+            matches!(&findings[..], [finding] if finding.is_error && finding.is_violation() && finding.to_string().contains(cause)),
             "{findings:?}"
         );
     }

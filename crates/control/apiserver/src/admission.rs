@@ -82,7 +82,9 @@ impl<'a> AdmissionRequest<'a> {
     }
 
     fn empty(caller: &'a Caller, kind: &'a DynKind, name: &'a str) -> Self {
-        let (old, new, txn) = (None, None, Txn::new());
+        let old = None;
+        let new = None;
+        let txn = Txn::new();
         Self {
             caller,
             kind,
@@ -276,7 +278,8 @@ impl Creator {
 
 /// A resource that the server creates without admission.
 pub fn new_object<K: Kind>(name: &str, spec: K) -> Object<K> {
-    let (now, status) = (Timestamp::now(), spec.initial_status(Timestamp::now()));
+    let now = Timestamp::now();
+    let status = spec.initial_status(Timestamp::now());
     let mut object = Object::new(name, spec, status);
     object.metadata.uid = Uuid::new_v4().to_string();
     object.metadata.created_at = Some(now);

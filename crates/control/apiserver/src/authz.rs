@@ -23,6 +23,22 @@ use crate::visibility::Visibility;
 
 const ZONE_LABEL: &str = "zone";
 
+/// Why a component's certificate does not permit an action.
+#[derive(Debug, thiserror::Error)]
+enum MachineDenial {
+    #[error("{peer} may only join")]
+    JoinOnly { peer: String },
+    #[error("{peer} is not a user, and {action} is restricted to users")]
+    UsersOnly { peer: String, action: Action },
+    #[error("{peer} does not have the role {role}")]
+    WrongRole {
+        peer: String,
+        role: dujiang_pki::Role,
+    },
+    #[error("{peer} cannot report for {name}")]
+    OtherHost { peer: String, name: String },
+}
+
 /// The attributes of the object that a request acts on.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AuthzResource {
@@ -347,7 +363,7 @@ impl AuthzRequest {
                 ));
             }
             return authorize_machine(machine, *action, name)
-                .map_err(|reason| ApiError::new(Code::Forbidden, reason));
+                .map_err(|denial| ApiError::new(Code::Forbidden, denial.to_string()));
         }
 
         let resource = resource.resolve(app).await?;
@@ -477,7 +493,7 @@ impl<S: Send + Sync> FromRequest<S> for UnauthorizedBody {
 }
 
 /// The fixed permissions of platform processes, which no policy can change.
-fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), String> {
+fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), MachineDenial> {
     use dujiang_pki::Role as Machine;
     let role = match action {
         Action::HealthRead | Action::DiscoveryRead if peer.role() != Machine::Joiner => {
@@ -500,20 +516,31 @@ fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), 
         Action::AgentsReport | Action::CertificatesIssue => Machine::Agent,
         Action::GatewaysReport => Machine::Gateway,
         Action::HostsJoin => Machine::Joiner,
-        _ if peer.role() == Machine::Joiner => return Err(format!("{peer} may only join")),
+        _ if peer.role() == Machine::Joiner => {
+            return Err(MachineDenial::JoinOnly {
+                peer: peer.to_string(),
+            });
+        }
         _ => {
-            return Err(format!(
-                "{peer} is not a user, and {action} is restricted to users"
-            ));
+            return Err(MachineDenial::UsersOnly {
+                peer: peer.to_string(),
+                action,
+            });
         }
     };
 
     let reports = matches!(action, Action::AgentsReport | Action::GatewaysReport);
     if peer.role() != role {
-        return Err(format!("{peer} does not have the role {role}"));
+        return Err(MachineDenial::WrongRole {
+            peer: peer.to_string(),
+            role,
+        });
     }
     if reports && peer.host().is_none_or(|host| host.as_str() != name) {
-        return Err(format!("{peer} cannot report for {name}"));
+        return Err(MachineDenial::OtherHost {
+            peer: peer.to_string(),
+            name: name.to_owned(),
+        });
     }
 
     Ok(())

@@ -7,13 +7,12 @@ pub(crate) use dujiang_cluster::error::{ProblemCode, store_unreachable};
 
 /// A fatal server error.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum Error {
     /// Binding a listener failed.
     #[error("cannot listen on {address}; is another control plane running there?")]
     Bind {
-        /// The address.
         address: SocketAddr,
-        /// The cause.
         #[source]
         source: std::io::Error,
     },

@@ -15,6 +15,19 @@ pub(crate) const PREFIX: &str = "tokens/";
 /// How long an expired token is retained for audits.
 const RETENTION: SignedDuration = SignedDuration::from_hours(90 * 24);
 
+/// Why a join token does not admit a host.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum JoinTokenError {
+    #[error("the token is for {issued_for}, not for {host}")]
+    OtherHost { issued_for: HostId, host: HostId },
+    #[error("the token expired at {at:.0}")]
+    Expired { at: Timestamp },
+    #[error("the token awaits approval of {operation}")]
+    Unapproved { operation: String },
+    #[error("the token was used at {at:.0}; it works once")]
+    Used { at: Timestamp },
+}
+
 /// The kind of a valid use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Usage {
@@ -35,24 +48,28 @@ pub(crate) fn check(
     host: &HostId,
     request: &str,
     now: Timestamp,
-) -> Result<Usage, String> {
+) -> Result<Usage, JoinTokenError> {
     if token.host != *host {
-        return Err(format!("the token is for {}, not for {host}", token.host));
+        return Err(JoinTokenError::OtherHost {
+            issued_for: token.host.clone(),
+            host: host.clone(),
+        });
     }
     if token.expires_at <= now {
-        return Err(format!("the token expired at {:.0}", token.expires_at));
+        return Err(JoinTokenError::Expired {
+            at: token.expires_at,
+        });
     }
     if let Some(operation) = &token.pending_approval {
-        return Err(format!("the token awaits approval of {operation}"));
+        return Err(JoinTokenError::Unapproved {
+            operation: operation.clone(),
+        });
     }
 
     match &token.used {
         None => Ok(Usage::First),
         Some(used) if used.request == digest(request) => Ok(Usage::Repeated),
-        Some(used) => Err(format!(
-            "the token was used at {:.0}; it works once",
-            used.at
-        )),
+        Some(used) => Err(JoinTokenError::Used { at: used.at }),
     }
 }
 
@@ -124,11 +141,13 @@ mod tests {
         assert!(
             check(&token, &b, "one", at(59))
                 .unwrap_err()
+                .to_string()
                 .contains("for a, not for b")
         );
         assert!(
             check(&token, &a, "one", at(60))
                 .unwrap_err()
+                .to_string()
                 .contains("expired")
         );
 
@@ -139,6 +158,7 @@ mod tests {
         assert!(
             check(&unapproved, &a, "one", at(59))
                 .unwrap_err()
+                .to_string()
                 .contains("join-a-1")
         );
 
@@ -147,6 +167,7 @@ mod tests {
         assert!(
             check(&used, &a, "two", at(59))
                 .unwrap_err()
+                .to_string()
                 .contains("works once")
         );
         assert!(check(&used, &a, "one", at(60)).is_err());

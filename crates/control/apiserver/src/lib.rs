@@ -41,7 +41,7 @@ pub mod visibility;
 pub use error::Error;
 pub use extensions::Extensions;
 pub use handlers::issue_application_token;
-pub use policies::check_policies;
+pub use policies::{PolicyFileError, check_policies};
 pub use server::{Options, Server, UnfencedStore, serve};
 pub use state::{App, ServerState, Trust};
 

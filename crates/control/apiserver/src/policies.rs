@@ -11,12 +11,20 @@ use dujiang_access::Policies;
 use dujiang_api::config::AccessSpec;
 use dujiang_service::lock;
 
+/// A file of access settings or policies that cannot be used. It is comparable, so that an unchanged failure causes no reload.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{file}: {reason}")]
+pub struct PolicyFileError {
+    file: PathBuf,
+    reason: String,
+}
+
 /// Validates a Cedar policy file. The error gives the file, the line and the cause.
-pub fn check_policies(file: &Path) -> Result<(), String> {
+pub fn check_policies(file: &Path) -> Result<(), PolicyFileError> {
     compile(file, &read_policies(file)?).map(drop)
 }
 
-fn read_policies(file: &Path) -> Result<String, String> {
+fn read_policies(file: &Path) -> Result<String, PolicyFileError> {
     let text = fs::read_to_string(file).map_err(|error| file_error(file, &error))?;
     // A file being rewritten is briefly empty, which must not lift its restrictions.
     if text.trim().is_empty() {
@@ -26,16 +34,19 @@ fn read_policies(file: &Path) -> Result<String, String> {
     }
 }
 
-fn compile(file: &Path, text: &str) -> Result<Policies, String> {
+fn compile(file: &Path, text: &str) -> Result<Policies, PolicyFileError> {
     Policies::with_custom(text).map_err(|error| file_error(file, &error))
 }
 
-fn file_error(file: &Path, reason: &dyn std::fmt::Display) -> String {
-    format!("{}: {reason}", file.display())
+fn file_error(file: &Path, reason: &dyn std::fmt::Display) -> PolicyFileError {
+    PolicyFileError {
+        file: file.to_owned(),
+        reason: reason.to_string(),
+    }
 }
 
 /// The settings and the custom policy text, or the read error.
-type PolicySource = Result<(AccessSpec, Option<String>), String>;
+type PolicySource = Result<(AccessSpec, Option<String>), PolicyFileError>;
 
 /// Reads the [`AccessSpec`] and its policies. A missing settings file means the defaults.
 fn read(file: &Path) -> PolicySource {
@@ -66,11 +77,10 @@ fn policies(source: &PolicySource) -> Policies {
             policies
         }
         Err(reason) => {
-            tracing::error!(
-                reason,
+            tracing::error!(%reason,
                 "cannot load the custom policies; denying all user requests"
             );
-            Policies::fail_closed(reason)
+            Policies::fail_closed(reason.to_string())
         }
     }
 }
@@ -109,7 +119,7 @@ impl PolicyLoader {
     }
 
     /// The manifest's `production` flag, or the reason why it is unknown.
-    pub(crate) fn is_production(&self) -> Result<bool, String> {
+    pub(crate) fn is_production(&self) -> Result<bool, PolicyFileError> {
         let current = lock(&self.current);
         current
             .0

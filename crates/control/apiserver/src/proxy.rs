@@ -39,6 +39,18 @@ const RESPONSE_HEADERS: &[&str] = &[
     "idempotency-replayed",
 ];
 
+/// Why a download from an agent failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum AgentError {
+    #[error("the agent is unreachable: {}", chain(.0))]
+    Unreachable(reqwest::Error),
+    #[error("{}", chain(.0))]
+    InvalidResponse(reqwest::Error),
+    #[error("{}", .0.detail)]
+    Rejected(Problem),
+}
+
 /// In a replicated control plane each server is named after its data center.
 fn leader_url(app: &App) -> Option<String> {
     let cache = app.cache();
@@ -191,14 +203,11 @@ pub async fn from_agent(
     app: &App,
     host: &HostSpec,
     path: &str,
-) -> Result<reqwest::Response, String> {
+) -> Result<reqwest::Response, AgentError> {
     let request = app
         .agents
         .get(format!("https://{}{path}", host.agent_address()));
-    let response = request
-        .send()
-        .await
-        .map_err(|error| format!("the agent is unreachable: {}", chain(&error)))?;
+    let response = request.send().await.map_err(AgentError::Unreachable)?;
     if response.status().is_success() {
         return Ok(response);
     }
@@ -206,7 +215,7 @@ pub async fn from_agent(
     Err(response
         .json::<Problem>()
         .await
-        .map_or_else(|error| chain(&error), |problem| problem.detail))
+        .map_or_else(AgentError::InvalidResponse, AgentError::Rejected))
 }
 
 /// Copies the named headers.

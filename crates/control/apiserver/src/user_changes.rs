@@ -48,42 +48,7 @@ pub(crate) async fn plan(
         ..
     } = change
     else {
-        let Stored {
-            value: user,
-            revision,
-        } = require_user(app, name).await?;
-        if *change == UserChange::Delete {
-            let key = users::key(name);
-            let summary = format!("delete user {name} ({})", join(&user.roles));
-            let txn = Txn::new()
-                .check(&*key, revision)
-                .delete(key)
-                .delete(factors::key(name));
-            return Ok(Planned {
-                txn,
-                password: None,
-                summary,
-            });
-        }
-
-        let summary = format!("reset the credentials of {name}");
-        let (password, hash) = one_time_password(app, user.service, share).await?;
-        let activated = user.activated || !user.must_change;
-        let must_change = !user.service;
-        let user = users::User {
-            password: hash,
-            must_change,
-            activated,
-            subject: None,
-            generation: Uuid::new_v4(),
-            ..user
-        };
-
-        return Ok(Planned {
-            txn: save(name, revision, &user)?.delete(factors::key(name)),
-            password,
-            summary,
-        });
+        return plan_revocation(app, name, change, share).await;
     };
 
     let roles: BTreeSet<Grant> = roles
@@ -160,6 +125,51 @@ pub(crate) async fn plan(
     );
     Ok(Planned {
         txn: save(name, Revision(0), &user)?,
+        password,
+        summary,
+    })
+}
+
+/// Plans the deletion of a user, or else a reset of the credentials.
+async fn plan_revocation(
+    app: &App,
+    name: &str,
+    change: &UserChange,
+    share: Option<&str>,
+) -> ApiResult<Planned> {
+    let Stored {
+        value: user,
+        revision,
+    } = require_user(app, name).await?;
+    if *change == UserChange::Delete {
+        let key = users::key(name);
+        let summary = format!("delete user {name} ({})", join(&user.roles));
+        let txn = Txn::new()
+            .check(&*key, revision)
+            .delete(key)
+            .delete(factors::key(name));
+        return Ok(Planned {
+            txn,
+            password: None,
+            summary,
+        });
+    }
+
+    let summary = format!("reset the credentials of {name}");
+    let (password, hash) = one_time_password(app, user.service, share).await?;
+    let activated = user.activated || !user.must_change;
+    let must_change = !user.service;
+    let user = users::User {
+        password: hash,
+        must_change,
+        activated,
+        subject: None,
+        generation: Uuid::new_v4(),
+        ..user
+    };
+
+    Ok(Planned {
+        txn: save(name, revision, &user)?.delete(factors::key(name)),
         password,
         summary,
     })

@@ -189,10 +189,10 @@ pub(crate) fn update_endpoints(
 
     let ready = reports.filter(|(_, report)| report.ready);
     let mut endpoints: Vec<_> = ready
-        .map(|(host, it)| Endpoint {
+        .map(|(host, instance)| Endpoint {
             host: host.name.clone(),
-            revision: it.revision,
-            address: it.address,
+            revision: instance.revision,
+            address: instance.address,
         })
         .collect();
     let is_replaced = |old: &Endpoint| {

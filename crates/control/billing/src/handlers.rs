@@ -129,7 +129,7 @@ async fn export(
 
     let provider = app.trust.ca.platform().to_string();
     let write = move || {
-        intervals.sort_by(|a, b| a.payer.cmp(&b.payer));
+        intervals.sort_by(|left, right| left.payer.cmp(&right.payer));
         let invoiced = invoices.iter().map(|invoice| invoice.scope().as_str());
         let payers: BTreeSet<&str> = intervals
             .iter()

@@ -7,11 +7,11 @@ use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, Workflows};
 use dujiang_apiserver::{App, deletion};
-use dujiang_iaas::admission::undelete;
 use dujiang_iaas::kinds::{
     EnvironmentSpec, MemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready,
 };
 use dujiang_iaas::requests::{DrainMember, RestoreSnapshot, Undelete, UndrainMember};
+use dujiang_iaas::retention::undelete;
 use dujiang_store::{Txn, resources};
 use dujiang_workflow::{Progress, Step};
 use reqwest::Method;

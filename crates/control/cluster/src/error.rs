@@ -5,7 +5,7 @@ use dujiang_access::policy::Denial;
 pub use dujiang_api::error::chain;
 use dujiang_api::scope::without_tags;
 use dujiang_api::{Code, FieldError, Problem};
-use dujiang_workflow::Rejection;
+use dujiang_workflow::InvalidTransition;
 
 /// An error response.
 #[derive(Debug, Clone)]
@@ -109,8 +109,8 @@ impl From<Denial> for ApiError {
     }
 }
 
-impl From<Rejection> for ApiError {
-    fn from(rejection: Rejection) -> Self {
+impl From<InvalidTransition> for ApiError {
+    fn from(rejection: InvalidTransition) -> Self {
         Self::new(Code::Rejected, rejection.to_string())
     }
 }

@@ -36,7 +36,7 @@ pub struct Observed {
 /// An agent's latest report.
 #[derive(Debug)]
 pub struct AgentObservation {
-    /// The report.
+    /// The latest one received.
     pub report: AgentReport,
     /// When it arrived.
     pub at: Instant,
@@ -46,7 +46,7 @@ pub struct AgentObservation {
 /// A gateway's latest report.
 #[derive(Debug)]
 pub struct GatewayObservation {
-    /// The report.
+    /// The latest one received.
     pub report: GatewayReport,
     /// When it arrived.
     pub at: Instant,

@@ -41,7 +41,7 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
     let applications = cache
         .applications
         .iter()
-        .map(|(name, it)| (name.clone(), application_route(cache, it)));
+        .map(|(name, application)| (name.clone(), application_route(cache, application)));
     RoutingTable {
         version: cache.revision,
         units: units.collect(),

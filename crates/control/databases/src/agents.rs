@@ -162,16 +162,15 @@ pub(crate) fn worker(unit: &Unit, view: &DatabaseView) -> ApiResult<DcId> {
 pub async fn schema_states(
     app: &App,
     application: &str,
-) -> BTreeMap<UnitId, Result<SchemaState, String>> {
+) -> BTreeMap<UnitId, ApiResult<SchemaState>> {
     let inspect = async |id: &UnitId, unit: &Unit| {
         let state = call(app, unit, &unit.status.home, Command::InspectSchema).await;
-        (id.clone(), state.map_err(|error| error.0.detail))
+        (id.clone(), state)
     };
     let cache = app.cache();
-    let units = cache
-        .units
-        .iter()
-        .filter(|(_, it)| it.spec.application.as_str() == application && !it.spec.slots.is_empty());
+    let units = cache.units.iter().filter(|(_, unit)| {
+        unit.spec.application.as_str() == application && !unit.spec.slots.is_empty()
+    });
 
     let requests: Vec<_> = units.map(|(id, unit)| inspect(id, unit)).collect();
     stream::iter(requests)

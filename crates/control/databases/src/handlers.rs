@@ -115,7 +115,11 @@ async fn get_schema_drift(
         .await?
         .map(|set| set.spec)
         .unwrap_or_default();
-    let states = agents::schema_states(&app, &name).await;
+    let states = agents::schema_states(&app, &name)
+        .await
+        .into_iter()
+        .map(|(unit, state)| (unit, state.map_err(|error| error.0.detail)))
+        .collect();
 
     Ok(Json(drift(&states, &desired.migrations)))
 }

@@ -202,7 +202,7 @@ async fn record(cluster: &Cluster, teams: &BTreeMap<String, Scorecard>) -> ApiRe
     let scores = codec::encode(
         &teams
             .iter()
-            .map(|(team, it)| (team, it.total))
+            .map(|(team, score)| (team, score.total))
             .collect::<BTreeMap<_, _>>(),
     )?;
     let key = format!("{TREND_PREFIX}{}", cluster.now().strftime("%F"));

@@ -6,7 +6,8 @@ use dujiang_api::kind::qualify;
 use dujiang_api::operation::Target;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{
-    AppId, FieldError, FieldErrors, Kind, Object, ResourceSet, Scope, ScopeLevel, params,
+    AppId, Code, FieldError, FieldErrors, Kind, Object, Problem, ResourceSet, Scope, ScopeLevel,
+    params,
 };
 use dujiang_iaas::kinds::ExternalSystemSpec;
 use dujiang_migration::{Break, LoadReport, Mapping, Reconciliation};
@@ -48,7 +49,7 @@ pub enum WavePhase {
 /// The status of a wave.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WaveStatus {
-    /// Its phase.
+    /// How far the migration has come.
     pub phase: WavePhase,
     /// The name of its latest import in the application.
     #[serde(default)]
@@ -148,15 +149,19 @@ impl Kind for WaveSpec {
         ]
     }
 
-    fn check_deletion(wave: &Object<Self>) -> Result<(), String> {
+    fn check_deletion(wave: &Object<Self>) -> Result<(), Problem> {
         match wave.status.phase {
             WavePhase::Planned | WavePhase::Returned => Ok(()),
-            WavePhase::Migrated => {
-                Err("the wave is migrated, and a fallback needs its record".to_owned())
-            }
-            _ => Err(format!(
-                "{} is running; wait until it has finished",
-                wave.status.operation
+            WavePhase::Migrated => Err(Problem::new(
+                Code::Rejected,
+                "the wave is migrated, and a fallback needs its record",
+            )),
+            _ => Err(Problem::new(
+                Code::Rejected,
+                format!(
+                    "{} is running; wait until it has finished",
+                    wave.status.operation
+                ),
             )),
         }
     }
@@ -165,7 +170,7 @@ impl Kind for WaveSpec {
 params! {
     /// Cuts a wave over to its application. It requires approval, and an unexplained break aborts it.
     MigrateWave = "migrate-wave", |params| Target::new(WaveSpec::PLURAL, &params.wave), {
-        /// The wave.
+        /// The name of the wave.
         pub wave: String,
         /// Its `metadata.uid`, which binds the approval to this wave and not to a later one of the same name.
         pub uid: String,
@@ -174,7 +179,7 @@ params! {
     }
     /// Exports a wave's changes to the legacy system, and routes it back. It requires approval.
     FallBack = "fall-back", |params| Target::new(WaveSpec::PLURAL, &params.wave), {
-        /// The wave.
+        /// The name of the wave.
         pub wave: String,
         /// Its `metadata.uid`, which binds the approval to this wave and not to a later one of the same name.
         pub uid: String,

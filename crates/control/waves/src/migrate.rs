@@ -246,8 +246,8 @@ async fn transfer(
         MigrateStep::Preload | MigrateStep::CatchUp | MigrateStep::FinalDelta
     ) {
         let report = load(&extract, &session.target, false, &mut reporter).await?;
-        let (read, loaded) = report.iter().fold((0, 0), |(read, loaded), it| {
-            (read + it.read, loaded + it.loaded)
+        let (read, loaded) = report.iter().fold((0, 0), |(read, loaded), type_load| {
+            (read + type_load.read, loaded + type_load.loaded)
         });
         progress.breaks.append(&mut reporter.breaks);
         if step == MigrateStep::Preload {

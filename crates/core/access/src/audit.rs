@@ -337,8 +337,8 @@ fn canonical(value: &Value, out: &mut String) {
             let mut fields: Vec<_> = fields.iter().collect();
             fields.sort_unstable_by_key(|(name, _)| *name);
             out.push('{');
-            for (n, (name, value)) in fields.into_iter().enumerate() {
-                let comma = if n == 0 { "" } else { "," };
+            for (index, (name, value)) in fields.into_iter().enumerate() {
+                let comma = if index == 0 { "" } else { "," };
                 let _ = write!(out, "{comma}{}:", Value::from(name.as_str()));
                 canonical(value, out);
             }
@@ -347,8 +347,8 @@ fn canonical(value: &Value, out: &mut String) {
         }
         Value::Array(items) => {
             out.push('[');
-            for (n, item) in items.iter().enumerate() {
-                out.push_str(if n == 0 { "" } else { "," });
+            for (index, item) in items.iter().enumerate() {
+                out.push_str(if index == 0 { "" } else { "," });
                 canonical(item, out);
             }
             out.push(']');
@@ -382,8 +382,8 @@ mod tests {
     fn chain(length: usize) -> Vec<Entry> {
         let mut head = Head::default();
         let mut entries = Vec::new();
-        for n in 0..length {
-            let entry = head.next(event(&format!("user-{n}")));
+        for index in 0..length {
+            let entry = head.next(event(&format!("user-{index}")));
             head = entry.head();
             entries.push(entry);
         }

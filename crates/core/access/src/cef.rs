@@ -54,14 +54,14 @@ pub fn line(entry: &Entry, host: &str, version: &str) -> String {
 /// Escapes line breaks and the `special` characters.
 fn escaped(value: &str, special: &[char]) -> String {
     let mut out = String::new();
-    for c in value.chars() {
-        if special.contains(&c) {
+    for character in value.chars() {
+        if special.contains(&character) {
             out.push('\\');
         }
-        match c {
+        match character {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
-            c => out.push(c),
+            character => out.push(character),
         }
     }
 

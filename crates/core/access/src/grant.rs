@@ -13,6 +13,7 @@ use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use crate::Role;
+use crate::role::RoleError;
 
 /// Distinguishes a data center from a tenant of the same name.
 const DATA_CENTER_PREFIX: &str = "dc:";
@@ -36,7 +37,7 @@ pub struct Grant {
 pub enum GrantError {
     /// The role does not exist; the message lists those that do.
     #[error("{0}")]
-    Role(String),
+    Role(RoleError),
     /// The scope is invalid.
     #[error(transparent)]
     Scope(#[from] ScopeError),

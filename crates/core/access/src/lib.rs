@@ -22,4 +22,4 @@ pub mod totp;
 pub use action::{Action, AuditLevel};
 pub use grant::{Grant, GrantError};
 pub use policy::{Denial, Object, Policies, PolicyError};
-pub use role::Role;
+pub use role::{Role, RoleError};

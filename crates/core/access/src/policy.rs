@@ -90,11 +90,11 @@ impl Policies {
     /// The built-in policies plus custom Cedar source.
     pub fn with_custom(custom: &str) -> Result<Self, PolicyError> {
         with_large_stack(|| {
-            let named = |n, id: &str| {
+            let named = |position, id: &str| {
                 if id.is_empty() {
-                    format!("{n}")
+                    format!("{position}")
                 } else {
-                    format!("{n} ({id})")
+                    format!("{position} ({id})")
                 }
             };
             let custom = parser::parse(custom, named)?;
@@ -144,7 +144,7 @@ impl Policies {
         let context = schema::object(object).and_then(|object| RequestContext::new(user, object));
         let response =
             context.and_then(|context| with_large_stack(|| context.evaluate(&self.exact, action)));
-        let response = response.map_err(indeterminate)?;
+        let response = response.map_err(|error| indeterminate(error.to_string()))?;
 
         match response.diagnostics().errors().next() {
             Some(error) => Err(indeterminate(error.to_string())),
@@ -162,8 +162,12 @@ impl Policies {
         kind: &str,
         class: AccessClass,
     ) -> Result<(), Denial> {
-        let contexts = any_scope_contexts(user, grants, Some((kind, class)))
-            .map_err(|reason| Denial::Indeterminate { action, reason })?;
+        let contexts = any_scope_contexts(user, grants, Some((kind, class))).map_err(|error| {
+            Denial::Indeterminate {
+                action,
+                reason: error.to_string(),
+            }
+        })?;
         with_large_stack(|| self.authorize_any(&contexts, grants, action))
     }
 
@@ -183,7 +187,10 @@ impl Policies {
         let mut denial = Denial::not_permitted(grants, action);
         for context in contexts {
             let response = context.evaluate(&self.any_scope, action);
-            let response = response.map_err(|reason| Denial::Indeterminate { action, reason })?;
+            let response = response.map_err(|error| Denial::Indeterminate {
+                action,
+                reason: error.to_string(),
+            })?;
 
             // A `forbid` that applies to every object is listed as a reason.
             let depends_on_object =
@@ -240,7 +247,7 @@ fn any_scope_contexts(
     user: &str,
     grants: &BTreeSet<Grant>,
     kind: Option<(&str, AccessClass)>,
-) -> Result<Vec<RequestContext>, String> {
+) -> Result<Vec<RequestContext>, schema::RequestError> {
     let context = |roles| {
         RequestContext::new(
             schema::user(user, &roles, grants),

@@ -6,6 +6,14 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// Text that names no built-in role.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RoleError {
+    #[error("{text:?} is not a role; use one of {all}")]
+    Unknown { text: String, all: String },
+}
+
 /// A user role. The permissions of several roles are additive.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
@@ -69,15 +77,18 @@ impl fmt::Display for Role {
 }
 
 impl FromStr for Role {
-    type Err = String;
+    type Err = RoleError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, RoleError> {
         Self::ALL
             .into_iter()
             .find(|role| role.as_str() == text)
             .ok_or_else(|| {
                 let all = Self::ALL.map(Self::as_str).join(", ");
-                format!("{text:?} is not a role; use one of {all}")
+                RoleError::Unknown {
+                    text: text.to_owned(),
+                    all,
+                }
             })
     }
 }
@@ -96,6 +107,7 @@ mod tests {
             "root"
                 .parse::<Role>()
                 .unwrap_err()
+                .to_string()
                 .contains("application-team")
         );
     }

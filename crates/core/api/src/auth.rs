@@ -16,6 +16,22 @@ const CLAIM_BYTES_MAX: usize = 2048;
 /// Claims that only the issuer sets (RFC 7519, section 4.1; RFC 8693, section 4.2).
 const RESERVED_CLAIMS: [&str; 8] = ["iss", "sub", "aud", "exp", "nbf", "iat", "jti", "scope"];
 
+/// Why a token cannot be issued as requested. A message starts with the field.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum TokenRequestError {
+    #[error("claims: subject, scopes and claims exceed {CLAIM_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("subject: must not be empty")]
+    EmptySubject,
+    #[error("scopes: {scope:?} must be printable ASCII without spaces")]
+    InvalidScope { scope: String },
+    #[error("claims: {name} is set by the issuer; remove it")]
+    ReservedClaim { name: &'static str },
+    #[error("ttl_s: {ttl_s} is not between 1 and {TOKEN_TTL_S_MAX}")]
+    InvalidTtl { ttl_s: u32 },
+}
+
 /// The `iss` claim of tokens that the platform issues.
 pub fn platform_issuer(platform: &PlatformId) -> String {
     format!("urn:dujiang:{platform}")
@@ -122,37 +138,32 @@ impl AppTokenRequest {
     }
 
     /// Returns the first validation error, starting with the field's name.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), TokenRequestError> {
         if serde_json::to_vec(self).map_or(true, |json| json.len() > CLAIM_BYTES_MAX) {
-            return Err(format!(
-                "claims: subject, scopes and claims exceed {CLAIM_BYTES_MAX} bytes"
-            ));
+            return Err(TokenRequestError::TooLarge);
         }
 
         if self.subject.is_empty() {
-            return Err("subject: must not be empty".to_owned());
+            return Err(TokenRequestError::EmptySubject);
         }
 
         let is_scope =
             |scope: &str| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
         if let Some(scope) = self.scopes.iter().find(|scope| !is_scope(scope)) {
-            return Err(format!(
-                "scopes: {scope:?} must be printable ASCII without spaces"
-            ));
+            return Err(TokenRequestError::InvalidScope {
+                scope: scope.clone(),
+            });
         }
 
         if let Some(name) = RESERVED_CLAIMS
             .iter()
             .find(|name| self.claims.contains_key(**name))
         {
-            return Err(format!("claims: {name} is set by the issuer; remove it"));
+            return Err(TokenRequestError::ReservedClaim { name });
         }
 
         if !(1..=TOKEN_TTL_S_MAX).contains(&self.ttl_s) {
-            return Err(format!(
-                "ttl_s: {} is not between 1 and {TOKEN_TTL_S_MAX}",
-                self.ttl_s
-            ));
+            return Err(TokenRequestError::InvalidTtl { ttl_s: self.ttl_s });
         }
 
         Ok(())

@@ -12,6 +12,13 @@ use crate::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
 /// The repository of every unit that does not name another.
 pub const DEFAULT_REPOSITORY: &str = "default";
 
+/// A path whose meaning depends on the process that opens it.
+#[derive(Debug, thiserror::Error)]
+enum PathError {
+    #[error("must be an absolute path without `..`")]
+    NotNormalized,
+}
+
 /// Storage for the encrypted backups and archived WAL of units. Units use the one named `default` unless they name another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -151,12 +158,12 @@ impl Kind for BackupRepositorySpec {
     }
 }
 
-fn check_path(path: &Path) -> Result<(), String> {
+fn check_path(path: &Path) -> Result<(), PathError> {
     let is_normal =
         path.is_absolute() && !path.components().any(|part| part == Component::ParentDir);
     if is_normal {
         Ok(())
     } else {
-        Err("must be an absolute path without `..`".to_owned())
+        Err(PathError::NotNormalized)
     }
 }

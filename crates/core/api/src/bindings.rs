@@ -62,7 +62,7 @@ pub struct UnitAssignments {
 /// The location of one unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitAssignment {
-    /// Its epoch.
+    /// Increases with each new primary.
     pub epoch: Epoch,
     /// Whether its home is the gateway's host.
     pub is_local: bool,
@@ -75,7 +75,7 @@ pub struct UnitAssignment {
 pub struct DatabaseRoute {
     /// Its data center, which its certificate must name.
     pub dc: DcId,
-    /// Its address.
+    /// Where the primary accepts connections.
     #[schema(value_type = String)]
     pub address: SocketAddr,
     /// The unit's slots, which its fence compares with its own.

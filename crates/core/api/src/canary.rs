@@ -21,7 +21,7 @@ pub const ENV_SUPERVISED: &str = "DUJIANG_SUPERVISED";
 pub struct Canary {
     /// The UID of the operation whose `Rollout` asked for it.
     pub operation_uid: String,
-    /// Its revision.
+    /// The revision on trial.
     pub revision: u64,
     /// Whether all its instances on reporting hosts are ready.
     pub is_ready: bool,

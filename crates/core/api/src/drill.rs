@@ -57,7 +57,7 @@ pub enum HostFault {
     },
     /// Kills the postmaster of a unit's replica.
     KillPostmaster {
-        /// The unit.
+        /// The unit whose replica is affected.
         unit: UnitId,
     },
 }

@@ -16,6 +16,15 @@ use crate::instances::InstanceSet;
 use crate::platform::{Application, GatewaySpec};
 use crate::{DcId, HostId, Resource};
 
+/// Why a port cannot be assigned.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PortError {
+    #[error("{port} is not between {min} and 65535")]
+    TooLow { port: u16, min: u16 },
+    #[error("{port} is reserved for the {user}; choose another port")]
+    Reserved { port: u16, user: &'static str },
+}
+
 /// A host resource.
 pub type Host = Resource<HostSpec, HostStatus>;
 
@@ -140,9 +149,9 @@ impl HostSpec {
     const PORT_GATEWAY_ADMIN: u16 = 7201;
 
     /// Checks that a port is at least `min` and is not used by the platform.
-    pub(crate) fn check_port(port: u16, min: u16) -> Result<(), String> {
+    pub(crate) fn check_port(port: u16, min: u16) -> Result<(), PortError> {
         let user = match port {
-            _ if port < min => return Err(format!("{port} is not between {min} and 65535")),
+            _ if port < min => return Err(PortError::TooLow { port, min }),
             Self::PORT_ETCD | Self::PORT_ETCD_PEER => "etcd member",
             Self::PORT_CONTROL => "control server",
             Self::PORT_CONSOLE => "console",
@@ -153,9 +162,7 @@ impl HostSpec {
             _ if Self::PORTS_INSTANCES.contains(&port) => "instances of applications",
             _ => return Ok(()),
         };
-        Err(format!(
-            "{port} is reserved for the {user}; choose another port"
-        ))
+        Err(PortError::Reserved { port, user })
     }
 
     /// Whether its roles and zones allow work of this role from this zone.

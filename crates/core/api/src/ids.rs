@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
+use crate::parse_error::ParseError;
+
 /// Maximum length of a name: that of a DNS label (RFC 1035).
 pub const NAME_LEN_MAX: usize = 63;
 
@@ -70,8 +72,8 @@ macro_rules! name_type {
 
         impl FromStr for $name {
             type Err = NameError;
-            fn from_str(s: &str) -> Result<Self, NameError> {
-                Self::new(s)
+            fn from_str(text: &str) -> Result<Self, NameError> {
+                Self::new(text)
             }
         }
 
@@ -205,9 +207,12 @@ impl Slot {
 }
 
 impl TryFrom<u16> for Slot {
-    type Error = String;
-    fn try_from(value: u16) -> Result<Self, String> {
-        Self::new(value).ok_or_else(|| format!("slot {value} is not below {SLOT_COUNT}"))
+    type Error = ParseError;
+    fn try_from(value: u16) -> Result<Self, ParseError> {
+        Self::new(value).ok_or(ParseError::Slot {
+            value,
+            count: SLOT_COUNT,
+        })
     }
 }
 
@@ -243,12 +248,12 @@ impl PartialSchema for SlotRange {
 impl ToSchema for SlotRange {}
 
 impl FromStr for SlotRange {
-    type Err = String;
-    fn from_str(s: &str) -> Result<Self, String> {
-        let invalid = || {
-            format!("{s:?} is not a slot range: write first-last with 0 <= first <= last <= 16383")
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let invalid = || ParseError::SlotRange {
+            text: text.to_owned(),
         };
-        let (first, last) = s.split_once('-').unwrap_or((s, s));
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
         let parse = |text: &str| {
             text.trim()
                 .parse::<u16>()
@@ -274,8 +279,8 @@ impl fmt::Display for SlotRange {
 }
 
 impl TryFrom<String> for SlotRange {
-    type Error = String;
-    fn try_from(value: String) -> Result<Self, String> {
+    type Error = ParseError;
+    fn try_from(value: String) -> Result<Self, ParseError> {
         value.parse()
     }
 }

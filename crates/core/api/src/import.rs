@@ -36,7 +36,7 @@ pub enum AliasTarget {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RecordType {
-    /// Its name.
+    /// What mappings and batches call it.
     pub name: String,
     /// How it is reconciled.
     pub role: RecordRole,

@@ -65,7 +65,7 @@ impl ReleaseRef {
 /// The instances of one revision on each of an application's hosts in a data center.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InstanceSet {
-    /// The revision.
+    /// The revision that these instances run.
     pub revision: u64,
     /// The number of the first instance: 0 or [`INSTANCES_MAX`]. Numbers determine names and ports.
     pub first: u16,
@@ -102,7 +102,7 @@ pub struct DataCenterInstances {
 pub struct InstanceRevision {
     /// Increases with each new template, and is at least the generation of the spec at that time.
     pub number: u64,
-    /// The template.
+    /// How its instances are started.
     pub template: InstanceTemplate,
 }
 
@@ -141,7 +141,7 @@ pub struct Endpoint {
     pub host: HostId,
     /// The revision that it runs.
     pub revision: u64,
-    /// Its address.
+    /// Where it accepts connections.
     #[schema(value_type = String)]
     pub address: SocketAddr,
 }

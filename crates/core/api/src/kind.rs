@@ -15,6 +15,7 @@ use utoipa::openapi::{Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use crate::access_class::AccessClass;
+use crate::error::Problem;
 use crate::ids::{DcId, check_name};
 use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
 use crate::scope::{Scope, ScopeLevel};
@@ -92,7 +93,7 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static 
     }
 
     /// Fails with the reason if the resource must not be deleted.
-    fn check_deletion(_resource: &Object<Self>) -> Result<(), String> {
+    fn check_deletion(_resource: &Object<Self>) -> Result<(), Problem> {
         Ok(())
     }
 

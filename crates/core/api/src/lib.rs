@@ -34,6 +34,7 @@ mod network;
 pub mod operation;
 pub mod ownership;
 pub mod parameters;
+mod parse_error;
 pub mod platform;
 pub mod position;
 pub mod protocol;
@@ -62,6 +63,7 @@ pub use ids::{
     UnitId,
 };
 pub use kind::{AuthzAttributes, Decoded, Kind, Object, Reference, ResourceSet};
+pub use parse_error::ParseError;
 pub use position::{Lsn, Position};
 pub use registry::{DynKind, Registry};
 pub use resource::{Condition, ConditionStatus, Document, ObjectMeta, Resource};

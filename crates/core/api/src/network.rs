@@ -8,6 +8,8 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::parse_error::ParseError;
+
 macro_rules! cidr_type {
     ($(#[$doc:meta])* $name:ident, $min:literal..=$max:literal) => {
         $(#[$doc])*
@@ -17,11 +19,11 @@ macro_rules! cidr_type {
         pub struct $name(Ipv4Net);
 
         impl FromStr for $name {
-            type Err = String;
-            fn from_str(text: &str) -> Result<Self, String> {
+            type Err = ParseError;
+            fn from_str(text: &str) -> Result<Self, ParseError> {
                 let is_valid = |net: &Ipv4Net| *net == net.trunc() && ($min..=$max).contains(&net.prefix_len());
                 text.parse().ok().filter(is_valid).map(Self).ok_or_else(|| {
-                    format!("{text:?} is not a network: use CIDR notation such as 10.1.0.0/16, prefix {} to {}", $min, $max)
+                    ParseError::Network { text: text.to_owned(), min: $min, max: $max }
                 })
             }
         }
@@ -33,8 +35,8 @@ macro_rules! cidr_type {
         }
 
         impl TryFrom<String> for $name {
-            type Error = String;
-            fn try_from(text: String) -> Result<Self, String> {
+            type Error = ParseError;
+            fn try_from(text: String) -> Result<Self, ParseError> {
                 text.parse()
             }
         }

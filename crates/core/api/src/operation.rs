@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use crate::access_class::AccessClass;
 use crate::diff::FieldChange;
+use crate::error::{Code, Problem};
 use crate::host::HostSpec;
 use crate::ids::{DcId, Epoch, HostId, Revision, UnitId};
 use crate::kind::{AuthzAttributes, Kind, Reference};
@@ -161,13 +162,16 @@ impl Kind for OperationSpec {
             .collect()
     }
 
-    fn check_deletion(operation: &Operation) -> Result<(), String> {
+    fn check_deletion(operation: &Operation) -> Result<(), Problem> {
         if operation.status.state.is_finished() {
             return Ok(());
         }
-        Err(format!(
-            "{} is in progress; wait for it to finish or cancel it",
-            operation.name()
+        Err(Problem::new(
+            Code::Rejected,
+            format!(
+                "{} is in progress; wait for it to finish or cancel it",
+                operation.name()
+            ),
         ))
     }
 
@@ -420,38 +424,38 @@ macro_rules! params {
 params! {
     /// Moves a unit's primary to another data center without losing a request.
     Move = "move", |params| Target::unit(&params.unit, Some(&params.to)), {
-        /// The unit.
+        /// The unit to act on.
         pub unit: UnitId,
         /// Its new home.
         pub to: DcId,
     }
     /// Replaces a lost primary. Only the controller starts it.
     Failover = "failover", |params| Target::unit(&params.unit, None), {
-        /// The unit.
+        /// The unit to act on.
         pub unit: UnitId,
         /// Its former home.
         pub from: DcId,
     }
     /// Promotes a replica that is not proven to hold every acknowledged commit. Requires approval.
     ForcePromote = "force-promote", |params| Target::unit(&params.unit, Some(&params.to)), {
-        /// The unit.
+        /// The unit to act on.
         pub unit: UnitId,
         /// The replica's data center.
         pub to: DcId,
     }
     /// Suspends synchronous replication until a standby returns. Requires approval.
     SuspendSync = "suspend-sync", |params| Target::unit(&params.unit, None), {
-        /// The unit.
+        /// The unit to act on.
         pub unit: UnitId,
     }
     /// Resets a unit's flap counter, which re-enables automatic failover.
     AllowFailover = "allow-failover", |params| Target::unit(&params.unit, None), {
-        /// The unit.
+        /// The unit to act on.
         pub unit: UnitId,
     }
     /// Instructs an agent to replace its standby by a copy of the primary. The replica's health shows the outcome.
     RequestRebuild = "request-rebuild", |params| Target::unit(&params.unit, Some(&params.dc)), {
-        /// The unit.
+        /// The unit to act on.
         pub unit: UnitId,
         /// The standby's data center.
         pub dc: DcId,
@@ -463,17 +467,17 @@ params! {
     }
     /// Stops placing replicas on a host.
     CordonHost = "cordon-host", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
-        /// The host.
+        /// The host to act on.
         pub host: HostId,
     }
     /// Returns a cordoned or drained host to service.
     UncordonHost = "uncordon-host", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
-        /// The host.
+        /// The host to act on.
         pub host: HostId,
     }
     /// Moves a host's replicas to other hosts without failing a request.
     DrainHost = "drain-host", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
-        /// The host.
+        /// The host to act on.
         pub host: HostId,
     }
     /// Directs clients to a drained data center again.
@@ -500,7 +504,7 @@ params! {
     ChangeUser = "change-user", |params| Target::new("users", &params.user), {
         /// The user name.
         pub user: String,
-        /// The change.
+        /// What is applied once it is approved.
         pub change: UserChange,
     }
     /// Creates or updates a resource after approval.
@@ -528,7 +532,7 @@ params! {
     }
     /// Activates a join token after approval.
     Join = "join", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
-        /// The host.
+        /// The host to act on.
         pub host: HostId,
         /// The token's id.
         pub token: String,

@@ -69,7 +69,7 @@ pub fn expand(ranges: &[SlotRange]) -> Vec<Slot> {
 
 /// The fewest ranges that cover ascending slots.
 pub fn compress(slots: &[Slot]) -> Vec<SlotRange> {
-    let runs = slots.chunk_by(|a, b| a.get() + 1 == b.get());
+    let runs = slots.chunk_by(|left, right| left.get() + 1 == right.get());
     runs.filter_map(|run| {
         Some(SlotRange {
             first: *run.first()?,

@@ -7,6 +7,18 @@ use std::collections::BTreeMap;
 
 use crate::validation::{FieldErrors, suggestion};
 
+/// Why a PostgreSQL setting or version cannot be configured.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ParameterError {
+    #[error("is unknown or managed by the platform{hint}")]
+    Unknown { hint: String },
+    #[error("{value:?} is invalid; expected {expected}")]
+    InvalidValue { value: String, expected: String },
+    #[error("{version:?} is not a PostgreSQL version of 15 or later, such as 15.18")]
+    UnsupportedVersion { version: String },
+}
+
 /// Type and inclusive range of a value.
 #[derive(Debug, Clone, Copy)]
 enum Domain {
@@ -56,24 +68,24 @@ pub fn validate(field: &str, parameters: &BTreeMap<String, String>, errors: &mut
     }
 }
 
-fn domain(name: &str) -> Result<Domain, String> {
+fn domain(name: &str) -> Result<Domain, ParameterError> {
     PARAMETERS
         .iter()
         .find(|(known, _)| *known == name)
         .map(|(_, domain)| *domain)
         .ok_or_else(|| {
             let hint = suggestion(name, PARAMETERS.iter().map(|(known, _)| *known));
-            format!("is unknown or managed by the platform{hint}")
+            ParameterError::Unknown { hint }
         })
 }
 
 /// Checks that a unit may set a parameter.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), ParameterError> {
     domain(name).map(drop)
 }
 
 /// Checks one parameter.
-pub fn check(name: &str, value: &str) -> Result<(), String> {
+pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
     let within =
         |number: Option<u64>, min, max| number.is_some_and(|number| (min..=max).contains(&number));
     let (is_valid, expected) = match domain(name)? {
@@ -122,7 +134,10 @@ pub fn check(name: &str, value: &str) -> Result<(), String> {
     if is_valid {
         Ok(())
     } else {
-        Err(format!("{value:?} is invalid; expected {expected}"))
+        Err(ParameterError::InvalidValue {
+            value: value.to_owned(),
+            expected,
+        })
     }
 }
 
@@ -137,14 +152,16 @@ fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 }
 
 /// The major version of `MAJOR.MINOR`. Fails for other text and for versions before 15.
-pub fn major_version(version: &str) -> Result<u64, String> {
+pub fn major_version(version: &str) -> Result<u64, ParameterError> {
     let number = |text| quantity(text, &[("", 1)]);
     let major = version
         .split_once('.')
         .and_then(|(major, minor)| number(minor).and(number(major)));
-    major.filter(|major| *major >= 15).ok_or_else(|| {
-        format!("{version:?} is not a PostgreSQL version of 15 or later, such as 15.18")
-    })
+    major
+        .filter(|major| *major >= 15)
+        .ok_or_else(|| ParameterError::UnsupportedVersion {
+            version: version.to_owned(),
+        })
 }
 
 #[cfg(test)]

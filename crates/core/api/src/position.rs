@@ -6,6 +6,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::parse_error::ParseError;
+
 /// A log sequence number, written as PostgreSQL does: `0/3000148`.
 #[derive(
     Debug,
@@ -32,10 +34,12 @@ impl fmt::Display for Lsn {
 }
 
 impl FromStr for Lsn {
-    type Err = String;
-    fn from_str(s: &str) -> Result<Self, String> {
-        let invalid = || format!("{s:?} is not a WAL position such as 0/3000148");
-        let (high, low) = s.split_once('/').ok_or_else(invalid)?;
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let invalid = || ParseError::Lsn {
+            text: text.to_owned(),
+        };
+        let (high, low) = text.split_once('/').ok_or_else(invalid)?;
         let part = |text: &str| {
             if text.is_empty()
                 || text.len() > 8
@@ -52,8 +56,8 @@ impl FromStr for Lsn {
 }
 
 impl TryFrom<String> for Lsn {
-    type Error = String;
-    fn try_from(value: String) -> Result<Self, String> {
+    type Error = ParseError;
+    fn try_from(value: String) -> Result<Self, ParseError> {
         value.parse()
     }
 }

@@ -15,6 +15,15 @@ use crate::{
 
 const OPENAPI_BYTES_MAX: usize = 192 << 10;
 
+/// Why an application cannot be published under a hostname.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HostnameError {
+    #[error("{hostname:?} is not a lowercase DNS name, such as shop.example")]
+    Malformed { hostname: String },
+    #[error("{hostname} belongs to {other}")]
+    Taken { hostname: String, other: String },
+}
+
 /// One version of an application's API, as an entry of the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -101,11 +110,11 @@ pub(crate) fn check_hostname(
     owner: &str,
     scope: &Scope,
     others: &ResourceSet,
-) -> Result<(), String> {
+) -> Result<(), HostnameError> {
     if !is_dns_name(hostname) {
-        return Err(format!(
-            "{hostname:?} is not a lowercase DNS name, such as shop.example"
-        ));
+        return Err(HostnameError::Malformed {
+            hostname: hostname.to_owned(),
+        });
     }
 
     let applications = others.find::<ApplicationSpec>(hostname);
@@ -121,7 +130,10 @@ pub(crate) fn check_hostname(
         .map(|application| application.name_for(scope))
         .or(api.map(|api| api.name_for(scope)))
     {
-        Some(other) => Err(format!("{hostname} belongs to {other}")),
+        Some(other) => Err(HostnameError::Taken {
+            hostname: hostname.to_owned(),
+            other,
+        }),
         None => Ok(()),
     }
 }

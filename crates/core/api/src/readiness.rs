@@ -21,7 +21,7 @@ pub struct Readiness {
 /// Whether a unit could fail over to a data center.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FailoverReadiness {
-    /// The unit.
+    /// The unit whose failover is checked.
     pub unit: UnitId,
     /// The data center.
     pub dc: DcId,
@@ -81,7 +81,7 @@ impl fmt::Display for Aspect {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PreflightRequest {
-    /// The unit.
+    /// The unit whose failover is checked.
     pub unit: UnitId,
     /// The data center whose agent runs the check.
     pub dc: DcId,
@@ -92,7 +92,7 @@ pub struct PreflightRequest {
 /// A preflight check, which an agent runs as a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PreflightCheck {
-    /// The unit.
+    /// The unit whose failover is checked.
     pub unit: UnitId,
     /// Whether to also promote a copy of the replica.
     pub test_promotion: bool,
@@ -103,7 +103,7 @@ pub struct PreflightCheck {
 pub struct PreflightStatus {
     /// Identifier of the check.
     pub id: String,
-    /// The unit.
+    /// The unit whose failover is checked.
     pub unit: UnitId,
     /// The current activity.
     pub progress: String,
@@ -146,12 +146,12 @@ pub enum TestPromotion {
     Promoted(PromotionStats),
     /// The test was not started or was cancelled, so it proves nothing.
     Rejected {
-        /// The cause.
+        /// Why it was not attempted or did not succeed.
         reason: String,
     },
     /// The promotion failed.
     Failed {
-        /// The cause.
+        /// Why it was not attempted or did not succeed.
         reason: String,
     },
 }

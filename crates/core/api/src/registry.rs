@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::access_class::AccessClass;
 use crate::diff::{self, Diff};
 use crate::discovery::{Column, Discovery, KindInfo};
+use crate::error::{Code, Problem};
 use crate::ids::{NAME_LEN_MAX, check_name};
 use crate::kind::{
     AuthzAttributes, Harmless, Kind, Object, Reference, ResourceSet, Schemas, collect_schemas,
@@ -69,7 +70,7 @@ pub struct DynKind {
         fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
     references: fn(&Document) -> Vec<Reference>,
     /// See [`Kind::check_deletion`].
-    pub check_deletion: fn(&Document) -> Result<(), String>,
+    pub check_deletion: fn(&Document) -> Result<(), Problem>,
 }
 
 impl DynKind {
@@ -138,9 +139,12 @@ impl DynKind {
             check_deletion: |document| match document.typed() {
                 Ok(resource) => K::check_deletion(&resource),
                 Err(_) if K::DELETABLE_IF_CORRUPT => Ok(()),
-                Err(error) => Err(format!(
-                    "{} is corrupt and may still be in use: {error}",
-                    document.name()
+                Err(error) => Err(Problem::new(
+                    Code::Rejected,
+                    format!(
+                        "{} is corrupt and may still be in use: {error}",
+                        document.name()
+                    ),
                 )),
             },
         }

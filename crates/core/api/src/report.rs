@@ -111,7 +111,7 @@ pub enum ReplicaState {
         /// Whether the replication connection is established.
         streaming: bool,
     },
-    /// A primary.
+    /// Running as the primary of an epoch.
     Primary {
         /// Promoted under this epoch.
         epoch: Epoch,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::canary::CanaryTraffic;
+use crate::error::{Code, Problem};
 use crate::instances::InstanceTemplate;
 use crate::platform::{ApplicationSpec, Empty};
 use crate::{AccessClass, Kind, Object, Reference, ScopeLevel};
@@ -53,10 +54,13 @@ impl Kind for RolloutSpec {
         )]
     }
 
-    fn check_deletion(rollout: &Rollout) -> Result<(), String> {
-        Err(format!(
-            "the rollout ends with {}; run `dujiang rollout undo`",
-            rollout.spec.operation
+    fn check_deletion(rollout: &Rollout) -> Result<(), Problem> {
+        Err(Problem::new(
+            Code::Rejected,
+            format!(
+                "the rollout ends with {}; run `dujiang rollout undo`",
+                rollout.spec.operation
+            ),
         ))
     }
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use crate::parse_error::ParseError;
+
 /// A label selector. The default matches everything.
 #[derive(Debug, Clone, Default)]
 pub struct Selector(Vec<Term>);
@@ -34,9 +36,9 @@ impl Selector {
 }
 
 impl FromStr for Selector {
-    type Err = String;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let parse = |term: &str| {
             let (key, negated_key, value) = match term
                 .split_once("==")
@@ -48,9 +50,9 @@ impl FromStr for Selector {
             let key = negated_key.unwrap_or(key).trim();
 
             if key.is_empty() || key.contains(['!', '=', ' ', '(', ')']) {
-                return Err(format!(
-                    "{term:?} is not one of key=value, key!=value, key or !key"
-                ));
+                return Err(ParseError::Selector {
+                    term: term.to_owned(),
+                });
             }
 
             Ok(Term {

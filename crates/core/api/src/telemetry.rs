@@ -9,6 +9,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::parse_error::ParseError;
+
 /// Severity of the always-firing alert that serves as a dead man's switch.
 pub const HEARTBEAT: &str = "heartbeat";
 
@@ -198,9 +200,11 @@ impl Ratio {
 }
 
 impl FromStr for Ratio {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("{text:?} is not a percentage below 100%, such as 99.9%");
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let invalid = || ParseError::Percentage {
+            text: text.to_owned(),
+        };
         let number = text.strip_suffix('%').ok_or_else(invalid)?;
         let (whole, part) = number.split_once('.').unwrap_or((number, ""));
         let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -228,8 +232,8 @@ impl fmt::Display for Ratio {
 }
 
 impl TryFrom<String> for Ratio {
-    type Error = String;
-    fn try_from(text: String) -> Result<Self, String> {
+    type Error = ParseError;
+    fn try_from(text: String) -> Result<Self, ParseError> {
         text.parse()
     }
 }

@@ -258,7 +258,7 @@ impl fmt::Display for UnverifiedInterval {
 /// The location of a replica. It changes only while no claim names the replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Placement {
-    /// The host.
+    /// The host that runs the replica.
     pub host: HostId,
     /// TCP port of PostgreSQL on that host.
     pub port: u16,

@@ -8,6 +8,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+/// Why text is not an HTTP or HTTPS URL.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum UrlError {
+    #[error("{text:?} must start with https:// or http://")]
+    Scheme { text: String },
+    #[error("{text:?} is not a URL: {error}")]
+    Malformed {
+        text: String,
+        error: url::ParseError,
+    },
+}
+
 /// A validation error in one field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FieldError {
@@ -115,11 +128,16 @@ pub fn decode<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, Field
 }
 
 /// Checks that the text is an HTTP or HTTPS URL.
-pub fn check_url(text: &str) -> Result<(), String> {
+pub fn check_url(text: &str) -> Result<(), UrlError> {
     match url::Url::parse(text) {
         Ok(url) if ["http", "https"].contains(&url.scheme()) => Ok(()),
-        Ok(_) => Err(format!("{text:?} must start with https:// or http://")),
-        Err(error) => Err(format!("{text:?} is not a URL: {error}")),
+        Ok(_) => Err(UrlError::Scheme {
+            text: text.to_owned(),
+        }),
+        Err(error) => Err(UrlError::Malformed {
+            text: text.to_owned(),
+            error,
+        }),
     }
 }
 

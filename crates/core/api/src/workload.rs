@@ -6,6 +6,8 @@ use jiff_cron::Schedule;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::parse_error::ParseError;
+
 /// A Redis or Valkey server on each host, without persistence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -42,17 +44,14 @@ pub struct JobSpec {
 
 impl JobSpec {
     /// The first scheduled time after `at`. Fails if the expression is invalid or has no such time.
-    pub fn next_after(&self, at: Timestamp) -> Result<Timestamp, String> {
+    pub fn next_after(&self, at: Timestamp) -> Result<Timestamp, ParseError> {
         let second = if self.schedule.split_whitespace().count() == 5 {
             "0 "
         } else {
             ""
         };
-        let invalid = || {
-            format!(
-                "{:?} is not a recurring cron expression, such as \"30 2 * * Mon-Fri\"",
-                self.schedule
-            )
+        let invalid = || ParseError::Schedule {
+            text: self.schedule.clone(),
         };
 
         let schedule: Schedule = format!("{second}{}", self.schedule)

@@ -10,7 +10,7 @@ use dujiang_api::validation::join;
 use dujiang_api::{
     Code, ConditionStatus, Document, FieldError, Kind, Object, Problem, Resource, Scope, ScopeLevel,
 };
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use crate::allocation::{Allocation, Quota};
 use crate::inventory::{Inventory, within};
@@ -26,8 +26,7 @@ use crate::{applications, flow};
 const PER_TENANT_MAX: usize = 5_000;
 /// The maximum number of networks per environment, whose ACLs grow with its square.
 const NETWORKS_MAX: usize = 8;
-/// The end of a retention period in which a deletion is final, because the controller may be about to purge.
-const UNDELETE_MARGIN: SignedDuration = SignedDuration::from_secs(30);
+
 const FINALIZED_KINDS: [&str; 6] = [
     MachineSpec::KIND,
     VolumeSpec::KIND,
@@ -48,11 +47,11 @@ pub struct Admitted {
     pub crosses_boundary: bool,
 }
 
-fn invalid(field: &str, message: String) -> Problem {
+pub(crate) fn invalid(field: &str, message: String) -> Problem {
     vec![FieldError::new(field, message)].into()
 }
 
-fn rejected(detail: String) -> Problem {
+pub(crate) fn rejected(detail: String) -> Problem {
     Problem::new(Code::Rejected, detail)
 }
 
@@ -150,8 +149,8 @@ pub fn admit_deletion(
                 .chain(
                     inventory
                         .workloads()
-                        .filter(|(.., it)| it.pool == name)
-                        .map(|(_, it, _)| it.name.as_str()),
+                        .filter(|(.., status)| status.pool == name)
+                        .map(|(_, metadata, _)| metadata.name.as_str()),
                 )
                 .collect()
         }
@@ -176,101 +175,6 @@ pub fn admit_deletion(
     }
 
     Ok(())
-}
-
-/// The resource with its deletion cancelled. A volume comes back detached, and an environment without its expiry.
-pub fn undelete(
-    inventory: &Inventory,
-    plural: &str,
-    name: &str,
-    now: Timestamp,
-) -> Result<Document, Problem> {
-    let is_live = |plural, name| {
-        inventory
-            .workload(plural, name)
-            .is_some_and(|(it, _)| it.deleted_at.is_none())
-    };
-    let found = match plural {
-        EnvironmentSpec::PLURAL => inventory.environments.get(name).map(|environment| {
-            let spec = EnvironmentSpec {
-                expires_at: None,
-                ..environment.spec.clone()
-            };
-            (
-                Resource {
-                    spec,
-                    ..(**environment).clone()
-                }
-                .to_document(),
-                None,
-            )
-        }),
-        VolumeSpec::PLURAL => inventory.volumes.get(name).map(|volume| {
-            let spec = VolumeSpec {
-                attachment: None,
-                ..volume.spec
-            };
-            (
-                Resource {
-                    spec,
-                    ..(**volume).clone()
-                }
-                .to_document(),
-                None,
-            )
-        }),
-        MachineSpec::PLURAL => inventory.machines.get(name).map(|machine| {
-            let has_network = inventory
-                .networks
-                .get(&network_of(machine))
-                .is_some_and(|network| network.metadata.deleted_at.is_none());
-            (
-                machine.to_document(),
-                (!has_network).then(|| network_of(machine)),
-            )
-        }),
-        SnapshotSpec::PLURAL => inventory.snapshots.get(name).map(|snapshot| {
-            let (plural, source) = snapshot.spec.source();
-            (
-                snapshot.to_document(),
-                (!is_live(plural, source)).then(|| source.to_owned()),
-            )
-        }),
-        NetworkSpec::PLURAL => inventory
-            .networks
-            .get(name)
-            .map(|network| (network.to_document(), None)),
-        _ => {
-            return Err(invalid(
-                "params.kind",
-                format!("{plural} have no retention period"),
-            ));
-        }
-    };
-
-    let (mut document, dependency) = found
-        .ok_or_else(|| Problem::new(Code::NotFound, format!("{plural}/{name} does not exist")))?;
-    let environment = inventory
-        .environment_of(document.scope())
-        .filter(|environment| environment.metadata.deleted_at.is_some());
-    if let Some(deleted) = environment
-        .map(|environment| environment.name().to_owned())
-        .or(dependency)
-    {
-        return Err(rejected(format!("{deleted} is deleted; undelete it first")));
-    }
-
-    match inventory.purge_at(&document.metadata) {
-        None => Err(rejected(format!("{name} is not deleted"))),
-        Some(at) if at <= now + UNDELETE_MARGIN => Err(rejected(format!(
-            "the retention period of {name} has ended"
-        ))),
-        Some(_) => {
-            (document.metadata.deleted_at, document.metadata.generation) =
-                (None, document.metadata.generation + 1);
-            Ok(document)
-        }
-    }
 }
 
 fn crosses_boundary(inventory: &Inventory, new: &Document) -> bool {
@@ -328,10 +232,8 @@ impl<'a> Plan<'a> {
                 format!("{} is corrupt: {error}", new.name()),
             )
         };
-        let (mut typed, old) = (
-            new.typed().map_err(corrupt)?,
-            old.map(Document::typed).transpose().map_err(corrupt)?,
-        );
+        let mut typed = new.typed().map_err(corrupt)?;
+        let old = old.map(Document::typed).transpose().map_err(corrupt)?;
         rule(self, &mut typed, old.as_ref())?;
 
         Ok(typed.to_document())

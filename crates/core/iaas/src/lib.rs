@@ -13,6 +13,7 @@ pub mod kinds;
 pub mod money;
 mod placement;
 pub mod requests;
+pub mod retention;
 mod table;
 
 pub use allocation::Allocation;

@@ -11,22 +11,32 @@ use utoipa::ToSchema;
 /// Digits before the decimal point, few enough that no sum overflows.
 const INTEGER_DIGITS_MAX: usize = 15;
 
-fn parse(text: &str, scale: usize) -> Result<i128, String> {
+/// Text that a fixed-point type cannot represent exactly.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DecimalError {
+    #[error("{text:?} is not a decimal with at most {scale} decimal places, such as \"12.50\"")]
+    Malformed { text: String, scale: usize },
+}
+
+fn parse(text: &str, scale: usize) -> Result<i128, DecimalError> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let (integer, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
     let is_valid = |part: &str, max| {
         (1..=max).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
     };
-    let sign = &text[..text.len() - digits.len()];
-    let units = format!("{sign}{integer}{fraction:0<scale$}").parse().ok();
+    let malformed = || DecimalError::Malformed {
+        text: text.to_owned(),
+        scale,
+    };
+    if !is_valid(integer, INTEGER_DIGITS_MAX) || !is_valid(fraction, scale) {
+        return Err(malformed());
+    }
 
-    units
-        .filter(|_| is_valid(integer, INTEGER_DIGITS_MAX) && is_valid(fraction, scale))
-        .ok_or_else(|| {
-            format!(
-                "{text:?} is not a decimal with at most {scale} decimal places, such as \"12.50\""
-            )
-        })
+    let sign = &text[..text.len() - digits.len()];
+    format!("{sign}{integer}{fraction:0<scale$}")
+        .parse()
+        .map_err(|_| malformed())
 }
 
 /// Writes at least two decimal places.
@@ -49,8 +59,8 @@ macro_rules! fixed_point {
         pub struct $name(pub i128);
 
         impl FromStr for $name {
-            type Err = String;
-            fn from_str(text: &str) -> Result<Self, String> {
+            type Err = DecimalError;
+            fn from_str(text: &str) -> Result<Self, DecimalError> {
                 parse(text, $scale).map(Self)
             }
         }
@@ -62,8 +72,8 @@ macro_rules! fixed_point {
         }
 
         impl TryFrom<String> for $name {
-            type Error = String;
-            fn try_from(text: String) -> Result<Self, String> {
+            type Error = DecimalError;
+            fn try_from(text: String) -> Result<Self, DecimalError> {
                 text.parse()
             }
         }

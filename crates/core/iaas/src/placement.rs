@@ -14,6 +14,23 @@ use crate::kinds::{
 
 const SUBNET_PREFIX: u8 = 24;
 
+/// Why a pool cannot take a machine or a volume.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PoolError {
+    #[error("pool {pool} does not exist")]
+    Unknown { pool: String },
+    #[error("pool {name} is not ready")]
+    NotReady { name: String },
+    #[error("pool {name} has too little free {resource}")]
+    Full { name: String, resource: String },
+    #[error(
+        "pool {name} cannot run virtual machines, because its hosts lack KVM or QEMU; use a container"
+    )]
+    NoVirtualization { name: String },
+    #[error("image {image} has not been uploaded to pool {name}")]
+    MissingImage { image: String, name: String },
+}
+
 fn no_capacity(detail: impl std::fmt::Display) -> Problem {
     Problem::new(
         Code::NoCapacity,
@@ -34,20 +51,22 @@ pub(crate) fn check_pool(
     inventory: &Inventory,
     pool: &Object<PoolSpec>,
     needs: &Needs,
-) -> Result<(), String> {
+) -> Result<(), PoolError> {
     let name = pool.name();
     let allocated = inventory.allocated(pool.name());
     if !is_ready(&pool.status.conditions) {
-        return Err(format!("pool {name} is not ready"));
+        return Err(PoolError::NotReady {
+            name: name.to_owned(),
+        });
     }
 
     if let Some(violation) =
         Quota::of_capacity(pool.status.capacity).violation(allocated, allocated + needs.allocation)
     {
-        return Err(format!(
-            "pool {name} has too little free {}",
-            violation.split(':').next().unwrap_or_default()
-        ));
+        return Err(PoolError::Full {
+            name: name.to_owned(),
+            resource: violation.split(':').next().unwrap_or_default().to_owned(),
+        });
     }
 
     let Some(machine) = needs.machine else {
@@ -55,9 +74,9 @@ pub(crate) fn check_pool(
     };
 
     if machine.kind == MachineType::VirtualMachine && !pool.status.virtual_machines {
-        return Err(format!(
-            "pool {name} cannot run virtual machines, because its hosts lack KVM or QEMU; use a container"
-        ));
+        return Err(PoolError::NoVirtualization {
+            name: name.to_owned(),
+        });
     }
 
     match machine
@@ -65,10 +84,10 @@ pub(crate) fn check_pool(
         .as_ref()
         .and_then(|image| inventory.images.get(image))
     {
-        Some(image) if !image.status.pools.contains_key(name) => Err(format!(
-            "image {} has not been uploaded to pool {name}",
-            image.name()
-        )),
+        Some(image) if !image.status.pools.contains_key(name) => Err(PoolError::MissingImage {
+            image: image.name().to_owned(),
+            name: name.to_owned(),
+        }),
         _ => Ok(()),
     }
 }
@@ -79,10 +98,9 @@ pub(crate) fn require_pool(
     pool: &str,
     needs: &Needs,
 ) -> Result<(), Problem> {
-    let found = inventory
-        .pools
-        .get(pool)
-        .ok_or_else(|| format!("pool {pool} does not exist"));
+    let found = inventory.pools.get(pool).ok_or_else(|| PoolError::Unknown {
+        pool: pool.to_owned(),
+    });
     found
         .and_then(|pool| check_pool(inventory, pool, needs))
         .map_err(no_capacity)
@@ -102,7 +120,7 @@ pub(crate) fn choose_pool<'a>(
                 .is_none_or(|dc| *dc == pool.spec.data_center);
         is_eligible
             && check_pool(inventory, pool, needs)
-                .map_err(|reason| reasons.push(reason))
+                .map_err(|error| reasons.push(error.to_string()))
                 .is_ok()
     });
 

@@ -21,6 +21,13 @@ const CONFIRMATION: SignedDuration = SignedDuration::from_secs(5);
 /// The latest requests are also tested alone, so that a long step cannot dilute a failure. They span one or two of these.
 const RECENT: SignedDuration = SignedDuration::from_secs(15);
 
+/// Why a metric check has no verdict, which never counts as a pass.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum CheckError {
+    #[error("missing data: the query of {check} does not yield one number")]
+    MissingData { check: String },
+}
+
 /// The limits of a canary.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -233,7 +240,12 @@ impl StepAnalysis {
                     spec.min_requests
                 )
             })
-            .or_else(|| checks.into_iter().find_map(Result::err))
+            .or_else(|| {
+                checks
+                    .into_iter()
+                    .find_map(Result::err)
+                    .map(|error| error.to_string())
+            })
             .or_else(|| regression(spec, &self.canary, &self.stable, 0.0, 0.0));
         self.note = doubt.clone().unwrap_or_default();
 
@@ -255,13 +267,10 @@ impl StepAnalysis {
 
 impl MetricCheck {
     /// The violated limit, if any. Fails if a value that it needs is missing or not finite.
-    fn violation(&self, values: [Option<f64>; 2]) -> Result<Option<String>, String> {
+    fn violation(&self, values: [Option<f64>; 2]) -> Result<Option<String>, CheckError> {
         let [canary, stable] = values.map(|value| value.filter(|value| value.is_finite()));
-        let missing = || {
-            format!(
-                "missing data: the query of {} does not yield one number",
-                self.name
-            )
+        let missing = || CheckError::MissingData {
+            check: self.name.clone(),
         };
         let canary = canary.ok_or_else(missing)?;
         let relative = self

@@ -14,7 +14,7 @@ use crate::release::TestSummary;
 /// Access to a pipeline's repository.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Repository {
-    /// The pipeline.
+    /// The name of the pipeline.
     pub pipeline: String,
     /// Its UID.
     pub pipeline_uid: String,
@@ -27,9 +27,9 @@ pub struct Repository {
 /// Starts a run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BuildRequest {
-    /// The repository.
+    /// Where the source is fetched.
     pub repository: Repository,
-    /// The commit.
+    /// The full Git hash.
     pub commit: String,
     /// Environment variables of the steps, which the log masks.
     pub secrets: BTreeMap<String, Secret>,
@@ -45,7 +45,7 @@ pub struct BuildRequest {
 pub struct BuildProgress {
     /// The host that runs it.
     pub host: String,
-    /// The commit.
+    /// The full Git hash.
     pub commit: String,
     /// The steps that have started.
     pub steps: Vec<BuildStepStatus>,
@@ -60,7 +60,7 @@ pub struct BuildProgress {
 /// One step of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BuildStepStatus {
-    /// Its name.
+    /// Shown in the run's log and status.
     pub name: String,
     /// Its duration once it has succeeded.
     pub duration_ms: Option<u64>,

@@ -11,7 +11,7 @@ const PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// A change that has reached customers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Deployment {
-    /// The release.
+    /// The name of the release.
     pub release: String,
     /// When it first served customers.
     #[schema(value_type = String, format = DateTime)]

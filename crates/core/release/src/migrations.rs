@@ -2,35 +2,48 @@
 
 use dujiang_api::migration::Migration;
 
+/// A release that would break the order of expand and contract migrations.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum OrderError {
+    #[error(
+        "migration {expand} must run before the rollout, but follows the contract migration {contract}; first promote a release that ends with that one"
+    )]
+    ExpandAfterContract { expand: i32, contract: i32 },
+    #[error(
+        "the release predates the contract migration {contract}; fix the fault in a new release"
+    )]
+    PredatesContract { contract: i32 },
+}
+
 /// The number of leading migrations that must be applied before the rollout. The others wait until it is final.
 ///
 /// `applied` is the highest version that all units have. Fails if an expand migration depends on a pending contract.
-pub fn expand_count(migrations: &[Migration], applied: i32) -> Result<usize, String> {
+pub fn expand_count(migrations: &[Migration], applied: i32) -> Result<usize, OrderError> {
     let first_contract = migrations
         .iter()
         .position(|migration| migration.version > applied && migration.is_contract());
     let (expand, rest) = migrations.split_at(first_contract.unwrap_or(migrations.len()));
     match rest.iter().find(|migration| !migration.is_contract()) {
         None => Ok(expand.len()),
-        Some(late) => Err(format!(
-            "migration {} must run before the rollout, but follows the contract migration {}; first promote a release that ends with that one",
-            late.version, rest[0].version
-        )),
+        Some(late) => Err(OrderError::ExpandAfterContract {
+            expand: late.version,
+            contract: rest[0].version,
+        }),
     }
 }
 
 /// Fails if the databases have a contract migration that a release does not know, and which may therefore break it.
-pub fn check_compatible(release: &[Migration], stored: &[Migration]) -> Result<(), String> {
+pub fn check_compatible(release: &[Migration], stored: &[Migration]) -> Result<(), OrderError> {
     let known = release.last().map_or(0, |migration| migration.version);
     match stored
         .iter()
         .find(|migration| migration.version > known && migration.is_contract())
     {
         None => Ok(()),
-        Some(contract) => Err(format!(
-            "the release predates the contract migration {}; fix the fault in a new release",
-            contract.version
-        )),
+        Some(contract) => Err(OrderError::PredatesContract {
+            contract: contract.version,
+        }),
     }
 }
 

@@ -19,7 +19,7 @@ fn target(pipeline: &str) -> Target {
 params! {
     /// Builds, tests and checks a commit, and creates a release.
     RunPipeline = "pipeline-run", |params| target(&params.pipeline), {
-        /// The pipeline.
+        /// The name of the pipeline.
         pub pipeline: String,
         /// The commit that a poll or a webhook found. Users always build the head of the branch.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -27,16 +27,16 @@ params! {
     }
     /// Promotes a release to a stage. Outside the dev/test zone it requires approval.
     Promote = "rollout", |params| target(&pipeline_of(&params.release)), {
-        /// The release.
+        /// The name of the release.
         pub release: String,
-        /// The stage.
+        /// The name of a stage of the pipeline.
         pub stage: String,
     }
     /// Promotes a release without approval or pauses, and despite a freeze window. Verification and analysis still apply.
     PromoteInEmergency = "emergency-rollout", |params| target(&pipeline_of(&params.release)), {
-        /// The release.
+        /// The name of the release.
         pub release: String,
-        /// The stage.
+        /// The name of a stage of the pipeline.
         pub stage: String,
         /// The incident that justifies it.
         pub reason: String,
@@ -45,14 +45,14 @@ params! {
     RollBackRelease = "rollback", |params| target(&pipeline_of(&params.release)), {
         /// The previous release.
         pub release: String,
-        /// The stage.
+        /// The name of a stage of the pipeline.
         pub stage: String,
     }
     /// Resumes automatic promotion to a stage that was rolled back.
     LiftHold = "lift-hold", |params| target(&params.pipeline), {
-        /// The pipeline.
+        /// The name of the pipeline.
         pub pipeline: String,
-        /// The stage.
+        /// The name of a stage of the pipeline.
         pub stage: String,
     }
 }

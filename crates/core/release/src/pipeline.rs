@@ -28,6 +28,14 @@ const NAME_LEN_MAX: usize = 40;
 const LIST_MAX: usize = 16;
 const DEFAULT_ENVIRONMENT: &str = "production";
 
+/// A name that the pipeline does not define.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum StageError {
+    #[error("there is no stage {name}; use one of {known}")]
+    Unknown { name: String, known: String },
+}
+
 /// A pipeline resource.
 pub type Pipeline = Object<PipelineSpec>;
 
@@ -58,7 +66,7 @@ pub struct PipelineSpec {
 pub struct GitSource {
     /// Any URL that `git fetch` accepts, without credentials.
     pub url: String,
-    /// The branch.
+    /// Without `refs/heads/`.
     #[serde(default = "default_branch")]
     pub branch: String,
     /// The project's directory within the repository.
@@ -217,13 +225,11 @@ impl PipelineSpec {
     }
 
     /// A stage with the one before it. The error lists the stages.
-    pub fn stage(&self, name: &str) -> Result<(&Stage, Option<&Stage>), String> {
+    pub fn stage(&self, name: &str) -> Result<(&Stage, Option<&Stage>), StageError> {
         let index = self.stages.iter().position(|stage| stage.name == name);
-        let index = index.ok_or_else(|| {
-            format!(
-                "there is no stage {name}; use one of {}",
-                join(self.stages.iter().map(|stage| &stage.name))
-            )
+        let index = index.ok_or_else(|| StageError::Unknown {
+            name: name.to_owned(),
+            known: join(self.stages.iter().map(|stage| &stage.name)),
         })?;
 
         Ok((

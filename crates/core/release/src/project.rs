@@ -18,6 +18,19 @@ pub const BUILT_IN_STEPS: [&str; 3] = ["checkout", "standards", "package"];
 pub const RUN_SECONDS_MAX: u64 = 6 * 3600;
 const STEPS_MAX: usize = 32;
 
+/// A defect in a well-formed project file.
+#[derive(Debug, thiserror::Error)]
+enum DefinitionError {
+    #[error("{path:?} is not a relative path without `.` and `..`")]
+    PathOutside { path: String },
+    #[error("pipeline.steps: {name:?} is not a unique name of a-z, 0-9 and '-'")]
+    StepName { name: String },
+    #[error("pipeline.steps: at most {STEPS_MAX} are allowed, whose timeouts add up to 6 hours")]
+    TooLong,
+    #[error("command: must not be empty")]
+    NoCommand,
+}
+
 /// The content of `dujiang.yaml`. `docs/reference/applications.md` describes the fields.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -75,7 +88,7 @@ pub struct BuildDefinition {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BuildStep {
-    /// Its name.
+    /// Shown in the run's log and status.
     pub name: String,
     /// A script for `sh -e`.
     pub run: String,
@@ -114,11 +127,13 @@ impl Project {
             )
         })?;
 
-        project.validate().map_err(|cause| (None, cause))?;
+        project
+            .validate()
+            .map_err(|error| (None, error.to_string()))?;
         Ok(project)
     }
 
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), DefinitionError> {
         let BuildDefinition {
             steps,
             cache,
@@ -135,9 +150,7 @@ impl Project {
             .chain(reports);
 
         if let Some(path) = paths.find(|path| !is_inside(path)) {
-            return Err(format!(
-                "{path:?} is not a relative path without `.` and `..`"
-            ));
+            return Err(DefinitionError::PathOutside { path: path.clone() });
         }
 
         let mut names = BTreeSet::from(BUILT_IN_STEPS);
@@ -145,23 +158,20 @@ impl Project {
             .iter()
             .find(|step| check_name(&step.name).is_err() || !names.insert(&step.name))
         {
-            return Err(format!(
-                "pipeline.steps: {:?} is not a unique name of a-z, 0-9 and '-'",
-                step.name
-            ));
+            return Err(DefinitionError::StepName {
+                name: step.name.clone(),
+            });
         }
 
         let seconds = steps
             .iter()
             .fold(0_u64, |sum, step| sum.saturating_add(step.timeout_s));
         if steps.len() > STEPS_MAX || seconds > RUN_SECONDS_MAX {
-            return Err(format!(
-                "pipeline.steps: at most {STEPS_MAX} are allowed, whose timeouts add up to 6 hours"
-            ));
+            return Err(DefinitionError::TooLong);
         }
 
         if self.command.is_empty() {
-            Err("command: must not be empty".to_owned())
+            Err(DefinitionError::NoCommand)
         } else {
             Ok(())
         }

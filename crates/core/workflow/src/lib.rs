@@ -8,4 +8,6 @@ mod lifecycle;
 pub mod testing;
 
 pub use engine::{Driver, Progress, Step, advance, drive};
-pub use lifecycle::{Rejection, approve, cancel, expire, merge, pause, reject, request, resume};
+pub use lifecycle::{
+    InvalidTransition, approve, cancel, expire, merge, pause, reject, request, resume,
+};

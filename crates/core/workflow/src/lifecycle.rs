@@ -14,17 +14,17 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A transition that the operation's state does not allow.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Rejection(String);
+pub struct InvalidTransition(String);
 
-fn ensure(allowed: bool, operation: &Operation, problem: &str) -> Result<(), Rejection> {
+fn ensure(allowed: bool, operation: &Operation, problem: &str) -> Result<(), InvalidTransition> {
     if allowed {
         Ok(())
     } else {
-        Err(Rejection(format!("{} {problem}", operation.name())))
+        Err(InvalidTransition(format!("{} {problem}", operation.name())))
     }
 }
 
-fn ensure_awaiting(operation: &Operation) -> Result<(), Rejection> {
+fn ensure_awaiting(operation: &Operation) -> Result<(), InvalidTransition> {
     ensure(
         operation.status.state == OperationState::Awaiting,
         operation,
@@ -32,7 +32,7 @@ fn ensure_awaiting(operation: &Operation) -> Result<(), Rejection> {
     )
 }
 
-fn ensure_interruptible(operation: &Operation) -> Result<(), Rejection> {
+fn ensure_interruptible(operation: &Operation) -> Result<(), InvalidTransition> {
     ensure(
         !operation.status.state.is_finished(),
         operation,
@@ -80,7 +80,11 @@ pub fn request(
 }
 
 /// Grants four-eyes approval. Fails for the requester and after the approval's deadline.
-pub fn approve(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+pub fn approve(
+    operation: &mut Operation,
+    by: &str,
+    now: Timestamp,
+) -> Result<(), InvalidTransition> {
     ensure_awaiting(operation)?;
     let problem = format!("was requested by {by}; another operator must approve it");
     ensure(operation.spec.requested_by != by, operation, &problem)?;
@@ -108,7 +112,11 @@ pub fn approve(operation: &mut Operation, by: &str, now: Timestamp) -> Result<()
 }
 
 /// Rejects an operation that awaits approval, or withdraws it if `by` is the requester.
-pub fn reject(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+pub fn reject(
+    operation: &mut Operation,
+    by: &str,
+    now: Timestamp,
+) -> Result<(), InvalidTransition> {
     ensure_awaiting(operation)?;
     let (state, event) = if operation.spec.requested_by == by {
         (OperationState::Cancelled, "withdrawn")
@@ -122,7 +130,11 @@ pub fn reject(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(),
 }
 
 /// Cancels an operation before its point of no return. A running one is rolled back by its driver.
-pub fn cancel(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+pub fn cancel(
+    operation: &mut Operation,
+    by: &str,
+    now: Timestamp,
+) -> Result<(), InvalidTransition> {
     ensure_interruptible(operation)?;
     let status = &mut operation.status;
     let reason = format!("cancelled by {by}");
@@ -139,7 +151,7 @@ pub fn cancel(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(),
 }
 
 /// Pauses an approved operation before its point of no return. An attempt in progress is not interrupted.
-pub fn pause(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+pub fn pause(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), InvalidTransition> {
     ensure_interruptible(operation)?;
     ensure(
         operation.status.state != OperationState::Awaiting,
@@ -162,7 +174,11 @@ pub fn pause(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), 
 }
 
 /// Resumes a paused operation and restarts its step's timeout.
-pub fn resume(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+pub fn resume(
+    operation: &mut Operation,
+    by: &str,
+    now: Timestamp,
+) -> Result<(), InvalidTransition> {
     ensure(
         !operation.status.state.is_finished(),
         operation,
@@ -213,7 +229,7 @@ pub fn merge(
     operation: &mut Operation,
     reported: OperationStatus,
     now: Timestamp,
-) -> Result<(), Rejection> {
+) -> Result<(), InvalidTransition> {
     ensure(
         operation.status.state != OperationState::Awaiting,
         operation,

@@ -10,6 +10,17 @@ use crate::engine::{Driver, Progress, Step, drive};
 /// Calls of [`drive`] within which an operation must finish.
 const ROUNDS_MAX: usize = 10_000;
 
+/// An injected fault, or an error of the driver under test.
+#[derive(Debug, thiserror::Error)]
+enum FaultError {
+    #[error("injected failure")]
+    Failure,
+    #[error("injected crash")]
+    Crash,
+    #[error("{0}")]
+    Driver(String),
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     /// The step fails without running.
@@ -39,7 +50,7 @@ impl<D> FaultyDriver<'_, D> {
 
 impl<D: Driver> Driver for FaultyDriver<'_, D> {
     type Step = D::Step;
-    type Error = String;
+    type Error = FaultError;
 
     fn now(&self) -> Timestamp {
         self.inner.now()
@@ -49,19 +60,19 @@ impl<D: Driver> Driver for FaultyDriver<'_, D> {
         &mut self,
         step: &Step<D::Step>,
         operation: &mut Operation,
-    ) -> Result<Progress, String> {
+    ) -> Result<Progress, FaultError> {
         if self.injects(step.name, Fault::FailBefore) {
-            return Err("injected failure".to_owned());
+            return Err(FaultError::Failure);
         }
 
         let progress = self
             .inner
             .run(step, operation)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| FaultError::Driver(error.to_string()))?;
         if progress == Progress::Done {
             if self.injects(step.name, Fault::FailAfter) {
-                return Err("injected failure".to_owned());
+                return Err(FaultError::Failure);
             }
             self.crashed = self.injects(step.name, Fault::Crash);
         }
@@ -73,26 +84,26 @@ impl<D: Driver> Driver for FaultyDriver<'_, D> {
         &mut self,
         step: &Step<D::Step>,
         operation: &mut Operation,
-    ) -> Result<(), String> {
+    ) -> Result<(), FaultError> {
         self.inner
             .undo(step, &mut operation.clone())
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| FaultError::Driver(error.to_string()))?;
         self.inner
             .undo(step, operation)
             .await
-            .map_err(|error| error.to_string())
+            .map_err(|error| FaultError::Driver(error.to_string()))
     }
 
-    async fn save(&mut self, operation: &mut Operation) -> Result<(), String> {
+    async fn save(&mut self, operation: &mut Operation) -> Result<(), FaultError> {
         if std::mem::take(&mut self.crashed) {
-            return Err("injected crash".to_owned());
+            return Err(FaultError::Crash);
         }
 
         self.inner
             .save(operation)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| FaultError::Driver(error.to_string()))?;
         self.saved = operation.clone();
         Ok(())
     }

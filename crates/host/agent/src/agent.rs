@@ -85,7 +85,9 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         key_cache,
     ));
     let alternatives = installation.alternatives().await;
-    let default = alternatives.iter().find(|(_, it)| **it == installation);
+    let default = alternatives
+        .iter()
+        .find(|(_, alternative)| **alternative == installation);
     shared
         .versions
         .extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));

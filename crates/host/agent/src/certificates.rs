@@ -21,6 +21,24 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Signing takes milliseconds; after this timeout the next server is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Why due certificates were not replaced.
+#[derive(Debug, thiserror::Error)]
+enum RenewalError {
+    #[error("{0}")]
+    Key(dujiang_pki::Error),
+    #[error("no control server is configured")]
+    NoServer,
+    #[error("{}", chain(.0))]
+    Control(Box<dujiang_client::Error>),
+    #[error("the response has the wrong number of certificates")]
+    WrongCount,
+    #[error("{name}: {error}")]
+    Store {
+        name: String,
+        error: dujiang_pki::Error,
+    },
+}
+
 /// Keeps the bundle files current.
 #[derive(Debug)]
 pub(crate) struct CertificateManager {
@@ -72,7 +90,7 @@ impl CertificateManager {
                 continue;
             }
 
-            match self.obtain(&due).await {
+            match self.obtain(&due).await.map_err(|error| error.to_string()) {
                 Ok(()) => {
                     last_error.clear();
                     if needs_list && due.iter().any(|name| name.role() == Role::Postgres) {
@@ -177,12 +195,12 @@ impl CertificateManager {
         bundle.renew_at().map_or(true, |at| at <= SystemTime::now())
     }
 
-    async fn obtain(&self, due: &[&SpiffeId]) -> Result<(), String> {
+    async fn obtain(&self, due: &[&SpiffeId]) -> Result<(), RenewalError> {
         let keys: Vec<SigningRequest> = due
             .iter()
             .map(|_| SigningRequest::new())
             .collect::<Result<_, _>>()
-            .map_err(|error| error.to_string())?;
+            .map_err(RenewalError::Key)?;
         let request = |(name, key): (&&SpiffeId, &SigningRequest)| CertificateRequest {
             name: name.to_string(),
             request: key.pem().to_owned(),
@@ -193,7 +211,7 @@ impl CertificateManager {
         };
         let reply = self.request(&body).await?;
         if reply.certificates.len() != due.len() {
-            return Err("the response has the wrong number of certificates".to_owned());
+            return Err(RenewalError::WrongCount);
         }
 
         for ((name, key), response) in due.iter().zip(&keys).zip(reply.certificates) {
@@ -203,7 +221,10 @@ impl CertificateManager {
                     .with_revocation_list(response.revocation_list)
                     .write(&self.dir.file(name))
             });
-            written.map_err(|error| format!("{name}: {error}"))?;
+            written.map_err(|error| RenewalError::Store {
+                name: name.to_string(),
+                error,
+            })?;
             tracing::info!(%name, "certificate renewed");
         }
 
@@ -211,8 +232,8 @@ impl CertificateManager {
     }
 
     /// Tries each server in turn. Unlike other writes, signing is safe to repeat after a timeout.
-    async fn request(&self, body: &CertificatesRequest) -> Result<CertificatesReply, String> {
-        let mut last_error = "no control server is configured".to_owned();
+    async fn request(&self, body: &CertificatesRequest) -> Result<CertificatesReply, RenewalError> {
+        let mut last_error = RenewalError::NoServer;
         for server in self.control.per_endpoint() {
             match server
                 .request(Method::POST, "/v1/identities")
@@ -222,7 +243,7 @@ impl CertificateManager {
                 .await
             {
                 Ok(reply) => return Ok(reply),
-                Err(error) => last_error = chain(&error),
+                Err(error) => last_error = RenewalError::Control(Box::new(error)),
             }
         }
 

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::HostId;
-use dujiang_api::error::chain;
 use dujiang_api::protocol::{AgentReply, AgentReport};
 use dujiang_client::{Client, Error, Method};
 use dujiang_service::lock;
@@ -63,7 +62,7 @@ impl Endpoint {
         host: &HostId,
         report: &AgentReport,
         timing: &Timing,
-    ) -> Result<AgentReply, String> {
+    ) -> Result<AgentReply, Error> {
         let request = self
             .client
             .request(Method::POST, &format!("/v1/agents/{host}/report"));
@@ -80,7 +79,7 @@ impl Endpoint {
             _ => *lock(&self.waiting_since) = others_pending.then(Instant::now),
         }
 
-        result.map_err(|error| chain(&error))
+        result
     }
 
     /// Moves the watch to another server if this one has stalled, and returns whether it has.

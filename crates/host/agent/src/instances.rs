@@ -108,8 +108,11 @@ impl Instances {
             .iter()
             .filter(|(_, application)| application.spec.sdk);
         self.missing_keys = on_sdk
-            .filter_map(|(name, it)| {
-                Some((name.to_string(), keys.missing_keys(platform, &it.spec)?))
+            .filter_map(|(name, application)| {
+                Some((
+                    name.to_string(),
+                    keys.missing_keys(platform, &application.spec)?,
+                ))
             })
             .collect();
         let units = self.update_units(host, dc, resources, &keys, keyring);

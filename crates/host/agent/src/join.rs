@@ -18,6 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a host cannot join.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum JoinError {
     /// The token or the issued certificate is invalid.
     #[error("invalid token or certificate")]
@@ -31,7 +32,6 @@ pub enum JoinError {
     /// A control server rejected the request.
     #[error("{server} rejected the join request: {problem}")]
     Rejected {
-        /// Its URL.
         server: String,
         /// The server's error.
         problem: String,
@@ -39,7 +39,6 @@ pub enum JoinError {
     /// The server's certificate does not verify against the token's CA.
     #[error("{server} is not a control server of the platform that issued the token: {cause}")]
     UntrustedServer {
-        /// Its URL.
         server: String,
         /// The TLS error.
         cause: String,

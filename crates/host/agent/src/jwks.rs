@@ -33,6 +33,38 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const DOCUMENT_BYTES_MAX: usize = 256 << 10;
 
+/// Why an issuer's signing keys could not be refreshed.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error("{}", chain(.0))]
+    Control(Box<dujiang_client::Error>),
+    #[error("{}", chain(.0))]
+    Http(reqwest::Error),
+    #[error("{file}: {error}")]
+    CaFile {
+        file: String,
+        error: Box<dyn std::error::Error + Send + Sync>,
+    },
+    #[error("{url} names the issuer {issuer}; correct spec.auth.issuer")]
+    OtherIssuer { url: String, issuer: String },
+    #[error("{url} has no usable jwks_uri")]
+    NoJwksUri { url: String },
+    #[error("{jwks_uri} lists no keys")]
+    NoKeys { jwks_uri: String },
+    #[error("{url} is larger than {DOCUMENT_BYTES_MAX} bytes")]
+    TooLarge { url: String },
+    #[error("{url} is not JSON: {error}")]
+    NotJson {
+        url: String,
+        error: serde_json::Error,
+    },
+    #[error("{url} is not a JWKS: {error}")]
+    NotJwks {
+        url: String,
+        error: serde_json::Error,
+    },
+}
+
 /// The key sets by issuer, so that one issuer's keys can never verify another's tokens.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct JwksCache(BTreeMap<String, CacheEntry>);
@@ -118,7 +150,7 @@ impl JwksCache {
         metric
     }
 
-    fn record(&mut self, issuer: &str, result: Result<Jwks, String>) {
+    fn record(&mut self, issuer: &str, result: Result<Jwks, FetchError>) {
         let entry = self.0.entry(issuer.to_owned()).or_default();
         match result {
             Ok(jwks) => {
@@ -134,12 +166,11 @@ impl JwksCache {
             }
             Err(error) => {
                 tracing::warn!(
-                    issuer,
-                    error,
+                    issuer, %error,
                     cached_keys = entry.jwks.keys.len(),
                     "JWKS refresh failed"
                 );
-                entry.error = Some(error);
+                entry.error = Some(error.to_string());
             }
         }
     }
@@ -176,7 +207,10 @@ pub(crate) async fn refresh(
             refreshes.push(async move {
                 let result = match auth {
                     Some(auth) => fetch_from_provider(auth).await,
-                    None => control.get("/v1/jwks").await.map_err(|error| chain(&error)),
+                    None => control
+                        .get("/v1/jwks")
+                        .await
+                        .map_err(|error| FetchError::Control(Box::new(error))),
                 };
                 let succeeded = result.is_ok();
                 cache.send_modify(|cache| cache.record(issuer, result));
@@ -212,14 +246,20 @@ pub(crate) async fn refresh(
 }
 
 /// Finds and fetches the keys as in OIDC Discovery 1.0, section 4.
-async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, String> {
+async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, FetchError> {
     let is_local = is_loopback_url(&auth.issuer);
     let client = match auth.ca_file.as_ref().filter(|_| !is_local) {
         Some(file) => {
             let ca = tokio::fs::read_to_string(file)
                 .await
-                .map_err(|error| format!("{file}: {error}"))?;
-            anonymous_http_client(&ca).map_err(|error| format!("{file}: {error}"))?
+                .map_err(|error| FetchError::CaFile {
+                    file: file.clone(),
+                    error: Box::new(error),
+                })?;
+            anonymous_http_client(&ca).map_err(|error| FetchError::CaFile {
+                file: file.clone(),
+                error: Box::new(error),
+            })?
         }
         None => plain_http_client().https_only(!is_local),
     };
@@ -227,7 +267,7 @@ async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, String> {
     let client = client
         .redirect(reqwest::redirect::Policy::none())
         .build()
-        .map_err(|error| chain(&error))?;
+        .map_err(FetchError::Http)?;
     let url = format!(
         "{}/.well-known/openid-configuration",
         auth.issuer.trim_end_matches('/')
@@ -235,43 +275,52 @@ async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, String> {
     let discovery = get(&client, &url).await?;
 
     if discovery["issuer"] != auth.issuer.as_str() {
-        return Err(format!(
-            "{url} names the issuer {}; correct spec.auth.issuer",
-            discovery["issuer"]
-        ));
+        return Err(FetchError::OtherIssuer {
+            url: url.clone(),
+            issuer: discovery["issuer"].to_string(),
+        });
     }
 
     let jwks_uri = discovery["jwks_uri"]
         .as_str()
         .filter(|uri| !is_local || is_loopback_url(uri));
-    let jwks_uri = jwks_uri.ok_or_else(|| format!("{url} has no usable jwks_uri"))?;
+    let jwks_uri = jwks_uri.ok_or_else(|| FetchError::NoJwksUri { url: url.clone() })?;
     let jwks = get_jwks(&client, jwks_uri).await?;
     if jwks.keys.is_empty() {
-        Err(format!("{jwks_uri} lists no keys"))
+        Err(FetchError::NoKeys {
+            jwks_uri: jwks_uri.to_owned(),
+        })
     } else {
         Ok(jwks)
     }
 }
 
-async fn get_jwks(client: &reqwest::Client, url: &str) -> Result<Jwks, String> {
-    serde_json::from_value(get(client, url).await?)
-        .map_err(|error| format!("{url} is not a JWKS: {error}"))
+async fn get_jwks(client: &reqwest::Client, url: &str) -> Result<Jwks, FetchError> {
+    serde_json::from_value(get(client, url).await?).map_err(|error| FetchError::NotJwks {
+        url: url.to_owned(),
+        error,
+    })
 }
 
-async fn get(client: &reqwest::Client, url: &str) -> Result<Value, String> {
+async fn get(client: &reqwest::Client, url: &str) -> Result<Value, FetchError> {
     let response = client.get(url).timeout(REQUEST_TIMEOUT).send().await;
     let mut response = response
         .and_then(reqwest::Response::error_for_status)
-        .map_err(|error| chain(&error))?;
+        .map_err(FetchError::Http)?;
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| chain(&error))? {
+    while let Some(chunk) = response.chunk().await.map_err(FetchError::Http)? {
         body.extend_from_slice(&chunk);
         if body.len() > DOCUMENT_BYTES_MAX {
-            return Err(format!("{url} is larger than {DOCUMENT_BYTES_MAX} bytes"));
+            return Err(FetchError::TooLarge {
+                url: url.to_owned(),
+            });
         }
     }
 
-    serde_json::from_slice(&body).map_err(|error| format!("{url} is not JSON: {error}"))
+    serde_json::from_slice(&body).map_err(|error| FetchError::NotJson {
+        url: url.to_owned(),
+        error,
+    })
 }
 
 #[cfg(test)]
@@ -301,7 +350,12 @@ mod tests {
 
         for (result, expected) in [
             (Ok(keys("a")), "a"),
-            (Err("timeout".to_owned()), "a"),
+            (
+                Err(FetchError::NoKeys {
+                    jwks_uri: "/keys".to_owned(),
+                }),
+                "a",
+            ),
             (Ok(keys("b")), "b"),
         ] {
             cache.record("urn:dujiang:p", result);
@@ -313,14 +367,22 @@ mod tests {
         }
 
         assert_eq!(cache.trusted(&platform, &shop, &external), None);
-        cache.record("https://login", Err("timeout".to_owned()));
+        cache.record(
+            "https://login",
+            Err(FetchError::NoKeys {
+                jwks_uri: "/keys".to_owned(),
+            }),
+        );
         assert_eq!(
             cache.trusted(&platform, &shop, &external).unwrap().jwks,
             Jwks::default()
         );
 
         let cause = cache.missing_keys(&platform, &external).unwrap();
-        assert_eq!(cause, "no token signing keys from https://login: timeout");
+        assert_eq!(
+            cause,
+            "no token signing keys from https://login: /keys lists no keys"
+        );
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! Obtains the database passwords of the host's replicas, and keeps them on disk for restarts during an outage.
 
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,6 +15,17 @@ use crate::cache::ResourceCache;
 use crate::options::Options;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why the host's keys could not be obtained and stored.
+#[derive(Debug, thiserror::Error)]
+enum KeyringError {
+    #[error("{}", chain(.0))]
+    Control(Box<dujiang_client::Error>),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error("{path}: {error}")]
+    Store { path: PathBuf, error: io::Error },
+}
 
 /// The host's keyring and its file, which application instances also read.
 #[derive(Debug)]
@@ -52,7 +64,7 @@ impl KeyringFile {
             return;
         }
 
-        match self.fetch(control).await {
+        match self.fetch(control).await.map_err(|error| error.to_string()) {
             Ok(keyring) => self.keyring = Some(keyring),
             Err(reason) if reason != self.last_error => {
                 tracing::warn!(reason, "cannot obtain the database passwords");
@@ -62,21 +74,24 @@ impl KeyringFile {
         }
     }
 
-    async fn fetch(&self, control: &Client) -> Result<Keyring, String> {
+    async fn fetch(&self, control: &Client) -> Result<Keyring, KeyringError> {
         let request = control
             .request(Method::GET, "/v1/keyring")
             .timeout(RESPONSE_TIMEOUT);
-        let keys: HostKeys = request.json().await.map_err(|error| chain(&error))?;
+        let keys: HostKeys = request
+            .json()
+            .await
+            .map_err(|error| KeyringError::Control(Box::new(error)))?;
         let path = self.path.clone();
         let write = tokio::task::spawn_blocking(move || {
             files::write_durably(&path, &serde_json::to_vec(&keys)?, files::MODE_SECRET)?;
             Keyring::read(&path)
         });
 
-        write
-            .await
-            .map_err(|error| chain(&error))?
-            .map_err(|error| format!("{}: {error}", self.path.display()))
+        write.await?.map_err(|error| KeyringError::Store {
+            path: self.path.clone(),
+            error,
+        })
     }
 }
 

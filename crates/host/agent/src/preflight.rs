@@ -39,6 +39,17 @@ const PROMOTION_EXTRA_BYTES: u64 = 64 << 20;
 /// PostgreSQL's `SSLRequest` message.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
+/// Why a copy of the replica may not fit on the disk.
+#[derive(Debug, thiserror::Error)]
+enum DiskSpaceError {
+    #[error("cannot measure the replica's size: {error}")]
+    UnknownSize { error: io::Error },
+    #[error("cannot read the free disk space")]
+    UnknownFreeSpace,
+    #[error("{free} MiB of disk are free, but the copy and the failover reserve need {needed} MiB")]
+    Insufficient { free: u64, needed: u64 },
+}
+
 /// Runs a check, after any earlier one has ended.
 pub(crate) async fn run_check(
     shared: &Shared,
@@ -223,7 +234,9 @@ async fn run_test_promotion(
         };
     }
     if let Err(reason) = check_disk_space(shared, handle.settings()).await {
-        return TestPromotion::Rejected { reason };
+        return TestPromotion::Rejected {
+            reason: reason.to_string(),
+        };
     }
 
     let cancelled = cancellation(shared, resources, &handle.unit, &unit);
@@ -247,14 +260,14 @@ async fn run_test_promotion(
 }
 
 /// Checks that the copy leaves enough disk space for a failover.
-async fn check_disk_space(shared: &Shared, settings: &Settings) -> Result<(), String> {
+async fn check_disk_space(shared: &Shared, settings: &Settings) -> Result<(), DiskSpaceError> {
     let subject = settings.clone();
     let size = tokio::task::spawn_blocking(move || test_promotion::size(&subject))
         .await
         .map_err(io::Error::other)
         .flatten();
-    let size = size.map_err(|error| format!("cannot measure the replica's size: {error}"))?;
-    let host = host_stats::read(&shared.options.data).ok_or("cannot read the free disk space")?;
+    let size = size.map_err(|error| DiskSpaceError::UnknownSize { error })?;
+    let host = host_stats::read(&shared.options.data).ok_or(DiskSpaceError::UnknownFreeSpace)?;
     let needed = size
         .saturating_add(PROMOTION_EXTRA_BYTES)
         .saturating_add(required_disk_bytes(&host));
@@ -262,9 +275,7 @@ async fn check_disk_space(shared: &Shared, settings: &Settings) -> Result<(), St
     if host.disk_free_bytes < needed {
         let free = host.disk_free_bytes >> 20;
         let needed = needed >> 20;
-        return Err(format!(
-            "{free} MiB of disk are free, but the copy and the failover reserve need {needed} MiB"
-        ));
+        return Err(DiskSpaceError::Insufficient { free, needed });
     }
 
     Ok(())

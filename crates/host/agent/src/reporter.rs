@@ -35,13 +35,24 @@ const ROUNDS_MAX: usize = 4;
 /// Capacity of the response queue; exceeds the reports in flight to all servers.
 const RESPONSES_MAX: usize = 64;
 
+/// Why a peer gave no promise, so that the lease cannot be extended.
+#[derive(Debug, thiserror::Error)]
+enum PromiseError {
+    #[error("the replica in {peer} has no host")]
+    Unplaced { peer: DcId },
+    #[error("{peer}: {}", chain(.error))]
+    Unreachable { peer: DcId, error: reqwest::Error },
+    #[error("{peer}: {reason}")]
+    Refused { peer: DcId, reason: String },
+}
+
 /// A control server's response to a report.
 #[derive(Debug)]
 struct ReportResponse {
     server: Arc<Endpoint>,
     /// When the report was sent, on `CLOCK_BOOTTIME`.
     sent_ms: u64,
-    result: Result<AgentReply, String>,
+    result: Result<AgentReply, dujiang_client::Error>,
 }
 
 /// Reports to the control plane.
@@ -223,7 +234,7 @@ impl Reporter {
                 self.errors
                     .insert(response.server.url(), "not the leader".to_owned()),
             ),
-            Err(reason) => drop(self.errors.insert(response.server.url(), reason)),
+            Err(error) => drop(self.errors.insert(response.server.url(), chain(&error))),
         }
         self.skipped
     }
@@ -345,13 +356,13 @@ async fn extend_lease(shared: &Shared, handle: &ReplicaHandle, resources: &Resou
         join_all(requests)
             .await
             .into_iter()
-            .collect::<Result<(), String>>()
+            .collect::<Result<(), PromiseError>>()
     };
 
     match collect_promises(PROMISE_MS, request).await {
         Ok(until_ms) => handle.grant(HeldLease { epoch, until_ms }).await,
         Err(reason) => {
-            tracing::warn!(unit = %handle.unit, reason, "the lease cannot be extended without the control plane");
+            tracing::warn!(unit = %handle.unit, %reason, "the lease cannot be extended without the control plane");
         }
     }
 }
@@ -360,10 +371,10 @@ async fn extend_lease(shared: &Shared, handle: &ReplicaHandle, resources: &Resou
 ///
 /// A first round with a TTL of zero checks that all are reachable. A partial set of promises would not extend
 /// the lease, but would delay the election.
-async fn collect_promises<F: Future<Output = Result<(), String>>>(
+async fn collect_promises<F: Future<Output = Result<(), PromiseError>>>(
     ttl_ms: u64,
     request: impl Fn(u64) -> F,
-) -> Result<u64, String> {
+) -> Result<u64, PromiseError> {
     request(0).await?;
     let sent_ms = boottime_ms();
     request(ttl_ms).await?;
@@ -377,10 +388,10 @@ async fn request_promise(
     peer: &DcId,
     ttl_ms: u64,
     resources: &ResourceCache,
-) -> Result<(), String> {
+) -> Result<(), PromiseError> {
     let (host, _) = resources
         .replica(unit, peer)
-        .ok_or_else(|| format!("the replica in {peer} has no host"))?;
+        .ok_or_else(|| PromiseError::Unplaced { peer: peer.clone() })?;
     let url = format!("https://{}/v1/promises", host.agent_address());
     let request = PromiseRequest {
         unit: unit.clone(),
@@ -397,16 +408,25 @@ async fn request_promise(
         .send()
         .await;
     let response = response.and_then(reqwest::Response::error_for_status);
-    let response = response.map_err(|error| format!("{peer}: {}", chain(&error)))?;
+    let response = response.map_err(|error| PromiseError::Unreachable {
+        peer: peer.clone(),
+        error,
+    })?;
 
     let reply: PromiseReply = response
         .json()
         .await
-        .map_err(|error| format!("{peer}: {}", chain(&error)))?;
+        .map_err(|error| PromiseError::Unreachable {
+            peer: peer.clone(),
+            error,
+        })?;
     if reply.granted {
         Ok(())
     } else {
-        Err(format!("{peer}: {}", reply.reason))
+        Err(PromiseError::Refused {
+            peer: peer.clone(),
+            reason: reply.reason,
+        })
     }
 }
 
@@ -439,7 +459,9 @@ mod tests {
                 std::future::ready(if reachable {
                     Ok(())
                 } else {
-                    Err("unreachable".to_owned())
+                    Err(PromiseError::Unplaced {
+                        peer: DcId::new("b").unwrap(),
+                    })
                 })
             });
             assert_eq!(until.await.is_ok(), reachable);
@@ -524,7 +546,7 @@ mod tests {
             let rejected = response
                 .result
                 .as_ref()
-                .is_err_and(|reason| reason.contains("invalid peer certificate"));
+                .is_err_and(|error| chain(error).contains("invalid peer certificate"));
             assert_eq!(rejected, !trusted, "{}: {response:?}", control.name());
 
             reporter.handle_response(response);

@@ -62,7 +62,7 @@ pub struct Workload {
 pub struct DesiredState {
     /// The cluster.
     pub cluster: KubernetesSpec,
-    /// The platform.
+    /// The installation that the host belongs to.
     pub platform: PlatformId,
     /// The host.
     pub host: HostId,

@@ -62,7 +62,7 @@ pub enum RunError {
     #[error("{file}: {cause}")]
     InvalidProject { file: &'static str, cause: String },
     #[error("{0}")]
-    Sources(String),
+    Sources(dujiang_standards::DirectoryError),
     #[error("{count} tests failed")]
     TestsFailed { count: u32 },
     #[error("{name}: {cause}")]

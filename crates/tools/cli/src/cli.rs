@@ -177,7 +177,7 @@ pub fn command() -> clap::Command {
     for (subcommand, &(heading, _)) in cli
         .get_subcommands()
         .zip(HEADINGS)
-        .filter(|(c, _)| !c.is_hide_set())
+        .filter(|(subcommand, _)| !subcommand.is_hide_set())
     {
         if std::mem::replace(&mut previous, heading) != heading {
             let _ = writeln!(list, "\n{header}{heading}:{header:#}");

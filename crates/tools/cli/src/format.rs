@@ -5,9 +5,11 @@ pub use dujiang_api::validation::join;
 pub use dujiang_install::parse_duration;
 use jiff::Timestamp;
 
+use crate::argument_error::ArgumentError;
+
 /// Parses `NAME=VALUE`.
-pub fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+pub fn parse_pair(text: &str) -> Result<(String, String), ArgumentError> {
+    let (name, value) = text.split_once('=').ok_or(ArgumentError::Pair)?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -34,10 +36,10 @@ pub fn seconds(ms: u64) -> String {
 /// Formats the time since an event: `40 s`, `12 min`, `3 h` or `5 d`.
 pub fn age(now: Timestamp, since: Timestamp) -> String {
     match now.duration_since(since).as_secs().max(0) {
-        s @ 0..120 => format!("{s} s"),
-        s @ 120..7_200 => format!("{} min", s / 60),
-        s @ 7_200..172_800 => format!("{} h", s / 3_600),
-        s => format!("{} d", s / 86_400),
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} d", seconds / 86_400),
     }
 }
 

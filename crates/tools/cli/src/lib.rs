@@ -1,6 +1,7 @@
 //! The `dujiang` command line, including the entry points of the platform's own processes.
 
 mod accounts;
+pub mod argument_error;
 pub mod changes;
 pub mod cli;
 pub mod commands;

@@ -29,7 +29,7 @@ enum PlanError {
     #[error("step {number}: {error}")]
     Step { number: u32, error: Box<Self> },
     #[error("{0}")]
-    Duration(String),
+    Duration(dujiang_install::DurationError),
     #[error("count: must be at least 1")]
     ZeroCount,
     #[error("set exactly one of readiness, dc-loss, region-loss, primary-crash, moves and pause")]

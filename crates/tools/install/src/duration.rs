@@ -4,8 +4,16 @@ use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
 
+/// Text that is neither seconds nor a span with units.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DurationError {
+    #[error("{text:?} is not a duration such as 500ms, 30s, 5m, 2h or 90d")]
+    Malformed { text: String },
+}
+
 /// Parses a non-negative duration such as `500ms`, `1h30m` or `90d`. A bare number is in seconds.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let span = || {
         text.parse::<Span>()?
             .to_duration(SpanRelativeTo::days_are_24_hours())?
@@ -14,8 +22,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     text.parse::<u32>()
         .map(|seconds| Duration::from_secs(seconds.into()))
         .or_else(|_| span())
-        .map_err(|_: jiff::Error| {
-            format!("{text:?} is not a duration such as 500ms, 30s, 5m, 2h or 90d")
+        .map_err(|_: jiff::Error| DurationError::Malformed {
+            text: text.to_owned(),
         })
 }
 

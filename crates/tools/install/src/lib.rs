@@ -16,6 +16,6 @@ pub mod supervisor;
 
 pub use batch::validate_batch;
 pub use data_dir::{DataDir, RunState, VERSION, operator_file};
-pub use duration::parse_duration;
+pub use duration::{DurationError, parse_duration};
 pub use failure::Failure;
 pub use os_user::current_user;

@@ -69,8 +69,9 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
             .iter()
             .map(|row| Ok((row.try_get(0)?, (row.try_get(1)?, row.try_get(2)?))));
         let stored: HashMap<&str, (&[u8], &str)> = stored.collect::<Result<_, Failure>>()?;
-        let (mut outcomes, mut new, mut seen) =
-            (vec![None; keys.len()], Vec::new(), HashSet::new());
+        let mut outcomes = vec![None; keys.len()];
+        let mut new = Vec::new();
+        let mut seen = HashSet::new();
 
         for (index, (key, message)) in self.messages.iter().enumerate() {
             match stored.get(key.as_str()) {

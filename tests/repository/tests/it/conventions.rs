@@ -29,6 +29,75 @@ fn files_start_with_a_module_comment() {
     );
 }
 
+#[test]
+fn closure_arguments_have_meaningful_names() {
+    let violations = files("", ".rs").into_iter().filter(|file| {
+        read(file).lines().any(|line| {
+            let mut argument_lists = line.split('|').skip(1).step_by(2);
+            argument_lists.any(|list| {
+                list.split([',', ':'])
+                    .any(|name| name.trim_matches([' ', '&', '(', ')']) == "it")
+            })
+        })
+    });
+    assert_none("name the argument after what it holds", violations);
+}
+
+/// Destructuring a returned tuple is fine, and so is `let ... else` over several options.
+#[test]
+fn each_let_binds_one_value() {
+    let mut violations = Vec::new();
+    for file in files("", ".rs") {
+        for statement in read(&file).split(" let (").skip(1) {
+            let Some((names, value)) = statement.split_once(") =") else {
+                continue;
+            };
+            let is_plain = !names.contains(['(', '{', ';', '"']);
+            if is_plain && is_tuple_statement(value.trim_start()) {
+                violations.push(format!("{file}: {names}"));
+            }
+        }
+    }
+
+    assert_none("use one `let` for each value", violations);
+}
+
+fn is_tuple_statement(source: &str) -> bool {
+    source
+        .strip_prefix('(')
+        .and_then(|rest| split_at_closing(rest, '(', ')'))
+        .is_some_and(|(_, after)| after.starts_with(';'))
+}
+
+/// Test helpers are exempt, because they compare messages.
+#[test]
+fn errors_are_typed() {
+    let has_string_error = |file: &String| {
+        let source: String = read_without_tests(file).split_whitespace().collect();
+        source
+            .split("Result<")
+            .skip(1)
+            .filter_map(|rest| split_at_closing(rest, '<', '>'))
+            .any(|(arguments, _)| arguments.trim_end_matches(',').ends_with(",String"))
+    };
+
+    let violations = files("", ".rs")
+        .into_iter()
+        .filter(|file| file.contains("/src/") && !file.ends_with("tests.rs"))
+        .filter(has_string_error);
+    assert_none("return an error type instead of a String", violations);
+}
+
+/// Splits the text that follows an opening bracket at the matching closing one.
+fn split_at_closing(source: &str, open: char, close: char) -> Option<(&str, &str)> {
+    let mut depth = 1;
+    let end = source.find(|character: char| {
+        depth += i32::from(character == open) - i32::from(character == close);
+        depth == 0
+    })?;
+    Some((&source[..end], &source[end + 1..]))
+}
+
 /// Help texts may use `bank` as an example of an application name; its concepts and binaries are off limits.
 #[test]
 fn platform_has_no_bank_knowledge() {

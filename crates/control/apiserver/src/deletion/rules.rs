@@ -47,7 +47,7 @@ pub(crate) fn admit_deletion(
         return Ok(marked);
     }
 
-    (kind.check_deletion)(document).map_err(rejected)?;
+    (kind.check_deletion)(document).map_err(ApiError)?;
     let graph = DependencyGraph::new(app);
     let impact = graph.impact(document);
     if !impact.blockers.is_empty() {

@@ -30,7 +30,9 @@ pub(super) async fn issue_app_token(
     Path(name): Path<String>,
     Json(request): Json<AppTokenRequest>,
 ) -> ApiResult<axum::Json<AppToken>> {
-    request.validate().map_err(ApiError::invalid)?;
+    request
+        .validate()
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
     let access_token = issue(&app, &app.require(&name).await?, &request)?;
     Ok(axum::Json(AppToken {
         access_token,

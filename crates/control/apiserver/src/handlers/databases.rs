@@ -19,7 +19,7 @@ use futures_util::future::join_all;
 
 use crate::body::Json;
 use crate::deletion::require_live;
-use crate::error::{ApiError, ApiResult, chain};
+use crate::error::{ApiError, ApiResult};
 use crate::proxy;
 use crate::state::App;
 
@@ -79,7 +79,7 @@ pub(super) async fn losses(
         response
             .json::<BTreeMap<String, LossManifest>>()
             .await
-            .map_err(|error| chain(&error))
+            .map_err(proxy::AgentError::InvalidResponse)
     };
 
     let results = join_all(
@@ -98,10 +98,10 @@ pub(super) async fn losses(
                 losses.manifests.extend(
                     found
                         .into_iter()
-                        .map(|(path, it)| (format!("{host}:{path}"), it)),
+                        .map(|(path, manifest)| (format!("{host}:{path}"), manifest)),
                 );
             }
-            Err(cause) => drop(losses.unreachable.insert(host.clone(), cause)),
+            Err(cause) => drop(losses.unreachable.insert(host.clone(), cause.to_string())),
         }
     }
 

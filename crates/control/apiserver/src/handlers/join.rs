@@ -221,7 +221,8 @@ pub(super) async fn join(
     let ca = &app.trust.ca;
     let signed = ca.sign(&body.request, &agent, &[host.spec.address]);
     let certificate = signed.map_err(|error| ApiError::invalid(format!("request: {error}")))?;
-    let usage = join_tokens::check(&token, name, &body.request, now).map_err(forbidden)?;
+    let usage = join_tokens::check(&token, name, &body.request, now)
+        .map_err(|error| forbidden(error.to_string()))?;
 
     if usage == Usage::First {
         // Two agents must never manage the same databases.

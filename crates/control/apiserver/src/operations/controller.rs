@@ -12,7 +12,7 @@ use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_service::lock;
 use dujiang_workflow::Driver as _;
 
-use super::runner::ServerDriver;
+use super::runner::{ServerDriver, StepError};
 use super::workflow::{Execution, lookup};
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
@@ -60,7 +60,7 @@ impl Runner {
             let saved = driver.save(&mut operation).await;
             return saved
                 .map(|()| Action::Done)
-                .map_err(|detail| failure(&driver, detail));
+                .map_err(|error| failure(&driver, &error));
         }
 
         if operation.status.state == OperationState::Awaiting
@@ -79,7 +79,7 @@ impl Runner {
         // Before the attempt, so that an event during it is not missed.
         lock(&self.waiting).insert(operation.id().to_owned());
         let driven = dujiang_workflow::drive(&steps, &mut driver, &mut operation).await;
-        driven.map_err(|detail| failure(&driver, detail))?;
+        driven.map_err(|error| failure(&driver, &error))?;
 
         let Some(delay) = driver.retry_after() else {
             return Ok(Action::RequeueAfter(RECHECK_INTERVAL));
@@ -90,13 +90,13 @@ impl Runner {
     }
 }
 
-fn failure(driver: &ServerDriver, detail: String) -> ApiError {
+fn failure(driver: &ServerDriver, error: &StepError) -> ApiError {
     let code = if driver.has_conflicted() {
         Code::RevisionConflict
     } else {
         Code::Rejected
     };
-    ApiError::new(code, detail)
+    ApiError::new(code, error.to_string())
 }
 
 #[async_trait]

@@ -10,7 +10,7 @@ use dujiang_api::operation::{
 };
 use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
 use dujiang_cache::transaction;
-use dujiang_workflow::Rejection;
+use dujiang_workflow::InvalidTransition;
 use jiff::Timestamp;
 use utoipa_axum::routes;
 
@@ -260,7 +260,7 @@ fn interrupt(
     app: &App,
     operation: &mut Operation,
     by: &str,
-    transition: fn(&mut Operation, &str, Timestamp) -> Result<(), Rejection>,
+    transition: fn(&mut Operation, &str, Timestamp) -> Result<(), InvalidTransition>,
 ) -> ApiResult<()> {
     if !lookup(app, &operation.spec.kind).is_ok_and(|entry| entry.action.is_some()) {
         let detail = format!(

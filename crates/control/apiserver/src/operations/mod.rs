@@ -14,7 +14,7 @@ pub use controller::CONTROLLER;
 pub(crate) use controller::Runner;
 pub(crate) use handlers::routes;
 pub(crate) use retention::Retention;
-pub use runner::ServerDriver;
+pub use runner::{ServerDriver, StepError};
 pub use submission::{Submitted, child_operation, controller_operation, require_person, submit};
 pub(crate) use workflow::action_for;
 pub use workflow::{Admission, Context, Execution, Workflow, Workflows};

@@ -1,5 +1,6 @@
 //! Runs the steps of a registered workflow against the store.
 
+use std::io;
 use std::time::Duration;
 
 use dujiang_api::Code;
@@ -15,6 +16,16 @@ use crate::state::App;
 
 /// Timeout of one attempt at a step.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why a step, its compensation or its commit failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum StepError {
+    #[error("{}", .0.detail)]
+    Failed(dujiang_api::Problem),
+    #[error(transparent)]
+    TimedOut(#[from] tokio::time::error::Elapsed),
+}
 
 /// Runs a registered workflow against the store. Each step's writes commit atomically with its completion.
 pub struct ServerDriver {
@@ -64,7 +75,7 @@ impl ServerDriver {
 
 impl Driver for ServerDriver {
     type Step = usize;
-    type Error = String;
+    type Error = StepError;
 
     fn now(&self) -> Timestamp {
         self.ctx.app.now()
@@ -74,7 +85,7 @@ impl Driver for ServerDriver {
         &mut self,
         step: &Step<usize>,
         operation: &mut Operation,
-    ) -> Result<Progress, String> {
+    ) -> Result<Progress, StepError> {
         self.reset(false);
         let before = operation.status.clone();
         let problem = match timeout(
@@ -93,7 +104,7 @@ impl Driver for ServerDriver {
         self.reset(false);
         operation.status = before;
         if problem.status < 500 && !has_conflicted {
-            return Err(problem.detail);
+            return Err(StepError::Failed(problem));
         }
 
         tracing::warn!(
@@ -105,7 +116,11 @@ impl Driver for ServerDriver {
         Ok(Progress::Waiting)
     }
 
-    async fn undo(&mut self, step: &Step<usize>, operation: &mut Operation) -> Result<(), String> {
+    async fn undo(
+        &mut self,
+        step: &Step<usize>,
+        operation: &mut Operation,
+    ) -> Result<(), StepError> {
         self.reset(true);
         self.ctx.operation_uid.clone_from(&operation.metadata.uid);
         self.ctx
@@ -117,12 +132,11 @@ impl Driver for ServerDriver {
             .workflow
             .undo(&mut self.ctx, step.id, &operation.spec.params);
         timeout(ATTEMPT_TIMEOUT, self.transaction.run(attempt))
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.0.detail)
+            .await?
+            .map_err(|error| StepError::Failed(error.0))
     }
 
-    async fn save(&mut self, operation: &mut Operation) -> Result<(), String> {
+    async fn save(&mut self, operation: &mut Operation) -> Result<(), StepError> {
         if operation.status.abort.is_some() && !self.undoing {
             // Discard the writes of the aborted step.
             self.reset(false);
@@ -135,6 +149,6 @@ impl Driver for ServerDriver {
         self.transaction
             .run(self.ctx.commit(operation))
             .await
-            .map_err(|error| error.0.detail)
+            .map_err(|error| StepError::Failed(error.0))
     }
 }

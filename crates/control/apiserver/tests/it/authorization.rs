@@ -253,6 +253,7 @@ fn move_to(dc: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn operator_role_is_scoped_to_data_center() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;

@@ -199,6 +199,7 @@ async fn stopped_primary_fails_over_immediately() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn forced_promotion_needs_approval() {
     let server = TestServer::paused_with(TimingProfile::Fast).await;
     let mut fleet = serving(&server).await;

@@ -44,6 +44,7 @@ pub(crate) async fn set_access(server: &mut TestServer, access: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn drill_reports_progress_and_cancels() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;

@@ -269,6 +269,7 @@ fn incus_conforms() {
 
 #[test]
 #[ignore = "engines: needs root to run Incus"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 fn incus_machine_lifecycle() {
     with_cluster(async |mut cloud| {
         cloud.booted(WEB).await;
@@ -542,6 +543,7 @@ fn incus_enforces_flow_rules() {
 
 #[test]
 #[ignore = "engines: needs root to run Incus"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 fn incus_cluster_grows_and_drains() {
     with_cluster(async |cloud| {
         let web_ip = cloud.booted(WEB).await;

@@ -102,6 +102,7 @@ pub(crate) async fn put(browser: &Browser, key: &str, spec: Value) -> (u16, Valu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn tenant_sees_nothing_of_another() {
     let (server, console) = start().await;
     let li = signed_in(&server, console, "li", &["tenant-admin@emei"]).await;
@@ -382,6 +383,7 @@ async fn expired_environment_takes_its_resources() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     let (mut server, _) = start().await;
     server

@@ -165,9 +165,12 @@ async fn follow(
 #[ignore = "full: hundreds of streams or events"]
 async fn resumes_without_gaps() {
     let server = TestServer::start().await;
-    for n in 0..4_u8 {
+    for index in 0..4_u8 {
         server
-            .put(&format!("/v1/datacenters/dc-{n}"), &data_center(20 + n))
+            .put(
+                &format!("/v1/datacenters/dc-{index}"),
+                &data_center(20 + index),
+            )
             .await;
     }
     let stop = Arc::new(AtomicBool::new(false));

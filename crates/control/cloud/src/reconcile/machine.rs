@@ -148,32 +148,47 @@ async fn converge(
 
     let should_run = is_live && machine.spec.power == Power::Running;
     if should_run != (instance["status"] == "Running") {
-        let member = status.member.as_ref().and_then(|member| {
-            ctx.inventory
-                .pools
-                .get(&status.pool)?
-                .status
-                .members
-                .get(member)
-        });
-
-        if should_run && member.is_some_and(|state| *state != MemberState::Online) {
+        if should_run && is_host_drained(ctx, status) {
             return Ok(Progress::Waiting(
                 ProvisionState::Stopped,
                 "its host is drained".to_owned(),
             ));
         }
 
-        if should_run {
-            set_state(&incus, &path, "start", false).await?;
-        } else if set_state(&incus, &path, "stop", false).await.is_err() {
-            set_state(&incus, &path, "stop", true).await?;
-        }
+        set_power(&incus, &path, should_run).await?;
 
         instance = incus.get(&path).await?;
         observe(ctx, &instance, status);
     }
 
+    power_progress(should_run, &instance)
+}
+
+/// Starts or stops an instance, by force if it does not shut down.
+async fn set_power(incus: &Incus, path: &str, should_run: bool) -> incus::Result<()> {
+    if should_run {
+        set_state(incus, path, "start", false).await?;
+    } else if set_state(incus, path, "stop", false).await.is_err() {
+        set_state(incus, path, "stop", true).await?;
+    }
+
+    Ok(())
+}
+
+fn is_host_drained(ctx: &Context, status: &ProvisionStatus) -> bool {
+    let member = status.member.as_ref().and_then(|member| {
+        ctx.inventory
+            .pools
+            .get(&status.pool)?
+            .status
+            .members
+            .get(member)
+    });
+    member.is_some_and(|state| *state != MemberState::Online)
+}
+
+/// Ready if the instance is in the desired power state.
+fn power_progress(should_run: bool, instance: &Value) -> incus::Result<Progress> {
     match (should_run, instance["status"] == "Running") {
         (true, true) => Ok(Progress::Ready(ProvisionState::Running)),
         (false, false) => Ok(Progress::Ready(ProvisionState::Stopped)),

@@ -183,16 +183,18 @@ fn preflight(
 
     check_activation(&ObservedState::of(app, unit).view(unit, None), dc).map_err(rejected)?;
     let view = agents::view(app, unit);
-    let found = view
-        .copies()
-        .find(|(at, it)| *at == dc && it.name == *copy && it.recovered_until == Some(*as_of));
+    let found = view.copies().find(|(at, restored)| {
+        *at == dc && restored.name == *copy && restored.recovered_until == Some(*as_of)
+    });
     let missing = || {
         rejected(format!(
             "{database} has no copy {copy} as of {as_of} in {dc}; see `dujiang db copies`"
         ))
     };
 
-    found.map(|(_, it)| it.clone()).ok_or_else(missing)
+    found
+        .map(|(_, restored)| restored.clone())
+        .ok_or_else(missing)
 }
 
 async fn switch(

@@ -51,7 +51,8 @@ pub(super) fn change_approval(app: &App) -> Option<Duration> {
 
 /// Fails if the unit replicates with another.
 pub(super) fn check_unlinked(unit: &Unit) -> ApiResult<()> {
-    let (name, Some(link)) = (unit.id(), unit.status.link()) else {
+    let name = unit.id();
+    let Some(link) = unit.status.link() else {
         return Ok(());
     };
 

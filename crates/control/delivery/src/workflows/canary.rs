@@ -224,7 +224,7 @@ pub(super) async fn probe(
                 .iter()
                 .filter(|name| *name != ANY_HOST)
                 .take(1)
-                .fold(request, |it, name| it.header(header::HOST, name));
+                .fold(request, |builder, name| builder.header(header::HOST, name));
 
             match request.send().await {
                 Ok(response) if response.status().is_success() => {}

@@ -105,7 +105,7 @@ impl Records {
         let stage = pipeline
             .spec
             .stage(stage)
-            .map_err(ApiError::invalid)?
+            .map_err(|error| ApiError::invalid(error.to_string()))?
             .0
             .clone();
         let application = app
@@ -206,9 +206,9 @@ impl Records {
             .iter()
             .find(|window| window.spec.covers(self.pipeline.id(), app.now()))
         {
-            Some(it) => Err(rejected(format!(
+            Some(freeze) => Err(rejected(format!(
                 "changes are frozen until {:.0} ({}); an operator can use --emergency",
-                it.spec.until, it.spec.reason
+                freeze.spec.until, freeze.spec.reason
             ))),
             None => Ok(()),
         }

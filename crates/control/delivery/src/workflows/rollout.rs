@@ -243,11 +243,11 @@ fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
         .values()
         .filter(|agent| app.age_ms(agent.at) <= app.timing().fresh_ms)
         .flat_map(|seen| &seen.report.instances);
-    !instances.any(|(name, it)| {
+    !instances.any(|(name, instance)| {
         name.rsplit_once('-')
             .is_some_and(|(of, _)| of == application.id())
-            && it.ready
-            && ![0, canary.revision].contains(&it.revision)
+            && instance.ready
+            && ![0, canary.revision].contains(&instance.revision)
     })
 }
 
@@ -349,13 +349,13 @@ async fn check(
     let (plan, findings) = Plan::checked(app, records, mode).await?;
     match records.active_application() {
         None => ctx.txn = put(app, name, &plan.spec).await?,
-        Some(it) if plan.spec.database && !it.spec.database => {
+        Some(existing) if plan.spec.database && !existing.spec.database => {
             ctx.txn = put(
                 app,
                 name,
                 &ApplicationSpec {
                     database: true,
-                    ..it.spec.clone()
+                    ..existing.spec.clone()
                 },
             )
             .await?;
@@ -496,8 +496,8 @@ async fn finalize(
             status.deployments.iter_mut().rev().find(|deployment| {
                 is_last && Some(&deployment.release) == progress.previous.as_ref()
             });
-        if let Some(it) = faulty {
-            it.recovery_s = Some(now.duration_since(it.at).as_secs());
+        if let Some(deployment) = faulty {
+            deployment.recovery_s = Some(now.duration_since(deployment.at).as_secs());
         }
 
         replaced.into_iter().try_for_each(|replaced| {

@@ -6,9 +6,9 @@ use dujiang_api::Kind as _;
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::unit::Phase;
-use dujiang_apiserver::admission;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Context, child_operation};
+use dujiang_apiserver::{App, admission};
 use dujiang_database::operation::{FleetJob, FleetOperation, MigrationPlan};
 use dujiang_release::migrations::expand_count;
 use dujiang_release::operation::RolloutProgress;
@@ -33,25 +33,7 @@ pub(super) async fn migrate(
     let app = &ctx.app.clone();
     let id = &records.stage.application;
     if let Some(name) = progress.migration.clone() {
-        let child = app.require::<OperationSpec>(&name).await?.status;
-        if child.state.is_unsuccessful() {
-            let cause = child
-                .events
-                .iter()
-                .find(|event| event.name == "error")
-                .or(child.events.last());
-            return Err(rejected(format!(
-                "{name} failed: {}",
-                cause.map_or("", |event| &event.reason)
-            )));
-        }
-
-        progress.migration.take_if(|_| child.state.is_finished());
-        return Ok(if child.state.is_finished() {
-            Progress::Done
-        } else {
-            wait(operation, "", ctx.app.now())
-        });
+        return follow_migration(app, &name, progress, operation).await;
     }
 
     let mut migrations = artifacts::metadata(app, &records.release.spec)
@@ -88,7 +70,7 @@ pub(super) async fn migrate(
                 applied = applied.min(state.applied.keys().last().copied().unwrap_or(0));
                 checksums.insert(unit.to_string(), state.applied);
             }
-            Err(cause) => return Ok(wait(operation, cause, ctx.app.now())),
+            Err(error) => return Ok(wait(operation, error.0.detail, app.now())),
         }
     }
 
@@ -156,4 +138,32 @@ pub(super) async fn migrate(
     progress.migration = Some(child.metadata.name);
 
     Ok(Progress::Waiting)
+}
+
+/// Waits for the child operation that migrates the units, and fails if it does.
+async fn follow_migration(
+    app: &App,
+    name: &str,
+    progress: &mut RolloutProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let child = app.require::<OperationSpec>(name).await?.status;
+    if child.state.is_unsuccessful() {
+        let cause = child
+            .events
+            .iter()
+            .find(|event| event.name == "error")
+            .or(child.events.last());
+        return Err(rejected(format!(
+            "{name} failed: {}",
+            cause.map_or("", |event| &event.reason)
+        )));
+    }
+
+    progress.migration.take_if(|_| child.state.is_finished());
+    Ok(if child.state.is_finished() {
+        Progress::Done
+    } else {
+        wait(operation, "", app.now())
+    })
 }

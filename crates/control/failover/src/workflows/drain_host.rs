@@ -15,6 +15,7 @@ use dujiang_apiserver::state::App;
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_hosts::placement::{check_drain, zone_of};
 use dujiang_unit::controller::move_rejection;
+use dujiang_unit::placement::PlacementError;
 use dujiang_workflow::{Progress, Step};
 use jiff::SignedDuration;
 use serde_json::json;
@@ -25,6 +26,19 @@ use crate::placement::cached_scheduler;
 
 /// Bounds the operation's record if a reason keeps changing or a move keeps failing.
 const EVENTS_MAX: usize = 5_000;
+
+/// What keeps a replica on its host.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error(
+        "its other replicas could not acknowledge commits; first add a replica in another data center"
+    )]
+    NoRedundancy,
+    #[error(transparent)]
+    Placement(#[from] PlacementError),
+    #[error("{}", .0.join("; "))]
+    NoMoveTarget(Vec<String>),
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum DrainStep {
@@ -68,7 +82,7 @@ impl Workflow for DrainHostWorkflow {
                 .and_then(|()| {
                     scheduler
                         .place(unit, &dc, zone_of(&cache, unit.scope()))
-                        .map_err(|error| error.to_string())
+                        .map_err(Obstacle::Placement)
                 })
                 .map_err(|reason| {
                     rejected(format!("{} cannot leave {host}: {reason}", unit.path()))
@@ -143,13 +157,13 @@ fn is_on(unit: &Unit, host: &HostId) -> bool {
 }
 
 /// Checks that the unit can acknowledge commits while its replica in `dc` is copied to another host.
-fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), String> {
+fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), Obstacle> {
     let others: Vec<_> = unit
         .status
         .placement
         .iter()
         .filter(|(other, _)| *other != dc)
-        .map(|(_, it)| it)
+        .map(|(_, placement)| placement)
         .collect();
     let suffices = match (unit.spec.durability, unit.spec.failure_domain) {
         (Durability::Asynchronous, _) => !others.is_empty(),
@@ -159,11 +173,10 @@ fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), String> {
         }
     };
 
-    let reason = "its other replicas could not acknowledge commits; first add a replica in another data center";
     if suffices || unit.status.phase == Phase::Initializing {
         Ok(())
     } else {
-        Err(reason.to_owned())
+        Err(Obstacle::NoRedundancy)
     }
 }
 
@@ -306,7 +319,7 @@ fn is_replaced(app: &App, unit: &Unit, dc: &DcId) -> bool {
 }
 
 /// A data center to which the unit may move now, preferably in the same region, or the rule that prevents it.
-fn move_target(app: &App, unit: &Unit) -> Result<DcId, String> {
+fn move_target(app: &App, unit: &Unit) -> Result<DcId, Obstacle> {
     let observed = ObservedState::of(app, unit);
     let status = &unit.status;
     let region = |dc: &DcId| status.placement.get(dc).map(|placement| &placement.region);
@@ -326,5 +339,5 @@ fn move_target(app: &App, unit: &Unit) -> Result<DcId, String> {
         }
     }
 
-    Err(reasons.join("; "))
+    Err(Obstacle::NoMoveTarget(reasons))
 }

@@ -72,8 +72,8 @@ pub(super) fn parse(text: &str, name: fn(usize, &str) -> String) -> Result<Polic
         return Err(PolicyError(position(text, at) + reason));
     }
 
-    let named = parsed.policies().enumerate().map(|(n, policy)| {
-        let id = name(n + 1, policy.annotation("id").unwrap_or_default());
+    let named = parsed.policies().enumerate().map(|(index, policy)| {
+        let id = name(index + 1, policy.annotation("id").unwrap_or_default());
         policy.new_id(PolicyId::new(id))
     });
     let named =

@@ -12,6 +12,17 @@ use dujiang_api::{AccessClass, DcId, Scope};
 
 use crate::{Action, Grant, Role};
 
+/// Why Cedar cannot represent a request, which is then denied.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RequestError {
+    #[error("{0}")]
+    Attribute(Box<cedar_policy::EntityAttrEvaluationError>),
+    #[error("{0}")]
+    Entities(Box<cedar_policy::entities_errors::EntitiesError>),
+    #[error("{0}")]
+    Validation(Box<cedar_policy::RequestValidationError>),
+}
+
 /// Attributes of a request's target: `resource` in Cedar.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Object {
@@ -104,7 +115,7 @@ pub(super) fn user(name: &str, for_object: &BTreeSet<Role>, grants: &BTreeSet<Gr
 }
 
 /// The entity of a known target.
-pub(super) fn object(object: &Object) -> Result<Entity, String> {
+pub(super) fn object(object: &Object) -> Result<Entity, RequestError> {
     let Object {
         kind,
         class,
@@ -135,11 +146,12 @@ pub(super) fn object(object: &Object) -> Result<Entity, String> {
     );
 
     let uid = OBJECT.uid(&format!("{kind}/{name}"));
-    Entity::new(uid, attributes, [].into()).map_err(|error| error.to_string())
+    Entity::new(uid, attributes, [].into())
+        .map_err(|error| RequestError::Attribute(Box::new(error)))
 }
 
 /// The entity of a target of which at most kind and access class are known.
-pub(super) fn unknown_object(kind: Option<(&str, AccessClass)>) -> Result<Entity, String> {
+pub(super) fn unknown_object(kind: Option<(&str, AccessClass)>) -> Result<Entity, RequestError> {
     let attributes = kind
         .into_iter()
         .flat_map(|(kind, class)| [("kind", kind), ("class", class.as_str())]);
@@ -150,7 +162,8 @@ pub(super) fn unknown_object(kind: Option<(&str, AccessClass)>) -> Result<Entity
         )
     });
 
-    Entity::new(OBJECT.uid(""), attributes.collect(), [].into()).map_err(|error| error.to_string())
+    Entity::new(OBJECT.uid(""), attributes.collect(), [].into())
+        .map_err(|error| RequestError::Attribute(Box::new(error)))
 }
 
 /// The principal and resource of an authorization request.
@@ -161,11 +174,11 @@ pub(super) struct RequestContext {
 }
 
 impl RequestContext {
-    pub(super) fn new(user: Entity, object: Entity) -> Result<Self, String> {
+    pub(super) fn new(user: Entity, object: Entity) -> Result<Self, RequestError> {
         let uid = user.uid();
         let object_uid = object.uid();
-        let entities =
-            Entities::from_entities([user, object], None).map_err(|error| error.to_string())?;
+        let entities = Entities::from_entities([user, object], None)
+            .map_err(|error| RequestError::Entities(Box::new(error)))?;
         Ok(Self {
             user: uid,
             object: object_uid,
@@ -178,12 +191,12 @@ impl RequestContext {
         &self,
         policies: &PolicySet,
         action: Action,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         let user = self.user.clone();
         let action = ACTION.uid(action.as_str());
         let object = self.object.clone();
         let request = Request::new(user, action, object, Context::empty(), None);
-        let request = request.map_err(|error| error.to_string())?;
+        let request = request.map_err(|error| RequestError::Validation(Box::new(error)))?;
         Ok(Authorizer::new().is_authorized(&request, policies, &self.entities))
     }
 }

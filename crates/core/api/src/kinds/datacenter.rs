@@ -8,11 +8,24 @@ use crate::host::{Host, HostSpec};
 use crate::platform::{ApplicationSpec, DataCenter, DataCenterSpec, DataCenterStatus, GatewaySpec};
 use crate::telemetry::{HEARTBEAT, TelemetrySpec};
 use crate::unit::UnitSpec;
-use crate::validation::{check_url, join, suggestion};
+use crate::validation::{UrlError, check_url, join, suggestion};
 use crate::{AccessClass, AuthzAttributes, DcId, FieldErrors, Kind, ResourceSet};
 
 const GATEWAY_THREADS_MAX: u64 = 64;
 const SEVERITIES: [&str; 3] = ["critical", "warning", HEARTBEAT];
+
+/// Why alerts cannot be sent to a receiver.
+#[derive(Debug, thiserror::Error)]
+enum ReceiverError {
+    #[error("unknown severity, expected one of {known}{suggestion}")]
+    UnknownSeverity { known: String, suggestion: String },
+    #[error("a mailto: receiver needs an SMTP server; add `mail: {{ server, from }}`")]
+    NoMailServer,
+    #[error("{text:?} is not an email address")]
+    Email { text: String },
+    #[error(transparent)]
+    Url(#[from] UrlError),
+}
 
 impl Kind for DataCenterSpec {
     type Status = DataCenterStatus;
@@ -209,18 +222,15 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
             .strip_prefix("mailto:")
             .filter(|_| severity != HEARTBEAT)
         {
-            _ if !SEVERITIES.contains(&severity.as_str()) => Err(format!(
-                "unknown severity, expected one of {}{}",
-                join(SEVERITIES),
-                suggestion(severity, SEVERITIES)
-            )),
+            _ if !SEVERITIES.contains(&severity.as_str()) => Err(ReceiverError::UnknownSeverity {
+                known: join(SEVERITIES),
+                suggestion: suggestion(severity, SEVERITIES),
+            }),
             Some(address) if mail.is_some() || check_email(address).is_err() => {
                 check_email(address)
             }
-            Some(_) => Err(
-                "a mailto: receiver needs an SMTP server; add `mail: { server, from }`".to_owned(),
-            ),
-            None => check_url(receiver),
+            Some(_) => Err(ReceiverError::NoMailServer),
+            None => check_url(receiver).map_err(ReceiverError::Url),
         };
         errors.check(&format!("spec.telemetry.alerts.{severity}"), result);
     }
@@ -240,13 +250,15 @@ fn validate_telemetry(telemetry: &TelemetrySpec, errors: &mut FieldErrors) {
     }
 }
 
-fn check_email(text: &str) -> Result<(), String> {
+fn check_email(text: &str) -> Result<(), ReceiverError> {
     let is_part = |part: &str| {
         !part.is_empty()
             && !part.contains(|character: char| character.is_whitespace() || character == '@')
     };
     match text.split_once('@') {
         Some((name, host)) if is_part(name) && is_part(host) => Ok(()),
-        _ => Err(format!("{text:?} is not an email address")),
+        _ => Err(ReceiverError::Email {
+            text: text.to_owned(),
+        }),
     }
 }

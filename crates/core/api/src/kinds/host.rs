@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 
+use crate::error::{Code, Problem};
 use crate::host::{Host, HostPhase, HostSpec, HostStatus};
 use crate::ids::check_name;
 use crate::platform::DataCenterSpec;
@@ -108,16 +109,19 @@ impl Kind for HostSpec {
         vec![Reference::to::<DataCenterSpec>("spec.dc", &host.spec.dc)]
     }
 
-    fn check_deletion(host: &Host) -> Result<(), String> {
+    fn check_deletion(host: &Host) -> Result<(), Problem> {
         let name = host.name();
         let status = &host.status;
         if status.joined_at.is_none() || status.phase == HostPhase::Drained {
             return Ok(());
         }
 
-        Err(format!(
-            "{name} is {}; run `dujiang host drain {name}` first",
-            status.phase
+        Err(Problem::new(
+            Code::Rejected,
+            format!(
+                "{name} is {}; run `dujiang host drain {name}` first",
+                status.phase
+            ),
         ))
     }
 

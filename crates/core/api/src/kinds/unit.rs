@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use crate::backup::BackupRepositorySpec;
+use crate::error::{Code, Problem};
 use crate::host::HostSpec;
 use crate::kind::qualify;
 use crate::platform::{ApplicationSpec, DataCenterSpec, TimingProfile};
@@ -21,6 +22,19 @@ use crate::{
 const REPLICAS_MAX: usize = 8;
 /// Bounds the gateway's work per request.
 const SLOT_RANGES_MAX: usize = 256;
+
+/// Why removing a replica now could block or lose commits.
+#[derive(Debug, thiserror::Error)]
+enum RemovalError {
+    #[error(
+        "no member of the sync set ({members}) would remain; add the new replica first and wait until it has joined"
+    )]
+    SyncSetLost { members: String },
+    #[error(
+        "the unit is {phase}, so a replica may hold the only copy of a commit; remove it once the unit is serving"
+    )]
+    NotServing { phase: Phase },
+}
 
 impl Kind for UnitSpec {
     type Status = UnitStatus;
@@ -142,12 +156,15 @@ impl Kind for UnitSpec {
             .collect()
     }
 
-    fn check_deletion(unit: &Unit) -> Result<(), String> {
+    fn check_deletion(unit: &Unit) -> Result<(), Problem> {
         if let Some(link) = unit.status.link() {
             let name = unit.name();
             let peer = &link.peer;
-            return Err(format!(
-                "{name} replicates with {peer}; cancel the operation, or run `dujiang db upgrade finalize {name}`"
+            return Err(Problem::new(
+                Code::Rejected,
+                format!(
+                    "{name} replicates with {peer}; cancel the operation, or run `dujiang db upgrade finalize {name}`"
+                ),
             ));
         }
 
@@ -158,11 +175,14 @@ impl Kind for UnitSpec {
             return Ok(());
         }
 
-        Err(format!(
-            "{} cannot be deleted: it holds the data of slots {}, and a slot changes owner only together \
+        Err(Problem::new(
+            Code::Rejected,
+            format!(
+                "{} cannot be deleted: it holds the data of slots {}, and a slot changes owner only together \
              with its data; delete its application, or to vacate a data center, move the unit and change spec.home and spec.replicas",
-            unit.name(),
-            join(&unit.spec.slots)
+                unit.name(),
+                join(&unit.spec.slots)
+            ),
         ))
     }
 
@@ -247,7 +267,8 @@ fn validate_slots(spec: &UnitSpec, siblings: &[&Unit], errors: &mut FieldErrors)
 
 fn validate_port(new: &Unit, others: &ResourceSet, errors: &mut FieldErrors) {
     let spec = &new.spec;
-    let (field, Some(port)) = ("spec.port", spec.port) else {
+    let field = "spec.port";
+    let Some(port) = spec.port else {
         return;
     };
 
@@ -366,19 +387,21 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
 }
 
 /// A replica may be removed only while the remaining ones provably hold every commit and can acknowledge new ones.
-fn check_replica_removal(status: &UnitStatus, remaining: &BTreeSet<DcId>) -> Result<(), String> {
+fn check_replica_removal(
+    status: &UnitStatus,
+    remaining: &BTreeSet<DcId>,
+) -> Result<(), RemovalError> {
     let starved = status.claims.iter().map(|claim| &claim.set).find(|set| {
         !set.members.is_subset(remaining)
             && set.members.intersection(remaining).count() < usize::from(set.required_acks)
     });
     match (&status.phase, starved) {
         (Phase::Initializing, _) | (Phase::Serving, None) => Ok(()),
-        (Phase::Serving, Some(set)) => Err(format!(
-            "no member of the sync set ({}) would remain; add the new replica first and wait until it has joined",
-            join(&set.members)
-        )),
-        (phase, _) => Err(format!(
-            "the unit is {phase}, so a replica may hold the only copy of a commit; remove it once the unit is serving"
-        )),
+        (Phase::Serving, Some(set)) => Err(RemovalError::SyncSetLost {
+            members: join(&set.members),
+        }),
+        (phase, _) => Err(RemovalError::NotServing {
+            phase: phase.clone(),
+        }),
     }
 }

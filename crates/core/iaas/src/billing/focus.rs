@@ -67,7 +67,7 @@ pub struct Export<'a> {
     pub tenant: &'a str,
     /// The tenant's display name.
     pub display: &'a str,
-    /// The month.
+    /// The billing period.
     pub month: Month,
     /// The month's invoice, if it has been issued and the export covers the whole tenant.
     pub invoice: Option<&'a Object<InvoiceSpec>>,

@@ -5,4 +5,4 @@ pub mod metering;
 mod month;
 pub mod rating;
 
-pub use month::Month;
+pub use month::{Month, MonthError};

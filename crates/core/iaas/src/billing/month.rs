@@ -11,6 +11,14 @@ use jiff::tz::Offset;
 const OFFSET: Offset = Offset::constant(8);
 const DAY_S: i64 = 86_400;
 
+/// Text that is not `YYYY-MM` of a year from 2000 to 2999.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum MonthError {
+    #[error("{text:?} is not a month such as 2026-11")]
+    Malformed { text: String },
+}
+
 /// The day that contains a Unix time.
 pub(super) fn day_of(second: i64) -> Date {
     OFFSET
@@ -55,14 +63,15 @@ impl fmt::Display for Month {
 }
 
 impl FromStr for Month {
-    type Err = String;
+    type Err = MonthError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, MonthError> {
         let date = format!("{text}-01")
             .parse::<Date>()
             .ok()
             .filter(|date| (2000..3000).contains(&date.year()));
-        date.map(Self)
-            .ok_or_else(|| format!("{text:?} is not a month such as 2026-11"))
+        date.map(Self).ok_or_else(|| MonthError::Malformed {
+            text: text.to_owned(),
+        })
     }
 }

@@ -28,9 +28,9 @@ const MONTH_HOURS: i128 = 730;
 pub struct Charge<'a> {
     /// The interval that it is part of.
     pub interval: &'a Interval,
-    /// The meter.
+    /// What was measured.
     pub meter: Meter,
-    /// The price list.
+    /// The source of its price.
     pub price_list: &'a Object<PriceListSpec>,
     /// The period, in Unix time.
     pub period: Range<i64>,

@@ -221,9 +221,9 @@ pub struct TemplateSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TemplateMachine {
-    /// Its flavor.
+    /// The name of the flavor that sizes it.
     pub flavor: String,
-    /// Its image.
+    /// The name of the image that it boots.
     pub image: String,
     /// cloud-init user data.
     #[serde(default, skip_serializing_if = "String::is_empty")]

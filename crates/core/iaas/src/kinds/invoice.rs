@@ -6,7 +6,8 @@ use std::fmt;
 use dujiang_api::kind::qualify;
 use dujiang_api::platform::Empty;
 use dujiang_api::{
-    AccessClass, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
+    AccessClass, Code, FieldError, FieldErrors, Kind, Object, Problem, Reference, ResourceSet,
+    Scope, ScopeLevel,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -171,7 +172,7 @@ pub struct InvoiceLine {
     pub scope: String,
     /// What was measured.
     pub meter: Meter,
-    /// The price list.
+    /// The name of the list that priced it.
     pub price_list: String,
     /// The usage in priced units, such as GiB-hours.
     pub quantity: Decimal,
@@ -207,10 +208,13 @@ impl Kind for InvoiceSpec {
             .collect()
     }
 
-    fn check_deletion(invoice: &Object<Self>) -> Result<(), String> {
-        Err(format!(
-            "{} is an invoice and cannot be deleted; correct it with an Adjustment",
-            invoice.name()
+    fn check_deletion(invoice: &Object<Self>) -> Result<(), Problem> {
+        Err(Problem::new(
+            Code::Rejected,
+            format!(
+                "{} is an invoice and cannot be deleted; correct it with an Adjustment",
+                invoice.name()
+            ),
         ))
     }
 }
@@ -280,11 +284,12 @@ impl Kind for AdjustmentSpec {
         )]
     }
 
-    fn check_deletion(adjustment: &Object<Self>) -> Result<(), String> {
+    fn check_deletion(adjustment: &Object<Self>) -> Result<(), Problem> {
         let invoice = adjustment.status.billed_in.as_ref();
         invoice.map_or(Ok(()), |invoice| {
-            Err(format!(
-                "it is part of {invoice}; reverse it with another Adjustment"
+            Err(Problem::new(
+                Code::Rejected,
+                format!("it is part of {invoice}; reverse it with another Adjustment"),
             ))
         })
     }

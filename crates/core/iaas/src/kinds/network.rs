@@ -73,7 +73,7 @@ pub struct ExternalSystemSpec {
     /// Makes it a backend of the gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<BackendSpec>,
-    /// A description.
+    /// Free text for operators.
     #[serde(default)]
     pub description: String,
 }

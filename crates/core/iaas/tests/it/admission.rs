@@ -1,7 +1,8 @@
 //! Catalog, placement, quota, approval and retention.
 
-use dujiang_iaas::admission::{admit_deletion, undelete};
+use dujiang_iaas::admission::admit_deletion;
 use dujiang_iaas::kinds;
+use dujiang_iaas::retention::undelete;
 use jiff::SignedDuration;
 use serde_json::json;
 
@@ -59,6 +60,7 @@ fn first_machine_creates_the_default_network() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one table of cases")]
 fn rejects_invalid_requests() {
     let mut cloud = Cloud::new();
     cloud.put("Machine", WEB, machine("large"));

@@ -175,7 +175,8 @@ proptest! {
     /// corrected before the next term.
     #[test]
     fn each_second_is_billed_once(steps in prop::collection::vec((1_u32..10_000, any::<bool>(), -100_000_i64..100_000), 1..8)) {
-        let (mut simulation, mut expected) = (Simulation::new(), 0);
+        let mut simulation = Simulation::new();
+        let mut expected = 0;
         let mut offset = SignedDuration::ZERO;
         for (size, (seconds, crashes, jump)) in (1..).zip(steps) {
             if crashes {
@@ -219,7 +220,9 @@ proptest! {
         simulation.cloud.put("Tenant", "emei", json!({"shares": {"shop": first}}));
         simulation.cloud.put("Tenant", "leshan", json!({"shares": {"shop": second}}));
         simulation.scan();
-        let (tariff, intervals, start) = (simulation.tariff(), simulation.intervals(), simulation.now() + offset);
+        let tariff = simulation.tariff();
+        let intervals = simulation.intervals();
+        let start = simulation.now() + offset;
         let hour = tariff.report(&intervals, &(start..start + 3600));
         let parts = (0..6).map(|part| tariff.report(&intervals, &(start + part * 600..start + part * 600 + 600)).total);
         prop_assert_eq!(hour.total, "1.25".parse::<Decimal>().unwrap());

@@ -22,6 +22,7 @@ const COPY_UPTIME: Duration = Duration::from_secs(3 * 3600);
 const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Maintenance {
+    #[expect(clippy::too_many_lines, reason = "one match arm per command")]
     pub(super) async fn execute(&self, command: Command) -> Result<Value, PostgresError> {
         Ok(match command {
             Command::Archive => {

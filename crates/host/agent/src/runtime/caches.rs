@@ -79,10 +79,10 @@ fn prepare(
 
     let host = &view.options.host;
     let address = view.host.socket(port);
-    let units = view.resources.units.iter().filter(|(_, it)| {
-        it.spec.application == *name && it.status.host_in(&it.status.home) == Some(host)
+    let units = view.resources.units.iter().filter(|(_, unit)| {
+        unit.spec.application == *name && unit.status.host_in(&unit.status.home) == Some(host)
     });
-    let generation = cache_generation(host, units.map(|(unit, it)| (unit, it.status.epoch)));
+    let generation = cache_generation(host, units.map(|(id, unit)| (id, unit.status.epoch)));
     let config = format!(
         "bind {}\nport 0\ntls-port {}\ntls-protocols TLSv1.3\n\
          tls-cert-file identity.pem\ntls-key-file identity.pem\ntls-ca-cert-file identity.pem\n\

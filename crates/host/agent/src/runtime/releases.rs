@@ -1,6 +1,7 @@
 //! Downloads the packages of releases from the control plane, verifies their digests and unpacks them.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,6 +17,21 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Why a release is not on this host yet.
+#[derive(Debug, thiserror::Error)]
+enum InstallError {
+    #[error("{}", chain(.0))]
+    Download(std::io::Error),
+    #[error("the package does not match its signed digest")]
+    DigestMismatch,
+    #[error(transparent)]
+    Package(#[from] dujiang_artifact::ArtifactError),
+    #[error("{0}")]
+    Move(std::io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
 
 /// A download that is retried until it succeeds or is dropped.
 #[derive(Debug)]
@@ -71,7 +87,7 @@ impl Releases {
             let last_error = error.clone();
             let task = tokio::spawn(async move {
                 while let Err(cause) = download(&control, &host, &release, &dir).await {
-                    tracing::warn!(release = release.name, cause, "cannot install a release");
+                    tracing::warn!(release = release.name, %cause, "cannot install a release");
                     *lock(&last_error) = Some(format!("cannot install {}: {cause}", release.name));
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -95,7 +111,7 @@ async fn download(
     host: &HostId,
     release: &ReleaseRef,
     dir: &Path,
-) -> Result<(), String> {
+) -> Result<(), InstallError> {
     let staging = dir.with_extension("partial");
     let dir = dir.to_owned();
     let expected = release.package_sha256.clone();
@@ -117,18 +133,16 @@ async fn download(
         file.flush().await
     };
 
-    fetch.await.map_err(|error| chain(&error))?;
+    fetch.await.map_err(InstallError::Download)?;
     let install = move || {
-        if sha256_of_file(&package).map_err(|error| error.to_string())? != expected {
-            return Err("the package does not match its signed digest".to_owned());
+        if sha256_of_file(&package)? != expected {
+            return Err(InstallError::DigestMismatch);
         }
-        unpack(&package, &staging.join("files")).map_err(|error| error.to_string())?;
+        unpack(&package, &staging.join("files"))?;
         std::fs::rename(staging.join("files"), dir)
             .and_then(|()| files::remove_dir(&staging))
-            .map_err(|error| error.to_string())
+            .map_err(InstallError::Move)
     };
 
-    spawn_blocking(install)
-        .await
-        .map_err(|error| error.to_string())?
+    spawn_blocking(install).await?
 }

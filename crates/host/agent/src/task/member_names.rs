@@ -39,12 +39,12 @@ pub(super) fn to_data_centers(process: &mut Process, status: Option<&UnitStatus>
         let (dc, _) = status?
             .placement
             .iter()
-            .find(|(_, it)| it.host.as_str() == name.as_str())?;
+            .find(|(_, placement)| placement.host.as_str() == name.as_str())?;
         Some(dc.clone())
     };
     *standbys = std::mem::take(standbys)
         .into_iter()
-        .filter_map(|(name, it)| Some((dc_of(&name)?, it)))
+        .filter_map(|(name, placement)| Some((dc_of(&name)?, placement)))
         .collect();
     *applied = applied.take().and_then(|set| {
         let members: Option<BTreeSet<DcId>> = set.members.iter().map(dc_of).collect();

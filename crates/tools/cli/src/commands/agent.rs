@@ -8,6 +8,7 @@ use dujiang_api::DcId;
 use dujiang_install::{Failure, host};
 use dujiang_service::logging;
 
+use crate::argument_error::ArgumentError;
 use crate::context::{Context, shutdown_signal};
 
 /// Two threads, so that write probes continue while another task blocks on disk I/O. Leases have a third.
@@ -36,11 +37,14 @@ pub struct Args {
     witness: bool,
 }
 
-pub(super) fn parse_member(text: &str) -> Result<(DcId, IpAddr), String> {
-    let (dc, host) = text.split_once('=').ok_or("expected DC=IP")?;
+pub(super) fn parse_member(text: &str) -> Result<(DcId, IpAddr), ArgumentError> {
+    let (dc, host) = text.split_once('=').ok_or(ArgumentError::Member)?;
     Ok((
-        DcId::new(dc).map_err(|error| error.to_string())?,
-        host.parse().map_err(|error| format!("{host}: {error}"))?,
+        DcId::new(dc)?,
+        host.parse().map_err(|error| ArgumentError::Address {
+            host: host.to_owned(),
+            error,
+        })?,
     ))
 }
 

@@ -98,17 +98,18 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             }
 
             let mut table = Table::new(&["VERSION", "TIME", "BY", "VALUES"]);
-            for it in history {
+            for version in history {
                 let values = format::join(
-                    it.values
+                    version
+                        .values
                         .iter()
                         .map(|(key, value)| format!("{key}={value}")),
                 );
                 table.row(
                     [
-                        it.version.to_string(),
-                        format!("{:.0}", it.at),
-                        it.by,
+                        version.version.to_string(),
+                        format!("{:.0}", version.at),
+                        version.by,
                         values,
                     ]
                     .map(Into::into),

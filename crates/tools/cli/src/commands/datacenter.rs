@@ -124,8 +124,9 @@ async fn wait_for_gateways(
             .gateways
             .iter()
             .filter(|(_, gateway)| gateway.reporting);
-        let outdated = outdated.filter(|(_, g)| {
-            g.report
+        let outdated = outdated.filter(|(_, gateway)| {
+            gateway
+                .report
                 .as_ref()
                 .is_none_or(|report| report.table < required)
         });

@@ -237,7 +237,7 @@ mod tests {
                 update(&mut resources, &event)
                     .unwrap()
                     .iter()
-                    .map(|(e, item)| format!("{e} {}", name(item))),
+                    .map(|(change, item)| format!("{change} {}", name(item))),
             )
         };
 

@@ -112,23 +112,23 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 false,
             ));
         }
-        Command::Cordon(it) => (
+        Command::Cordon(selected) => (
             OperationSpec::new(&CordonHost {
-                host: it.host.clone(),
+                host: selected.host.clone(),
             }),
-            &it.options,
+            &selected.options,
         ),
-        Command::Uncordon(it) => (
+        Command::Uncordon(selected) => (
             OperationSpec::new(&UncordonHost {
-                host: it.host.clone(),
+                host: selected.host.clone(),
             }),
-            &it.options,
+            &selected.options,
         ),
-        Command::Drain(it) => (
+        Command::Drain(selected) => (
             OperationSpec::new(&DrainHost {
-                host: it.host.clone(),
+                host: selected.host.clone(),
             }),
-            &it.options,
+            &selected.options,
         ),
     };
     operations::start(&spec, options, context)

@@ -7,6 +7,7 @@ use dujiang_install::Failure;
 use dujiang_logs::{Line, Page};
 use jiff::Timestamp;
 
+use crate::argument_error::ArgumentError;
 use crate::context::Context;
 use crate::output::{self, Format, Paint};
 use crate::scopes;
@@ -60,19 +61,17 @@ impl Search {
 }
 
 /// Parses an RFC 3339 timestamp or a duration before now.
-fn parse_time(text: &str) -> Result<Timestamp, String> {
+fn parse_time(text: &str) -> Result<Timestamp, ArgumentError> {
     if let Ok(time) = text.parse() {
         return Ok(time);
     }
 
-    let ago = crate::format::parse_duration(text).map_err(|_| {
-        format!(
-            "{text:?} is neither a timestamp (2026-12-18T19:20:00Z) nor a duration (10m, 2h, 3d)"
-        )
+    let ago = crate::format::parse_duration(text).map_err(|_| ArgumentError::Time {
+        text: text.to_owned(),
     })?;
     Timestamp::now()
         .checked_sub(ago)
-        .map_err(|error| error.to_string())
+        .map_err(ArgumentError::TimeOutOfRange)
 }
 
 /// Prints the last `count` matching lines and, with `follow`, streams new ones.

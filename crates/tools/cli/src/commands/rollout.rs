@@ -155,23 +155,24 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             (Command::Undo(_), Some(_)) => abort(client, &active, options).await,
             (Command::Undo(_), None) => {
                 let stage = named_stage()?;
-                let previous = client
-                    .resources::<PipelineSpec>()
-                    .get(pipeline.as_str())
-                    .await?
-                    .status
-                    .stages
-                    .remove(&stage)
-                    .and_then(|state| state.previous);
-
-                let release = previous.ok_or_else(|| {
-                    Failure::rejected(format!("{stage} has no previous release"))
-                        .hint("promote an earlier one")
-                })?;
+                let release = previous_release(client, pipeline.as_str(), &stage).await?;
                 start(OperationSpec::new(&RollBackRelease { release, stage })).await
             }
             (Command::Pause(_) | Command::Promote(_), None) => Err(none()),
         }
+    })
+}
+
+async fn previous_release(client: &Client, pipeline: &str, stage: &str) -> Result<String, Failure> {
+    let mut status = client
+        .resources::<PipelineSpec>()
+        .get(pipeline)
+        .await?
+        .status;
+    let previous = status.stages.remove(stage).and_then(|state| state.previous);
+
+    previous.ok_or_else(|| {
+        Failure::rejected(format!("{stage} has no previous release")).hint("promote an earlier one")
     })
 }
 

@@ -92,7 +92,8 @@ fn evaluate(target: Vec<(Labels, f64)>, error_ratio: &[(Labels, f64)]) -> Vec<Sl
         })
         .collect();
 
-    statuses.sort_by(|a, b| (&a.unit, &a.objective).cmp(&(&b.unit, &b.objective)));
+    statuses
+        .sort_by(|left, right| (&left.unit, &left.objective).cmp(&(&right.unit, &right.objective)));
     statuses
 }
 

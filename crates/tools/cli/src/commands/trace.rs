@@ -5,6 +5,7 @@ use dujiang_install::Failure;
 use dujiang_logs::{Line, Page, Span};
 use jiff::{SignedDuration, Timestamp};
 
+use crate::argument_error::ArgumentError;
 use crate::context::Context;
 use crate::output::{self, Format, Paint};
 use crate::table::Table;
@@ -36,12 +37,11 @@ pub struct Args {
 }
 
 /// Extracts the trace ID from a bare ID or a traceparent.
-fn trace_id(text: &str) -> Result<String, String> {
+fn trace_id(text: &str) -> Result<String, ArgumentError> {
     let id = text
         .split('-')
         .find(|child| child.len() == 32 && child.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    id.map(str::to_lowercase)
-        .ok_or_else(|| "a trace ID has 32 hexadecimal digits".to_owned())
+    id.map(str::to_lowercase).ok_or(ArgumentError::TraceId)
 }
 
 /// Runs the command.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use dujiang_install::Failure;
 use serde_json::Value;
 
+use crate::argument_error::ArgumentError;
 use crate::context::Context;
 use crate::format::{join, parse_duration};
 use crate::output;
@@ -39,7 +40,7 @@ enum Goal {
 }
 
 impl Goal {
-    fn parse(text: &str) -> Result<Self, &'static str> {
+    fn parse(text: &str) -> Result<Self, ArgumentError> {
         match text.split_once('=') {
             Some(("condition", condition)) => {
                 let (kind, status) = condition.split_once('=').unwrap_or((condition, "True"));
@@ -53,7 +54,7 @@ impl Goal {
                 value: value.to_owned(),
             }),
             None if text == "delete" => Ok(Self::Deleted),
-            None => Err("expected condition=TYPE[=STATUS], FIELD.PATH=VALUE or delete"),
+            None => Err(ArgumentError::Goal),
         }
     }
 

@@ -24,7 +24,7 @@ const SERVICE_DATA: &str = "/var/lib/dujiang";
 /// Content of `host.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HostConfig {
-    /// The platform.
+    /// The installation that the host belongs to.
     pub platform: PlatformId,
     /// The host's name.
     pub name: HostId,

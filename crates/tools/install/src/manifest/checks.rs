@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use nix::unistd::{AccessFlags, access};
 use serde_json::Value;
 
-use super::model::{ControlPlane, MEMBERS_MIN, Manifest, read_certificate};
+use super::model::{CertificateError, ControlPlane, MEMBERS_MIN, Manifest, read_certificate};
 use super::schema::ManifestFile;
 
 const LOOPBACK_REMEDY: &str = "use 127.0.0.0/8 or set `allow_non_loopback: true`";
@@ -323,7 +323,7 @@ impl Checker {
             {
                 self.add(
                     self.field::<DataCenterSpec>(dc.as_str(), "gateway.certificates"),
-                    error,
+                    error.to_string(),
                 );
             }
         }
@@ -338,21 +338,21 @@ impl Checker {
             let expiry = read_certificate(file)?.not_after();
             if checks == Checks::Strict && expiry < SystemTime::now() {
                 let expiry = Timestamp::try_from(expiry).unwrap_or_default();
-                return Err(format!(
-                    "the certificate expired on {expiry}; replace {}",
-                    file.display()
-                ));
+                return Err(CertificateError::Expired {
+                    expiry,
+                    file: file.to_owned(),
+                });
             }
 
             Ok(())
         });
     }
 
-    fn check_file(
+    fn check_file<E: std::fmt::Display>(
         &mut self,
         field: &str,
         file: Option<&Path>,
-        check: impl Fn(&Path) -> Result<(), String>,
+        check: impl Fn(&Path) -> Result<(), E>,
     ) {
         let Some(file) = file else { return };
         if file.is_relative() {
@@ -360,8 +360,8 @@ impl Checker {
                 field,
                 format!("{} must be an absolute path", file.display()),
             );
-        } else if let Err(message) = check(file) {
-            self.add(field, message);
+        } else if let Err(error) = check(file) {
+            self.add(field, error.to_string());
         }
     }
 }

@@ -227,7 +227,8 @@ impl Loader {
 
     /// Admits either the backup repositories or all other entries.
     fn resources(&mut self, entries: &[Entry], repositories: bool) -> Vec<Document> {
-        let (registry, built_in) = (kinds::registry(), dujiang_api::kinds::registry());
+        let registry = kinds::registry();
+        let built_in = dujiang_api::kinds::registry();
         let allowed = registry.iter().filter(|DynKind { info, .. }| {
             info.kind == BackupRepositorySpec::KIND
                 || (info.writable && built_in.get(&info.plural).is_none())

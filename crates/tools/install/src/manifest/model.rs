@@ -1,6 +1,7 @@
 //! The validated manifest, and the addresses and etcd members that follow from it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,18 @@ use serde_json::Value;
 
 /// The smallest etcd cluster that tolerates the loss of a member.
 pub const MEMBERS_MIN: usize = 3;
+
+/// Why a file cannot serve as a TLS certificate.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CertificateError {
+    #[error("{file}: {cause}; expected a PEM file with the certificate, its chain and its key")]
+    Unusable { file: PathBuf, cause: io::Error },
+    #[error("the certificate expired on {expiry}; replace {file}")]
+    Expired {
+        expiry: jiff::Timestamp,
+        file: PathBuf,
+    },
+}
 
 /// A valid platform manifest.
 #[derive(Debug, Clone)]
@@ -302,13 +315,11 @@ impl Manifest {
     }
 }
 
-pub(super) fn read_certificate(file: &Path) -> Result<ServerCertificate, String> {
-    let pem = std::fs::read_to_string(file).map_err(|error| error.to_string());
-    pem.and_then(|pem| ServerCertificate::from_pem(&pem).map_err(|error| error.to_string()))
-        .map_err(|cause| {
-            format!(
-                "{}: {cause}; expected a PEM file with the certificate, its chain and its key",
-                file.display()
-            )
+pub(super) fn read_certificate(file: &Path) -> Result<ServerCertificate, CertificateError> {
+    let pem = std::fs::read_to_string(file);
+    pem.and_then(|pem| ServerCertificate::from_pem(&pem).map_err(io::Error::other))
+        .map_err(|cause| CertificateError::Unusable {
+            file: file.to_owned(),
+            cause,
         })
 }

@@ -13,6 +13,14 @@ use serde_json::{Map, Value};
 use super::model::Witness;
 use crate::duration::parse_duration;
 
+/// A lifetime that is malformed or out of range.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum LifetimeError {
+    #[error("{value} is not a duration from 1m to 168h, such as 24h")]
+    Invalid { value: String },
+}
+
 pub(super) type Entry = Map<String, Value>;
 
 #[derive(Deserialize)]
@@ -99,9 +107,9 @@ pub(super) struct Identities {
 pub(super) struct Lifetime(pub(super) u64);
 
 impl TryFrom<Value> for Lifetime {
-    type Error = String;
+    type Error = LifetimeError;
 
-    fn try_from(value: Value) -> Result<Self, String> {
+    fn try_from(value: Value) -> Result<Self, LifetimeError> {
         let text = value
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned);
@@ -110,7 +118,9 @@ impl TryFrom<Value> for Lifetime {
             .map(|duration| duration.as_secs())
             .filter(|seconds| (60..=168 * 3600).contains(seconds))
             .map(Self)
-            .ok_or_else(|| format!("{value} is not a duration from 1m to 168h, such as 24h"))
+            .ok_or_else(|| LifetimeError::Invalid {
+                value: value.to_string(),
+            })
     }
 }
 

@@ -14,6 +14,7 @@ use nix::unistd::Pid;
 use tokio::time::sleep;
 
 use super::children::{self, Children, POWER_POLL_INTERVAL};
+use super::readiness::WaitError;
 use super::{merge, preflight, readiness};
 use crate::data_dir::{
     DataDir, HOST_FILE, Lock, MANIFEST_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION,
@@ -185,7 +186,11 @@ impl Supervisor {
         );
 
         elected.await.map(drop).map_err(|reason| {
-            let reason = self.children.borrow().control_error().unwrap_or(reason);
+            let reason = self
+                .children
+                .borrow()
+                .control_error()
+                .unwrap_or_else(|| reason.to_string());
             Failure::failed(format!("the control plane did not start: {reason}"))
                 .hint(format!("see {}", self.data.join(log).display()))
         })
@@ -196,7 +201,7 @@ impl Supervisor {
         &self,
         manifest: &Manifest,
         reporter: &impl Reporter,
-    ) -> Result<(), String> {
+    ) -> Result<(), WaitError> {
         let progress = |message: &str| reporter.progress(message);
         let serving = readiness::wait(
             &self.client,

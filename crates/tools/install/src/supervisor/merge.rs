@@ -47,36 +47,17 @@ pub(crate) async fn apply(
     data: &DataDir,
     report: impl Fn(&str),
 ) -> Result<Manifest, Failure> {
-    let mut live = BTreeMap::new();
     let registry = dujiang_iaas::kinds::registry();
     let others: Vec<_> = manifest
         .resources
         .iter()
         .filter_map(|resource| Some((&registry.find(&resource.kind)?.info, resource)))
         .collect();
-    let plurals = [
-        DataCenterSpec::PLURAL,
-        HostSpec::PLURAL,
-        ApplicationSpec::PLURAL,
-        UnitSpec::PLURAL,
-        BackupRepositorySpec::PLURAL,
-    ]
-    .into_iter();
-    for plural in plurals
-        .chain(others.iter().map(|(kind, _)| kind.plural.as_str()))
-        .collect::<BTreeSet<_>>()
-    {
-        for mut item in client.dynamic(plural).list(None).await? {
-            let key = format!(
-                "{plural}/{}",
-                item["metadata"]["id"]
-                    .as_str()
-                    .or(item["metadata"]["name"].as_str())
-                    .unwrap_or_default()
-            );
-            live.insert(key, item["spec"].take());
-        }
-    }
+    let other_plurals = others
+        .iter()
+        .map(|(kind, _)| kind.plural.as_str())
+        .collect();
+    let live = live_specs(client, other_plurals).await?;
     if live.is_empty() {
         data.remove(LAST_APPLIED_FILE)?;
     }
@@ -105,7 +86,7 @@ pub(crate) async fn apply(
         .partition(|(kind, _)| kind.kind == BackupRepositorySpec::KIND);
     let mut repositories: BTreeMap<_, _> = repositories
         .into_iter()
-        .map(|(_, it)| (it.name(), it.spec.clone()))
+        .map(|(_, repository)| (repository.name(), repository.spec.clone()))
         .collect();
     // Installed hosts share no directory.
     if !repositories.contains_key(DEFAULT_REPOSITORY) && !is_installed_host(data.path()) {
@@ -166,6 +147,37 @@ pub(crate) async fn apply(
     files::write_durably(&path, manifest.source.as_bytes(), files::MODE_PUBLIC)
         .map_err(Failure::file("write", &path))?;
     Ok(effective)
+}
+
+/// The stored specs by `PLURAL/ID`, of the kinds of every manifest and of `other_plurals`.
+async fn live_specs(
+    client: &Client,
+    other_plurals: Vec<&str>,
+) -> Result<BTreeMap<String, Value>, Failure> {
+    let plurals = [
+        DataCenterSpec::PLURAL,
+        HostSpec::PLURAL,
+        ApplicationSpec::PLURAL,
+        UnitSpec::PLURAL,
+        BackupRepositorySpec::PLURAL,
+    ]
+    .into_iter();
+
+    let mut live = BTreeMap::new();
+    for plural in plurals.chain(other_plurals).collect::<BTreeSet<_>>() {
+        for mut item in client.dynamic(plural).list(None).await? {
+            let key = format!(
+                "{plural}/{}",
+                item["metadata"]["id"]
+                    .as_str()
+                    .or(item["metadata"]["name"].as_str())
+                    .unwrap_or_default()
+            );
+            live.insert(key, item["spec"].take());
+        }
+    }
+
+    Ok(live)
 }
 
 /// Sends the writes, and reports those that await approval. Returns whether all have taken effect.

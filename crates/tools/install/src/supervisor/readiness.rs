@@ -14,6 +14,16 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Allows for creating, cloning or recovering the databases. Startup continues after it expires.
 pub const SERVING_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// Why the platform was not seen in the awaited state.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum WaitError {
+    #[error("{0}")]
+    Control(Box<dujiang_client::Error>),
+    #[error("{progress}")]
+    TimedOut { progress: String },
+}
+
 /// Describes the parts of the manifest that do not serve yet, ignoring powered-off data centers.
 pub(super) fn missing(
     manifest: &Manifest,
@@ -45,9 +55,9 @@ pub(super) fn missing(
         let reported = status.agents.get(dc).map(|agent| &agent.instances);
         let ready = |name: &str| {
             reported.is_some_and(|reported| {
-                reported
-                    .iter()
-                    .any(|(n, i)| of_application(n, name) && i.ready)
+                reported.iter().any(|(instance_name, instance)| {
+                    of_application(instance_name, name) && instance.ready
+                })
             })
         };
         let apps = manifest
@@ -81,7 +91,7 @@ pub async fn wait(
     timeout: Duration,
     progress: impl Fn(&str),
     missing: impl Fn(&Status) -> Option<String>,
-) -> Result<Status, String> {
+) -> Result<Status, WaitError> {
     let deadline = Instant::now() + timeout;
     loop {
         let expired = Instant::now() > deadline;
@@ -91,12 +101,12 @@ pub async fn wait(
                 None => return Ok(status),
             },
             Err(error) if expired || matches!(error.status(), Some(401 | 403)) => {
-                return Err(error.to_string());
+                return Err(WaitError::Control(Box::new(error)));
             }
             Err(_) => "waiting for the control plane".to_owned(),
         };
         if expired {
-            return Err(message);
+            return Err(WaitError::TimedOut { progress: message });
         }
 
         progress(&message);

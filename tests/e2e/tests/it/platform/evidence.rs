@@ -56,6 +56,7 @@ fn text(path: &Path) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn drill_evidence_verifies_offline() {
     let cluster = Cluster::start().await.unwrap();
     cluster.wait_healthy().await.unwrap();
@@ -184,6 +185,7 @@ async fn drill_evidence_verifies_offline() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn production_drill_requires_approval() {
     let cluster = Cluster::prepare().unwrap();
     let manifest = fs::read_to_string(cluster.manifest()).unwrap();

@@ -275,6 +275,7 @@ impl Teller {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "full: six hosts"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn hosts_join_drain_fail_and_are_replaced() {
     let mut platform = Installation::start().await;
     let status = platform.wait_replicated("", 2).await;

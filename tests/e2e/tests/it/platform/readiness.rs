@@ -40,6 +40,7 @@ fn failed_checks(output: &Value, dc: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn test_promotions_detect_unready_replica() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 41).await.unwrap();

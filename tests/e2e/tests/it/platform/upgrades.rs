@@ -109,6 +109,7 @@ const NEW: &str = "unit-1-pg18";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: two major versions of PostgreSQL"]
+#[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn upgrades_major_version_and_rolls_back() {
     let cluster = start(None).await;
     let load = cluster.load(RATE, Mix::default(), 9).await.unwrap();

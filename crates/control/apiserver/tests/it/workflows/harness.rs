@@ -168,7 +168,11 @@ impl Driver for CaseDriver<'_> {
             return Ok(Progress::Done);
         }
 
-        let result = self.driver.run(step, operation).await;
+        let result = self
+            .driver
+            .run(step, operation)
+            .await
+            .map_err(|error| error.to_string());
         self.waits = if result == Ok(Progress::Done) {
             0
         } else {
@@ -181,13 +185,20 @@ impl Driver for CaseDriver<'_> {
     async fn undo(&mut self, step: &Step<usize>, operation: &mut Operation) -> Result<(), String> {
         self.before_attempt(operation).await;
 
-        let result = self.driver.undo(step, operation).await;
+        let result = self
+            .driver
+            .undo(step, operation)
+            .await
+            .map_err(|error| error.to_string());
         self.waits = if result.is_ok() { 0 } else { self.waits + 1 };
         self.last_error = result.clone().err();
         result
     }
 
     async fn save(&mut self, operation: &mut Operation) -> Result<(), String> {
-        self.driver.save(operation).await
+        self.driver
+            .save(operation)
+            .await
+            .map_err(|error| error.to_string())
     }
 }

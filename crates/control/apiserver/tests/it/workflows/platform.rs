@@ -52,6 +52,7 @@ async fn setup(kind: &str) -> PlatformCase {
 
 impl PlatformCase {
     /// Establishes a workflow's preconditions.
+    #[expect(clippy::too_many_lines, reason = "one table of cases")]
     async fn new(kind: &str) -> Self {
         let server = TestServer::paused_with(TimingProfile::Fast).await;
         let mut fleet = serving(&server).await;

@@ -199,7 +199,7 @@ pub(super) fn copies(
             &view
                 .replicas
                 .iter()
-                .map(|(dc, it)| (dc, &it.copies))
+                .map(|(dc, replica)| (dc, &replica.copies))
                 .collect::<BTreeMap<_, _>>(),
         );
     }

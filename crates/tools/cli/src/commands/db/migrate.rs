@@ -122,14 +122,18 @@ pub(super) fn drift(args: &DriftArgs, context: &Context) -> Result<(), Failure> 
         output::json(&all)?;
     } else {
         let mut table = Table::new(&["UNIT", "VERSION", "PENDING", "EDITED", "OBJECTS"]);
-        for (unit, it) in &all {
-            let objects = match (&it.error, it.differences.len()) {
+        for (unit, drift) in &all {
+            let objects = match (&drift.error, drift.differences.len()) {
                 (Some(_), _) => Cell::new("unknown", Tone::Warning),
                 (None, 0) => "same".into(),
                 (None, count) => Cell::new(format!("{count} differ"), Tone::Bad),
             };
-            let [version, pending, edited] =
-                [join(it.version), join(&it.pending), join(&it.edited)].map(or_dash);
+            let [version, pending, edited] = [
+                join(drift.version),
+                join(&drift.pending),
+                join(&drift.edited),
+            ]
+            .map(or_dash);
             table.row([
                 name_of(unit.as_str()).into(),
                 version,
@@ -140,10 +144,11 @@ pub(super) fn drift(args: &DriftArgs, context: &Context) -> Result<(), Failure> 
         }
 
         table.print()?;
-        for (unit, it) in &all {
-            it.differences
+        for (unit, drift) in &all {
+            drift
+                .differences
                 .iter()
-                .chain(&it.error)
+                .chain(&drift.error)
                 .try_for_each(|line| output::line(format_args!("{unit}: {line}")))?;
         }
     }

@@ -176,6 +176,7 @@ struct CommonArgs {
 }
 
 /// Runs the command.
+#[expect(clippy::too_many_lines, reason = "one match arm per command")]
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let data = &context.drill_dir()?;
     let selected = &context.selected()?.scope;

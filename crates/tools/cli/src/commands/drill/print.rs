@@ -34,6 +34,47 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
         report.subject, report.timing
     )))?;
 
+    unit_tables(report)?;
+    table(&Summary::HEADINGS, report.load.rows())?;
+
+    let measurements = report.measurements().into_iter().map(|measurement| {
+        let amount = |value: f64| format!("{} {}", (value * 10.0).round() / 10.0, measurement.unit);
+        let value = Cell::new(
+            amount(measurement.value),
+            if measurement.is_within() {
+                Tone::Plain
+            } else {
+                Tone::Bad
+            },
+        );
+
+        [
+            measurement.name.as_str().into(),
+            value,
+            measurement.limit.map_or("-".to_owned(), amount).into(),
+        ]
+    });
+
+    table(&["MEASUREMENT", "VALUE", "LIMIT"], measurements)?;
+    report
+        .verification
+        .notes
+        .iter()
+        .try_for_each(output::line)?;
+    report
+        .problems()
+        .try_for_each(|problem| output::line(paint.red(problem)))?;
+    output::line(match (report.passed(), report.is_within_limits()) {
+        (true, true) => paint.green(report.conclusion()),
+        (true, false) => paint.yellow(report.conclusion()),
+        (false, _) => paint.red(format_args!("the drill failed: {}", report.conclusion())),
+    })?;
+
+    evidence(report.evidence.as_deref()).and(status)
+}
+
+/// What happened to each unit: its writes, its moves, and a blocked failover.
+fn unit_tables(report: &Report) -> Result<(), Failure> {
     let home = |dc: &Option<DcId>| dc.as_ref().map_or("-", DcId::as_str).to_owned();
     let units = report.units.iter().map(|(name, unit)| {
         let failed = format!("{} + {}", unit.failed_in_flight, unit.failed_otherwise);
@@ -95,43 +136,7 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
     table(
         &["UNIT", "HOME AFTER", "AUTOMATIC FAILOVER BLOCKED BY"],
         losses,
-    )?;
-    table(&Summary::HEADINGS, report.load.rows())?;
-
-    let measurements = report.measurements().into_iter().map(|measurement| {
-        let amount = |value: f64| format!("{} {}", (value * 10.0).round() / 10.0, measurement.unit);
-        let value = Cell::new(
-            amount(measurement.value),
-            if measurement.is_within() {
-                Tone::Plain
-            } else {
-                Tone::Bad
-            },
-        );
-
-        [
-            measurement.name.as_str().into(),
-            value,
-            measurement.limit.map_or("-".to_owned(), amount).into(),
-        ]
-    });
-
-    table(&["MEASUREMENT", "VALUE", "LIMIT"], measurements)?;
-    report
-        .verification
-        .notes
-        .iter()
-        .try_for_each(output::line)?;
-    report
-        .problems()
-        .try_for_each(|problem| output::line(paint.red(problem)))?;
-    output::line(match (report.passed(), report.is_within_limits()) {
-        (true, true) => paint.green(report.conclusion()),
-        (true, false) => paint.yellow(report.conclusion()),
-        (false, _) => paint.red(format_args!("the drill failed: {}", report.conclusion())),
-    })?;
-
-    evidence(report.evidence.as_deref()).and(status)
+    )
 }
 
 pub(super) fn readiness(report: ReadinessReport, format: Format) -> Result<(), Failure> {

@@ -244,30 +244,7 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
                 }
                 (Err(error), _) => Err(Failure::failed(format!("{}: {error}", input.display()))),
                 (Ok(_), None) => Ok(()),
-                (
-                    Ok(Totals {
-                        written, rejected, ..
-                    }),
-                    Some(Reject {
-                        record,
-                        field,
-                        offset,
-                        bytes,
-                        reason,
-                        ..
-                    }),
-                ) => {
-                    let first = format!(
-                        "record {record}, {field} at offset {offset} ({bytes:.40}): {reason}"
-                    );
-                    let message = format!(
-                        "{rejected} of {} records were rejected; the first is {first}",
-                        written + rejected
-                    );
-
-                    Err(Failure::failed(message)
-                        .hint(format!("{} has all of them", rejects.display())))
-                }
+                (Ok(totals), Some(first)) => Err(rejection_summary(totals, first, rejects)),
             }
         }
         Command::Encode {
@@ -312,6 +289,27 @@ pub(super) fn run(command: &Command) -> Result<(), Failure> {
             }
         }
     }
+}
+
+fn rejection_summary(totals: Totals, first: Reject, rejects: &Path) -> Failure {
+    let Totals {
+        written, rejected, ..
+    } = totals;
+    let Reject {
+        record,
+        field,
+        offset,
+        bytes,
+        reason,
+        ..
+    } = first;
+
+    let first = format!("record {record}, {field} at offset {offset} ({bytes:.40}): {reason}");
+    let message = format!(
+        "{rejected} of {} records were rejected; the first is {first}",
+        written + rejected
+    );
+    Failure::failed(message).hint(format!("{} has all of them", rejects.display()))
 }
 
 fn print(layout: &Layout, format: Format) -> Result<(), Failure> {

@@ -82,13 +82,13 @@ impl Observer<Break> for FindingsFile<csv::Writer<File>> {
 
 pub(super) fn print_load(report: &LoadReport, heading: &str) -> Result<(), Failure> {
     let mut table = Table::new(&["TYPE", "READ", heading, "REJECTED"]);
-    for it in report {
+    for load in report {
         table.row(
             [
-                it.kind.clone(),
-                it.read.to_string(),
-                it.loaded.to_string(),
-                (it.read - it.loaded).to_string(),
+                load.kind.clone(),
+                load.read.to_string(),
+                load.loaded.to_string(),
+                (load.read - load.loaded).to_string(),
             ]
             .map(Into::into),
         );
@@ -159,15 +159,15 @@ pub(super) fn print_reconciliation(
     }
 
     let mut table = Table::new(&["TYPE", "AMOUNT", "GROUP", "SOURCE", "TARGET", "DIFFERENCE"]);
-    for it in result.totals.iter().cloned() {
+    for total in result.totals.iter().cloned() {
         table.row(
             [
-                it.kind,
-                it.field,
-                it.group,
-                it.source,
-                it.target,
-                it.difference,
+                total.kind,
+                total.field,
+                total.group,
+                total.source,
+                total.target,
+                total.difference,
             ]
             .map(Into::into),
         );

@@ -155,7 +155,7 @@ async fn serve(
 
                     Message::Ready(Box::new(summary))
                 }
-                Err(reason) => Message::NotReady(reason),
+                Err(error) => Message::NotReady(error.to_string()),
             },
         );
         output.show_status(&supervisor.client).await

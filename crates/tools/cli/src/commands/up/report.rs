@@ -111,8 +111,11 @@ impl Output {
                         .units
                         .iter()
                         .map(|(name, view)| (name, &view.unit.status));
-                    let lines = units.map(|(name, s)| {
-                        format!("{name} {} in {} (epoch {})", s.phase, s.home, s.epoch)
+                    let lines = units.map(|(name, unit_status)| {
+                        format!(
+                            "{name} {} in {} (epoch {})",
+                            unit_status.phase, unit_status.home, unit_status.epoch
+                        )
                     });
 
                     if std::mem::replace(&mut previous, lines.collect()) != previous {

@@ -1,0 +1,108 @@
+//! Restores a deleted resource during its retention period.
+
+use dujiang_api::{Code, Document, Kind, Problem, Resource};
+use jiff::{SignedDuration, Timestamp};
+
+use crate::admission::{invalid, rejected};
+use crate::inventory::Inventory;
+use crate::kinds::{
+    EnvironmentSpec, MachineSpec, NetworkSpec, SnapshotSpec, VolumeSpec, network_of,
+};
+
+/// The end of a retention period in which a deletion is final, because the controller may be about to purge.
+const UNDELETE_MARGIN: SignedDuration = SignedDuration::from_secs(30);
+
+/// The resource with its deletion cancelled. A volume comes back detached, and an environment without its expiry.
+pub fn undelete(
+    inventory: &Inventory,
+    plural: &str,
+    name: &str,
+    now: Timestamp,
+) -> Result<Document, Problem> {
+    let is_live = |plural, name| {
+        inventory
+            .workload(plural, name)
+            .is_some_and(|(metadata, _)| metadata.deleted_at.is_none())
+    };
+    let found = match plural {
+        EnvironmentSpec::PLURAL => inventory.environments.get(name).map(|environment| {
+            let spec = EnvironmentSpec {
+                expires_at: None,
+                ..environment.spec.clone()
+            };
+            (
+                Resource {
+                    spec,
+                    ..(**environment).clone()
+                }
+                .to_document(),
+                None,
+            )
+        }),
+        VolumeSpec::PLURAL => inventory.volumes.get(name).map(|volume| {
+            let spec = VolumeSpec {
+                attachment: None,
+                ..volume.spec
+            };
+            (
+                Resource {
+                    spec,
+                    ..(**volume).clone()
+                }
+                .to_document(),
+                None,
+            )
+        }),
+        MachineSpec::PLURAL => inventory.machines.get(name).map(|machine| {
+            let has_network = inventory
+                .networks
+                .get(&network_of(machine))
+                .is_some_and(|network| network.metadata.deleted_at.is_none());
+            (
+                machine.to_document(),
+                (!has_network).then(|| network_of(machine)),
+            )
+        }),
+        SnapshotSpec::PLURAL => inventory.snapshots.get(name).map(|snapshot| {
+            let (plural, source) = snapshot.spec.source();
+            (
+                snapshot.to_document(),
+                (!is_live(plural, source)).then(|| source.to_owned()),
+            )
+        }),
+        NetworkSpec::PLURAL => inventory
+            .networks
+            .get(name)
+            .map(|network| (network.to_document(), None)),
+        _ => {
+            return Err(invalid(
+                "params.kind",
+                format!("{plural} have no retention period"),
+            ));
+        }
+    };
+
+    let (mut document, dependency) = found
+        .ok_or_else(|| Problem::new(Code::NotFound, format!("{plural}/{name} does not exist")))?;
+    let environment = inventory
+        .environment_of(document.scope())
+        .filter(|environment| environment.metadata.deleted_at.is_some());
+    if let Some(deleted) = environment
+        .map(|environment| environment.name().to_owned())
+        .or(dependency)
+    {
+        return Err(rejected(format!("{deleted} is deleted; undelete it first")));
+    }
+
+    match inventory.purge_at(&document.metadata) {
+        None => Err(rejected(format!("{name} is not deleted"))),
+        Some(at) if at <= now + UNDELETE_MARGIN => Err(rejected(format!(
+            "the retention period of {name} has ended"
+        ))),
+        Some(_) => {
+            document.metadata.deleted_at = None;
+            document.metadata.generation += 1;
+            Ok(document)
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The errors of the value parsers of command-line arguments.
+
+/// A malformed value. The parser prefixes the argument's name.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ArgumentError {
+    #[error("expected NAME=VALUE")]
+    Pair,
+    #[error("expected DC=IP")]
+    Member,
+    #[error(transparent)]
+    Name(#[from] dujiang_api::ids::NameError),
+    #[error("{host}: {error}")]
+    Address {
+        host: String,
+        error: std::net::AddrParseError,
+    },
+    #[error("{text:?} is neither a timestamp (2026-12-18T19:20:00Z) nor a duration (10m, 2h, 3d)")]
+    Time { text: String },
+    #[error(transparent)]
+    TimeOutOfRange(#[from] jiff::Error),
+    #[error("a trace ID has 32 hexadecimal digits")]
+    TraceId,
+    #[error("expected condition=TYPE[=STATUS], FIELD.PATH=VALUE or delete")]
+    Goal,
+}
