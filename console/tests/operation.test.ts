@@ -7,6 +7,7 @@ import {
   concurrentOperations,
   elapsedMs,
   eventLabel,
+  formatChangedValue,
   newestFirst,
   operationHistory,
   targetUnit,
@@ -67,4 +68,10 @@ test.each([
 ] as const)('offers controls for %j', (status, expected) => {
   const operation = move('a', 'running');
   expect(availableControls({ ...operation, status: { ...operation.status, ...status } })).toEqual(expected);
+});
+
+test('shows a changed value in full, with its invisible characters', () => {
+  const long = 'x'.repeat(5_000);
+  const shown = [undefined, '', false, long, 'a\n\u202eb'].map(formatChangedValue);
+  expect(shown).toEqual(['–', '""', 'false', `"${long}"`, 'a\n\\u{202e}b']);
 });

@@ -51,7 +51,7 @@ impl TestServer {
     }
 
     /// Changes a password through the console's session API.
-    async fn set_password(&self, user: &str, old: &str) {
+    pub(crate) async fn set_password(&self, user: &str, old: &str) {
         let http = plain_http_client().build().unwrap();
         let session = format!("{}/v1/session", self.console);
         let response = http

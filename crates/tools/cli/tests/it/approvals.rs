@@ -1,0 +1,79 @@
+//! Tests how commands report a write that awaits approval, and what becomes of it.
+
+use std::fs;
+use std::process::Stdio;
+
+use dujiang_access::api::User;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::time::timeout;
+
+use crate::support::{DEADLINE, EXAMPLE, TestServer};
+
+/// The operation that a command asks to have approved.
+fn requested(output: &str) -> &str {
+    let (_, rest) = output.split_once("dujiang approve ").unwrap();
+    rest.lines().next().unwrap()
+}
+
+#[tokio::test]
+async fn shows_requests_with_their_changes_and_their_state() {
+    let server = TestServer::start().await;
+    server.apply(EXAMPLE).await;
+    let created = server
+        .as_operator(&["user", "create", "li", "--role", "approver", "-o", "json"])
+        .await;
+    let approver: User = serde_json::from_slice(&created.stdout).unwrap();
+    server
+        .set_password("li", &approver.one_time_password.unwrap())
+        .await;
+
+    let config = "apiVersion: dujiang/v1\nkind: Config\nmetadata: { name: bank }\nspec: { values: { limit: low } }\n";
+    fs::write(server.path("config.yaml"), config).unwrap();
+    server
+        .expect("diff -f config.yaml", 1, "+ spec.values.limit: \"low\"")
+        .await;
+    server
+        .expect("apply -f config.yaml", 0, "awaits approval")
+        .await;
+
+    let secret = server
+        .expect("secret set bank key", 0, "+ spec.secrets.key: \"(secret)\"")
+        .await;
+    let name = requested(&secret);
+    server
+        .expect(&format!("reject {name}"), 0, "withdrawn")
+        .await;
+    server
+        .expect(&format!("operation watch {name}"), 1, "was cancelled")
+        .await;
+
+    // Without a terminal, `approve` stops at its confirmation.
+    let scaled = server
+        .expect("app scale bank 3", 0, "+ spec.instances: 3")
+        .await;
+    let name = requested(&scaled);
+    server
+        .expect(&format!("approve {name}"), 3, "+ spec.instances: 3")
+        .await;
+
+    let mut command = server.command(&["operation", "watch", name]);
+    let mut watch = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut events = BufReader::new(watch.stdout.take().unwrap()).lines();
+    let mut progress = BufReader::new(watch.stderr.take().unwrap()).lines();
+    let loses_the_server = async {
+        events.next_line().await.unwrap();
+        drop(server);
+        while !progress
+            .next_line()
+            .await
+            .unwrap()
+            .unwrap()
+            .contains("is unknown")
+        {}
+    };
+    timeout(DEADLINE, loses_the_server).await.unwrap();
+}
