@@ -335,6 +335,7 @@ pub(crate) async fn number(app: &App, mut release: ReleaseSpec) -> ApiResult<(St
     pipeline.status.releases = release.number;
     let mut object =
         admission::new_object(name_of(&release.to_ref().name), release).in_scope(pipeline.scope());
+    object.metadata.created_at = Some(app.now());
     object
         .metadata
         .labels

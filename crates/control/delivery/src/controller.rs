@@ -309,6 +309,11 @@ async fn record_failure(cluster: &Cluster, operation: &Operation) -> ApiResult<(
         return Ok(());
     }
 
+    // The operation may have concerned a deleted pipeline's release of the same name.
+    if stored.metadata.created_at > Some(failure.at) {
+        return Ok(());
+    }
+
     let outcome = if failure.reason.starts_with(SUPERSEDED) {
         StageOutcome::Superseded
     } else {

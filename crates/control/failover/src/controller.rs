@@ -25,6 +25,8 @@ use dujiang_unit::controller::{Change, ControllerState, Decision, Effect, View, 
 
 /// How often a unit is checked while a timeout is running; small compared with every timeout of the state machine.
 const TICK: Duration = Duration::from_millis(100);
+/// A commit that conflicts, or that changes only an operation, causes no event for the unit.
+const AFTER_COMMIT: Duration = Duration::from_millis(5);
 /// The workflow step during which the state machine owns an operation.
 pub(crate) const CUTOVER_STEP: &str = "cutover";
 
@@ -113,7 +115,7 @@ impl Controller for Units {
         });
         committed.await.map_err(ApiError::internal)??;
 
-        Ok(Action::RequeueAfter(TICK))
+        Ok(Action::RequeueAfter(AFTER_COMMIT))
     }
 }
 

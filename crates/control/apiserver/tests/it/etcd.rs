@@ -214,6 +214,8 @@ async fn follower_takes_over_from_dead_leader() {
     // A follower accepts reports and serves reads, but no writes.
     let rejected = problem(second.try_put("/v1/datacenters/d", &data_center(14)).await).await;
     assert_eq!(rejected.code, Code::NotLeader);
+    let controllers = second.request(Method::GET, "/v1/controllers").send().await;
+    assert_eq!(problem(controllers.unwrap()).await.code, Code::NotLeader);
     let mut units = Reader::open(second.request(Method::GET, "/v1/watch?kinds=units")).await;
     assert_eq!(units.next().await.unwrap().name, "snapshot");
     let started = Instant::now();
