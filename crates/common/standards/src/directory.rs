@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 

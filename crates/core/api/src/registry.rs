@@ -468,6 +468,8 @@ impl Registry {
             } else if others
                 .document(&owner.kind, &self.owner_id(&metadata.scope, owner))
                 .filter(|other| other.inner_scope().contains(&metadata.scope))
+                // A tenant must not keep the platform's resources from being deleted.
+                .filter(|other| metadata.scope.is_built_in() || !other.inner_scope().is_platform())
                 .is_none_or(|other| other.metadata.uid != owner.uid)
             {
                 errors.add(

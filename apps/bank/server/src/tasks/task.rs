@@ -17,7 +17,6 @@ use crate::engine::payee::Payee;
 use crate::ledger::details::PaymentDetails;
 use crate::operations::accounts::opening::OpenAccount;
 use crate::operations::catalog::{LaunchRequest, RateRequest, TableRequest};
-use crate::operations::closing_hold::ClosingHold;
 use crate::operations::customers::kyc::{DocumentRequest, RelationRequest};
 use crate::operations::exchange::rates::ExchangeRateRequest;
 use crate::operations::lending::credit_lines::OpenCreditLine;

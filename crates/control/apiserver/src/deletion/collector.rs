@@ -91,7 +91,12 @@ impl GarbageCollector {
 
         let caller = Caller::requester("controller");
         let action = dujiang_access::Action::ResourcesDelete;
-        let event = audit::event(&caller.name, caller.via, caller.from, action, key);
+        let mut event = audit::event(&caller.name, caller.via, caller.from, action, key);
+        // The purge of a scope changes users, whose other roles its tenant must not see.
+        if defined_scope(target).is_none() {
+            event.scope = target.scope().clone();
+        }
+
         let (result, _) = AuditContext::scope(event, cluster.commit(txn)).await;
 
         result.map(|_| None)

@@ -1,6 +1,5 @@
 //! Runs the steps of a registered workflow against the store.
 
-use std::io;
 use std::time::Duration;
 
 use dujiang_api::Code;

@@ -49,7 +49,7 @@ async fn shows_requests_with_their_changes_and_their_state() {
 
     // Without a terminal, `approve` stops at its confirmation.
     let scaled = server
-        .expect("app scale bank 3", 0, "+ spec.instances: 3")
+        .expect("app scale bank --instances 3", 0, "+ spec.instances: 3")
         .await;
     let name = requested(&scaled);
     server
