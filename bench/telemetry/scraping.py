@@ -56,7 +56,7 @@ def measure(program, seconds):
         victoria = ["nice", "-n", "19", "victoria-metrics", f"-storageDataPath={directory}/peer", f"-httpListenAddr={PEER.removeprefix('https://')}",
                     "-tls", f"-tlsCertFile={pem}", f"-tlsKeyFile={pem}", f"-promscrape.config={scraped}", "-retentionPeriod=15d"]
         context = ssl.create_default_context(cafile=pem)
-        context.load_cert_chain(pem)
+        context.load_cert_chain(identity(directory, "control", MAIN))
         programs = {name: running.enter_context(started(command, directory / f"{name}.log")).pid
                     for name, command in (("telemetry", telemetry), ("VictoriaMetrics", victoria))}
         until("VictoriaMetrics is ready", lambda: fetch(context, PEER, "/health"))
