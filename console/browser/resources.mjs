@@ -132,7 +132,7 @@ await runSteps({
     await heading(/^unit-1$/).waitFor();
     await page.locator('.page-header').getByText('Initializing').waitFor();
     await navigate('Units');
-    await page.getByRole('row', { name: /^unit-1 Initializing shop b / }).waitFor();
+    await page.getByRole('row', { name: /^unit-1 union\/core\/production Initializing shop b / }).waitFor();
   },
 
   async 'rejects a unit when no slots are free'() {

@@ -66,7 +66,16 @@ pub(crate) fn start(
     options: &StartOptions,
     context: &Context,
 ) -> Result<(), Failure> {
-    let client = context.client()?;
+    start_with(&context.client()?, spec, options, context)
+}
+
+/// Like [`start`], with the names resolved in the scope of `client`.
+pub(crate) fn start_with(
+    client: &Client,
+    spec: &OperationSpec,
+    options: &StartOptions,
+    context: &Context,
+) -> Result<(), Failure> {
     let format = options.follow.output;
     let path = if options.dry_run {
         "/v1/operations?dry_run=true"
@@ -99,7 +108,7 @@ pub(crate) fn start(
         } else if options.dry_run || options.no_wait || needs_approval {
             print(&response, format)
         } else {
-            follow(&client, response.operation, &options.follow).await
+            follow(client, response.operation, &options.follow).await
         }
     })
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::{DONE, Entry, Head};
 use dujiang_access::cef;
+use dujiang_api::scope::without_tags;
 use dujiang_client::Method;
 use dujiang_install::{Failure, VERSION};
 use dujiang_service::files;
@@ -242,6 +243,15 @@ fn verify(entries: &[Entry], format: Format) -> Result<(), Failure> {
     }
 }
 
+/// The object by name, with its scope unless that is built in.
+fn object_of(entry: &Entry) -> String {
+    if entry.scope.is_built_in() {
+        entry.object.clone()
+    } else {
+        format!("{} in {}", without_tags(&entry.object), entry.scope)
+    }
+}
+
 fn table(entries: &[Entry]) -> Table {
     let mut table = Table::new(&[
         "SEQ", "TIME", "USER", "SOURCE", "ACTION", "OBJECT", "RESULT",
@@ -258,7 +268,7 @@ fn table(entries: &[Entry]) -> Table {
             entry.user.as_str().into(),
             entry.from.as_str().into(),
             entry.action.as_str().into(),
-            entry.object.as_str().into(),
+            object_of(entry).into(),
             Cell::new(entry.result.as_str(), tone),
         ]);
     }

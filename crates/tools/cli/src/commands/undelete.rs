@@ -18,7 +18,7 @@ Example:
 pub struct Args {
     /// Resource kind, plural or short name
     kind: String,
-    /// Resource name
+    /// Resource name, or SCOPE/NAME
     name: String,
     #[command(flatten)]
     options: StartOptions,
@@ -33,13 +33,15 @@ pub fn run(
     }: &Args,
     context: &Context,
 ) -> Result<(), Failure> {
-    let kind = find_kind(&context.block_on(discover(&context.client()?))?, kind)?
+    let (client, name) = context.client()?.resolve(name)?;
+    let kind = find_kind(&context.block_on(discover(&client))?, kind)?
         .plural
         .clone();
-    operations::start(
+    operations::start_with(
+        &client,
         &OperationSpec::new(&Undelete {
             kind,
-            object: name.clone(),
+            object: name.to_owned(),
         }),
         options,
         context,
