@@ -1,6 +1,6 @@
 /** Tests alert ordering, runbook links and silence matching. */
 import { expect, test } from 'vitest';
-import { activeAlerts, findSilence, identifyingLabels, runbookOf } from '../src/model/alert';
+import { activeAlerts, asRuleGroup, findSilence, identifyingLabels, runbookOf } from '../src/model/alert';
 import type { Alert, Rule, Silence } from '../src/model/prometheus';
 
 const alert = (severity: string, activeAt: string, state: Alert['state'] = 'firing'): Alert => {
@@ -51,4 +51,9 @@ test('matches silences despite external labels', () => {
   expect(findSilence(disk, [silence], received('chengdu-2'))).toBeUndefined();
   expect(findSilence(disk, [], received('chengdu-1'))).toBeUndefined();
   expect(identifyingLabels(disk)).toEqual({ dc: 'chengdu-1' });
+});
+
+test('a tenant’s alerts come from Alertmanager', () => {
+  const group = asRuleGroup([{ labels: { alertname: 'UnitNotServing', severity: 'critical' }, status: { silencedBy: [] } }]);
+  expect(activeAlerts([group], 'firing').map(({ rule, tone }) => [rule.name, tone])).toEqual([['UnitNotServing', 'critical']]);
 });

@@ -1,12 +1,16 @@
 /** Alerts from Prometheus and silences from Alertmanager, polled once for all pages. */
-import { activeAlerts, findSilence } from '../model/alert';
+import { activeAlerts, asRuleGroup, findSilence } from '../model/alert';
 import type { Alert, AlertmanagerAlert, Labels, RuleGroup, Silence } from '../model/prometheus';
 import { get, send } from './http';
 import { live } from './live.svelte';
 import { Query } from './request.svelte';
+import { session } from './session.svelte';
 import { SCRAPE_INTERVAL_MS, prometheus } from './telemetry';
 
-const fetchRules = async () => (await prometheus<{ groups: RuleGroup[] }>('rules', { type: 'alert' })).groups;
+async function fetchRules() {
+  if (session.isTenantUser) return [asRuleGroup(await get('/api/v2/alerts'))];
+  return (await prometheus<{ groups: RuleGroup[] }>('rules', { type: 'alert' })).groups;
+}
 
 async function fetchSilences() {
   const [silences, received] = await Promise.all([get<Silence[]>('/api/v2/silences'), get<AlertmanagerAlert[]>('/api/v2/alerts')]);

@@ -28,7 +28,7 @@
 {#if live.status && view}
   {@const notices = collectNotices({ ...live.status, units: { [name]: view } }, [])}
   <NoticeList notices={notices.filter(({ subject }) => 'unit' in subject || 'units' in subject)} />
-  <Topology status={live.status} units={[name]} />
+  {#if !session.isTenantUser}<Topology status={live.status} units={[name]} />{/if}
   <Section title={t().nav.databases}><DatabaseTable items={databasesOf(view)} /></Section>
   {#if session.can('databases.list')}<UnitMaintenance unit={view.unit} /><UnitBackups unit={name} />{/if}
   <MetricPanels panels={panelsOf.unit(name)} />

@@ -2,7 +2,7 @@
 import type { Condition, UnitView } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { t } from '../i18n/index.svelte';
-import { INSTANCE_TONES, ROLLOUT_TONES, rolloutOf } from '../model/application';
+import { INSTANCE_TONES, rolloutOf } from '../model/application';
 import { PROVISION_TONES } from '../model/cloud';
 import { type Resource, resolvePointer } from '../model/resource';
 import { type Tone, isDegraded, unitState, unitTone } from '../model/unit';
@@ -22,9 +22,6 @@ export function applicationHealth(id: string): Health {
   const resource = live.applications[id];
   const rollout = resource && rolloutOf(resource).state;
   const instances = live.instances.filter(({ application }) => application === id);
-  // Without the reports of agents, the number of ready instances is unknown rather than zero.
-  if (rollout && instances.length === 0) return { tone: ROLLOUT_TONES[rollout], text: t().rollout.states[rollout] };
-
   const ready = instances.filter(({ state }) => state === 'ready').length;
   const failed = rollout === 'failed';
   return {

@@ -2,6 +2,7 @@
 import type { Component } from 'svelte';
 import type { KindInfo, Status } from '../api/generated';
 import { live } from '../api/live.svelte';
+import { session } from '../api/session.svelte';
 import { formatRate, t, translate } from '../i18n/index.svelte';
 import { applicationNames } from '../model/application';
 import { DATA_CENTER_TONES, dataCenterState } from '../model/datacenter';
@@ -97,7 +98,8 @@ const applications: KindExtension = {
 };
 
 const datacenters: KindExtension = {
-  names: (status) => Object.keys(status.agents),
+  // A tenant's status has no gateways, which would look like an outage.
+  names: (status) => (session.isTenantUser ? [] : Object.keys(status.agents)),
   row(status, name) {
     const state = dataCenterState(status, name);
     const host = state === 'unreachable' ? null : status.agents[name]?.host;

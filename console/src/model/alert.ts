@@ -14,6 +14,15 @@ export function alertingRules(groups: RuleGroup[]): Rule[] {
   return groups.flatMap(({ rules }) => rules.filter(({ type }) => type === 'alerting'));
 }
 
+/** Presents Alertmanager's alerts as firing rules, for a tenant's users, who cannot read the platform's rules. */
+export function asRuleGroup(received: AlertmanagerAlert[]): RuleGroup {
+  const rules = received.map(({ labels, annotations = {}, startsAt = '' }): Rule => {
+    const alert: Alert = { labels, annotations, state: 'firing', activeAt: startsAt, value: '' };
+    return { type: 'alerting', name: labels['alertname'] ?? '', query: '', alerts: [alert], health: 'unknown' };
+  });
+  return { name: '', rules };
+}
+
 /** Alerts in a state, by severity and then oldest first. */
 export function activeAlerts(groups: RuleGroup[], state: Alert['state']): ActiveAlert[] {
   const all = alertingRules(groups).flatMap((rule) => {

@@ -1,5 +1,5 @@
 /** Derives application instances, rollouts and configuration changes from resources and agent reports. */
-import type { Application, ConfigVersion, InstanceReport, Status } from '../api/generated';
+import type { AgentView, Application, ConfigVersion, InstanceReport, Status } from '../api/generated';
 import { changedFields } from './resource';
 import type { Tone } from './unit';
 
@@ -28,14 +28,19 @@ function applicationOf(instance: string): string | null {
   return /^(.+)-\d+$/.exec(processName(instance))?.[1] ?? null;
 }
 
+const UNREPORTED: Pick<AgentView, 'reporting' | 'instances'> = { reporting: false, instances: {} };
+
 /** All desired and running instances. `applications` is empty for users who cannot read resources. */
 export function listInstances(status: Status, applications: Record<string, Application>): Instance[] {
-  return Object.entries(status.agents).flatMap(([dc, agent]) => {
+  // A tenant's status omits the data centers that report none of its instances.
+  const desired = Object.values(applications).flatMap(({ spec }) => spec.data_centers ?? []);
+  return [...new Set([...Object.keys(status.agents), ...desired])].flatMap((dc) => {
+    const agent = status.agents[dc] ?? UNREPORTED;
     const names = new Set(Object.keys(agent.instances));
     const reported = new Set([...names].map(processName));
     const idle = new Set<string>();
     for (const [application, { spec, status }] of Object.entries(applications)) {
-      if (!spec.data_centers.includes(dc)) continue;
+      if (!spec.data_centers?.includes(dc)) continue;
       const sets = status.data_centers?.[dc];
       const namesFrom = (first: number) => Array.from({ length: spec.instances }, (_, index) => `${application}-${first + index}`);
       for (const name of namesFrom(sets?.serving.first ?? 0)) if (!reported.has(name)) names.add(name);

@@ -51,5 +51,7 @@ export interface Silence {
 
 export interface AlertmanagerAlert {
   labels: Labels;
+  annotations?: Labels;
+  startsAt?: string;
   status: { silencedBy: string[] };
 }

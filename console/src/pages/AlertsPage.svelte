@@ -3,6 +3,7 @@
   import { alerts } from '../api/alerts.svelte';
   import { live } from '../api/live.svelte';
   import { Mutation } from '../api/request.svelte';
+  import { session } from '../api/session.svelte';
   import SilenceDialog from '../components/telemetry/SilenceDialog.svelte';
   import TelemetryError from '../components/telemetry/TelemetryError.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
@@ -57,7 +58,7 @@
         <div class="toolbar">
           {#if live.status?.units[unit]}<a href={pathTo('units', unit)}>{withNames(unit)}</a>{/if}
           {#if live.status?.agents[target_dc]}<a href={pathTo('datacenters', target_dc)}>{target_dc}</a>{/if}
-          <a href={explorePath({ metrics: rule.query })}>{t().fields.metrics}</a>
+          {#if rule.query}<a href={explorePath({ metrics: rule.query })}>{t().fields.metrics}</a>{/if}
           {@render actions(rule, alert)}
         </div>
       </li>
@@ -71,7 +72,7 @@
 {:else if !alerts.rules.value}
   <Loading />
 {:else}
-  <p class="subtitle">{text.count(alerts.firing.length, rules.length)}</p>
+  <p class="subtitle">{session.isTenantUser ? text.firingCount(alerts.firing.length) : text.count(alerts.firing.length, rules.length)}</p>
   {@render list(alerts.firing)}
   {#if pending.length > 0}<Section title={text.pending}>{@render list(pending)}</Section>{/if}
   {#if silences.length > 0}
@@ -96,24 +97,26 @@
       </ul>
     </Section>
   {/if}
-  <Section title={text.rules}>
-    <Table
-      label={text.rules}
-      columns={[t().fields.name, text.severity, { numeric: text.for }, text.expression, t().fields.actions]}
-      items={rules}
-    >
-      {#snippet row(rule)}
-        <th>{rule.name}</th>
-        <td class="nowrap">{severity(rule.labels)}</td>
-        <td class="number">{t().duration((rule.duration ?? 0) * 1_000)}</td>
-        <td lang="en">
-          <a class="expression" href={explorePath({ metrics: rule.query })}><code>{rule.query}</code></a>
-          {#if rule.health === 'err'}<p><StatusLabel tone="critical">{rule.lastError}</StatusLabel></p>{/if}
-        </td>
-        <td class="nowrap">{@render actions(rule)}</td>
-      {/snippet}
-    </Table>
-  </Section>
+  {#if !session.isTenantUser}
+    <Section title={text.rules}>
+      <Table
+        label={text.rules}
+        columns={[t().fields.name, text.severity, { numeric: text.for }, text.expression, t().fields.actions]}
+        items={rules}
+      >
+        {#snippet row(rule)}
+          <th>{rule.name}</th>
+          <td class="nowrap">{severity(rule.labels)}</td>
+          <td class="number">{t().duration((rule.duration ?? 0) * 1_000)}</td>
+          <td lang="en">
+            <a class="expression" href={explorePath({ metrics: rule.query })}><code>{rule.query}</code></a>
+            {#if rule.health === 'err'}<p><StatusLabel tone="critical">{rule.lastError}</StatusLabel></p>{/if}
+          </td>
+          <td class="nowrap">{@render actions(rule)}</td>
+        {/snippet}
+      </Table>
+    </Section>
+  {/if}
 {/if}
 {#if silencing}<SilenceDialog labels={silencing} onclose={() => (silencing = null)} />{/if}
 

@@ -72,7 +72,7 @@
   {#if spec.params['release']}<CanaryAnalysis {operation} />{/if}
   <Section title={t().operations.events}><EventTimeline {operation} /></Section>
   {#if spec.type === 'drill' && live.status}
-    {#if !finished}
+    {#if !finished && !session.isTenantUser}
       <Section title={t().topology.title}>
         <Topology status={live.status} units={kind === 'units' ? [name] : Object.keys(live.status.units)} />
       </Section>

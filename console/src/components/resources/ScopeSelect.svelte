@@ -36,3 +36,9 @@
   </select>
   <ErrorMessage problem={scopes.problem} />
 </div>
+
+<style>
+  label {
+    font-weight: 600;
+  }
+</style>

@@ -46,11 +46,11 @@
       (spec.reports?.items ?? []).map(({ name, title }) => ({ href: pathTo('reports', application, name), label: localize(title) })),
     ),
   );
-  const managesMembers = $derived(administeredTenants(session.current?.roles ?? []).length > 0);
+  const members = $derived(administeredTenants(session.current?.roles ?? []).length > 0 ? [link('members')] : []);
   const groups = $derived({
     '': session.isTenantUser
-      ? [{ href: '/', label: t().nav.portal }, link('operations')]
-      : [{ href: '/', label: t().nav.overview }, ...view('portal', 'tenants')],
+      ? [{ href: '/', label: t().nav.portal }, link('operations'), ...members]
+      : [{ href: '/', label: t().nav.overview }, ...view('portal', 'tenants'), ...members],
     workloads: session.isTenantUser ? readable(['applications', 'units']) : permitted(PAGES.workloads),
     services: [...(session.isTenantUser ? [] : permitted(PAGES.services)), ...readable(SERVICE_KINDS)],
     infrastructure: session.isTenantUser ? [] : [...permitted(PAGES.infrastructure), ...view('capacity', 'pools')],
@@ -62,7 +62,7 @@
     other: readable(discovery.kinds.map(({ plural }) => plural).filter((plural) => !isBuiltIn(plural))),
     observability: permitted(PAGES.observability),
     reports: session.can('reports.read') ? reports : [],
-    security: [...view('flows', 'flowrules'), ...(managesMembers ? [link('members')] : []), ...permitted(PAGES.security)],
+    security: [...view('flows', 'flowrules'), ...permitted(PAGES.security)],
   });
   const active = $derived(
     Object.values(groups)

@@ -63,6 +63,7 @@ export const messages = {
     exhausted: 'Exhausted',
   },
   alerts: {
+    firingCount: (firing: number) => `${firing} firing`,
     count: (firing: number, rules: number) => `${firing} firing, ${rules} alerting rules`,
     severities: { critical: 'Critical', warning: 'Warning', none: 'None' },
     pending: 'Pending',

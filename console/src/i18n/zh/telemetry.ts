@@ -63,6 +63,7 @@ export const messages = {
     exhausted: '已耗尽',
   },
   alerts: {
+    firingCount: (firing: number) => `${firing} 条告警触发中`,
     count: (firing: number, rules: number) => `${firing} 条告警触发中，共 ${rules} 条告警规则`,
     severities: { critical: '严重', warning: '警告', none: '无' },
     pending: '待触发',

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::scope::name_of;
 use dujiang_api::telemetry::SLO_WINDOW_DAYS;
+use dujiang_api::unit::UnitSpec;
 use dujiang_install::Failure;
 use serde::Serialize;
 
@@ -56,7 +58,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let queries =
         async { tokio::try_join!(instant(&client, target), instant(&client, &error_ratio)) };
     let (target, error_ratio) = context.block_on(queries)?;
-    let statuses = evaluate(target, &error_ratio);
+    let mut statuses = evaluate(target, &error_ratio);
+
+    // Metrics are labeled with ids, and cover every scope that the user may read.
+    let units = context.call(client.resources::<UnitSpec>().list(None))?;
+    let paths: BTreeMap<&str, String> = units.iter().map(|unit| (unit.id(), unit.path())).collect();
+    statuses.retain(|status| paths.contains_key(status.unit.as_str()));
+    for status in &mut statuses {
+        status.unit = paths[status.unit.as_str()].clone();
+        status.application = name_of(&status.application).to_owned();
+    }
 
     if args.output == Format::Json {
         output::json(&statuses)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dujiang_api::health::ReplayMode;
 use dujiang_api::host::HostPhase;
 use dujiang_api::report::ReplicaState;
-use dujiang_api::scope::without_tags;
+use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::PLACED;
 use dujiang_api::unit::{Durability, Phase};
@@ -282,11 +282,13 @@ fn data_centers(status: &Status) -> Table {
         let instances = agent.instances.iter().filter(|(name, _)| {
             !["gateway", "telemetry"].contains(&name.split('@').next().unwrap_or_default())
         });
-        let instances = instances.map(|(name, instance)| match (agent.reporting, instance.ready) {
-            (false, _) => format!("{name} unknown"),
-            (true, true) => format!("{name} ready"),
-            (true, false) => format!("{name} not ready ({})", instance.note),
-        });
+        let instances = instances
+            .map(|(id, instance)| (instance_name(id), instance))
+            .map(|(name, instance)| match (agent.reporting, instance.ready) {
+                (false, _) => format!("{name} unknown"),
+                (true, true) => format!("{name} ready"),
+                (true, false) => format!("{name} not ready ({})", instance.note),
+            });
         let health = match (agent.reporting, agent.age_ms) {
             (true, _) => Cell::new("healthy", Tone::Good),
             (false, Some(age)) => Cell::new(format!("unreachable for {} s", age / 1000), Tone::Bad),
@@ -297,11 +299,21 @@ fn data_centers(status: &Status) -> Table {
             dc.as_str().into(),
             health,
             gateway(status, dc),
-            without_tags(&format::join(instances)).into(),
+            format::join(instances).into(),
         ]);
     }
 
     table
+}
+
+/// Turns `NAME--TAG-NUMBER` into `NAME-NUMBER`.
+fn instance_name(id: &str) -> String {
+    let untagged = id.split_once(ID_SEPARATOR).and_then(|(name, rest)| {
+        let (_tag, number) = rest.split_once('-')?;
+        Some(format!("{name}-{number}"))
+    });
+
+    untagged.unwrap_or_else(|| id.to_owned())
 }
 
 fn gateway(status: &Status, dc: &DcId) -> Cell {

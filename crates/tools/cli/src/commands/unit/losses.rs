@@ -45,12 +45,12 @@ pub(super) fn run(
     context: &Context,
 ) -> Result<(), Failure> {
     let client = context.client()?;
-    let unit = &scopes::qualify(client.scope(), unit)?;
+    let id = &scopes::qualify(client.scope(), unit)?;
     let client = client.unscoped();
     let report = context.block_on(async {
-        let environment = Environment::fetch_for(&client, context.data(), unit).await?;
-        let resource = client.resources::<UnitSpec>().get(unit.as_str()).await?;
-        LossReport::read(&client, &environment, unit, &resource.status.unverified).await
+        let environment = Environment::fetch_for(&client, context.data(), id).await?;
+        let resource = client.resources::<UnitSpec>().get(id.as_str()).await?;
+        LossReport::read(&client, &environment, id, &resource.status.unverified).await
     })?;
 
     for reason in &report.unknown {
