@@ -66,6 +66,7 @@ await runSteps({
     await button('Create join token').click();
     console.log(await dialog.getByRole('textbox').inputValue());
     await dialog.getByText('Another user must approve').waitFor();
+    await page.context().grantPermissions(['clipboard-read', 'clipboard-write']);
     await button('Copy').click();
     await dialog.getByText('Copied').waitFor();
     await checkPage('join-command');

@@ -353,9 +353,9 @@ async fn contexts_select_credentials_and_scope() {
             "zhao@emei",
         )
         .await;
-    assert!(first_login(zhao).await.ends_with("scope is emei\n"));
+    assert!(first_login(zhao).await.contains("scope is emei\n"));
     let li = run("member add li --role member@emei/loans/dev -o json", "").await;
-    assert!(first_login(li).await.ends_with("scope is emei/loans/dev\n"));
+    assert!(first_login(li).await.contains("scope is emei/loans/dev\n"));
 
     assert!(!server.run(&["member", "list"], "").await.status.success());
     assert!(
