@@ -2,8 +2,11 @@
 
 use async_trait::async_trait;
 use dujiang_api::discovery::Discovery;
+use dujiang_api::kind::qualify;
 use dujiang_api::platform::{ApplicationSpec, Empty};
-use dujiang_api::{AppId, Code, FieldErrors, Kind, Object, Reference, ResourceSet};
+use dujiang_api::{
+    AppId, Code, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope, ScopeLevel,
+};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, Extensions};
@@ -31,9 +34,16 @@ impl Kind for QueueSpec {
     const PLURAL: &'static str = "queues";
     const COLUMNS: &'static [(&'static str, &'static str)] = &[("Partitions", "/spec/partitions")];
     const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
 
     fn initial_status(&self, _now: jiff::Timestamp) -> Empty {
         Empty {}
+    }
+
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        self.consumer
+            .iter_mut()
+            .try_for_each(|consumer| qualify(scope, "spec.consumer", consumer))
     }
 
     fn set_defaults(&mut self) {
@@ -306,7 +316,7 @@ async fn is_restricted_by_default() {
     let requests = |path| {
         [
             operator.request(Method::GET, path),
-            server.request_as("dc/a/agent", Method::GET, path),
+            server.request_as("control", Method::GET, path),
         ]
     };
 

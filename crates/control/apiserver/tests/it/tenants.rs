@@ -134,7 +134,7 @@ async fn tenant_sees_nothing_of_another() {
             )
             .await
             .0,
-            204
+            200
         );
     }
     let mut events = String::new();
