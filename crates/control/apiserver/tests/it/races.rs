@@ -142,7 +142,8 @@ async fn quota_and_hostname_go_to_one_writer() {
 async fn controller_is_guarded_like_a_client() {
     let server = start().await;
     let input = unit("0-99", 5401, "synchronous");
-    let create = || admission::create(server.app(), "units", "held", &input);
+    let writer = admission::Creator::new(server.app());
+    let create = || writer.create("units", "held", &input);
     assert!(create().await.unwrap_err().0.detail.contains("transaction"));
 
     let winner = put(&server, "units/winner", &unit("50-60", 5402, "synchronous"));

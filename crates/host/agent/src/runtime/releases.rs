@@ -1,7 +1,6 @@
 //! Downloads the packages of releases from the control plane, verifies their digests and unpacks them.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -16,7 +16,7 @@ use crate::duration::parse_duration;
 /// A lifetime that is malformed or out of range.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
-pub enum LifetimeError {
+pub(super) enum LifetimeError {
     #[error("{value} is not a duration from 1m to 168h, such as 24h")]
     Invalid { value: String },
 }
