@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
-use dujiang_api::{Code, Document, Kind, Object};
+use dujiang_api::{Code, Document, Kind, Object, Scope};
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
@@ -68,7 +68,12 @@ impl AdmissionStep for DeliveryAdmission {
             FreezeWindowSpec::KIND if !request.is_harmless() => {
                 request.require(Requirement::UnlessAlone);
             }
-            ReleaseSpec::KIND if releases_in_use(app).iter().any(|name| name == request.name) => {
+            ReleaseSpec::KIND
+                if request
+                    .old
+                    .as_ref()
+                    .is_some_and(|release| is_in_use(app, release)) =>
+            {
                 return Err(rejected(format!(
                     "an application runs {}; promote another release first",
                     request.name
@@ -112,17 +117,25 @@ fn check_may_change(request: &AdmissionRequest<'_>, pipeline: &Pipeline) -> ApiR
     Err(ApiError::new(Code::Forbidden, detail))
 }
 
-/// The releases that any instance runs or is about to.
-pub(crate) fn releases_in_use(cluster: &Cluster) -> Vec<String> {
-    let cache = cluster.cache();
-    let releases = cache.applications.values().flat_map(|application| {
-        application
-            .status
-            .revisions
-            .iter()
-            .map(|revision| &revision.template.release)
-            .chain([&application.spec.release])
-    });
+fn is_in_use(cluster: &Cluster, release: &Document) -> bool {
+    releases_in_use(cluster, release.scope())
+        .iter()
+        .any(|id| id == release.id())
+}
+
+/// The releases that any instance within `scope` runs or is about to.
+pub(crate) fn releases_in_use(cluster: &Cluster, scope: &Scope) -> Vec<String> {
+    let reader = cluster.cache.reader();
+    let releases = reader
+        .list_in::<ApplicationSpec>(scope)
+        .flat_map(|application| {
+            application
+                .status
+                .revisions
+                .iter()
+                .map(|revision| &revision.template.release)
+                .chain([&application.spec.release])
+        });
 
     releases
         .flatten()

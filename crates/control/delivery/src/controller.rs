@@ -402,7 +402,7 @@ fn publish_metrics(cluster: &Cluster, pipelines: &[&Pipeline]) {
 }
 
 async fn prune(cluster: &Cluster, pipelines: &[Pipeline]) -> ApiResult<()> {
-    let mut needed = releases_in_use(cluster);
+    let mut needed = releases_in_use(cluster, &dujiang_api::Scope::PLATFORM);
     let mut digests = Vec::new();
     needed.extend(
         pipelines
