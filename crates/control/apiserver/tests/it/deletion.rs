@@ -352,6 +352,7 @@ async fn every_kind_can_be_deleted() {
     let app = server.app();
     make_cloud(&server).await;
     populate(&server).await;
+    let standard = server.get("/v1/standards/app-owner").await;
     server
         .put(
             "/v1/users/li",
@@ -406,12 +407,13 @@ async fn every_kind_can_be_deleted() {
     );
     assert!(cache.record("users/wang@emei").is_none());
 
+    // Nothing is admitted without any standard.
+    server.put("/v1/standards/app-owner", &standard).await;
+
     // A new tenant would read the invoices of the old one.
     let tenant = json!({"spec": {}});
-    assert_eq!(
-        server.try_put("/v1/tenants/emei", &tenant).await.status(),
-        409
-    );
+    let refusal = problem(server.try_put("/v1/tenants/emei", &tenant).await).await;
+    assert!(refusal.detail.contains("tombstones/"), "{refusal:?}");
     let tombstone = format!("/v1/tombstones/{}", TombstoneSpec::name_for("tenants/emei"));
     assert_eq!(delete(&server, &tombstone).await.0, 204);
     server.put("/v1/tenants/emei", &tenant).await;
