@@ -28,7 +28,7 @@ const REFERENCES: [(&str, &str); 10] = [
 /// The parameters with ids in place of names.
 ///
 /// # Errors
-/// 400 if they name resources in different scopes.
+/// 400 if they name resources in different scopes, or select beyond the request's.
 pub(super) fn qualify(app: &App, requested: &RequestScope, params: &Value) -> ApiResult<Value> {
     let object = ("/object", params["kind"].as_str().unwrap_or_default());
     let mut qualified = params.clone();
@@ -57,6 +57,16 @@ pub(super) fn qualify(app: &App, requested: &RequestScope, params: &Value) -> Ap
             .into());
         }
         *name = id;
+    }
+
+    // The requester would otherwise expect an effect within one scope, and get it everywhere.
+    let is_limited = requested
+        .0
+        .as_ref()
+        .is_some_and(|scope| !scope.is_built_in());
+    if is_limited && target.is_none() && params.get("selector").is_some() {
+        let message = "matches resources in all scopes; send the request without a scope";
+        return Err(vec![FieldError::new("params.selector", message)].into());
     }
 
     Ok(qualified)

@@ -189,6 +189,10 @@ async fn references_and_errors_stay_within_the_tenant() {
     .await;
     assert_eq!(status, 400);
 
+    let fleet = json!({"type": "fleet", "params": {"job": "rotate", "wave_size": 1}});
+    let request = server.request(Method::POST, "/v1/operations?scope=emei");
+    assert_eq!(request.json(&fleet).send().await.unwrap().status(), 400);
+
     // Staff have a role in both tenants.
     server
         .put(
