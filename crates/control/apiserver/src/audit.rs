@@ -3,7 +3,7 @@
 //! Handlers do not write entries. Within an [`AuditContext`], the store adds the entry to each transaction,
 //! so a change and its entry commit together or not at all.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,6 +38,10 @@ const HEAD_KEY: &str = "audit-head";
 pub(crate) const RETAINED_MAX: u64 = 10_000;
 /// Attempts to append while other servers also do.
 const ATTEMPTS: usize = 16;
+/// Denials in one commit. Each takes up to two of a transaction's 128 writes.
+const BATCH_ENTRIES_MAX: usize = 50;
+/// A larger denial commits alone, so that it cannot make a batch exceed the size of a transaction.
+const BATCHED_BYTES_MAX: usize = 4_096;
 
 tokio::task_local! {
     static CONTEXT: Arc<AuditContext>;
@@ -51,6 +55,10 @@ pub(crate) struct AuditLog {
     /// Serializes this server's appends to avoid conflicts. It holds the head of the last one, so that an append takes
     /// one round trip.
     append_lock: Mutex<Option<Stored<Head>>>,
+    /// Denials that await their commit.
+    denials: std::sync::Mutex<VecDeque<AuditEvent>>,
+    /// Lets one batch of denials at a time wait for `append_lock`, so that a flood delays a change by one commit.
+    denial_lock: Mutex<()>,
     /// Audit quota by user.
     quotas: std::sync::Mutex<BTreeMap<String, AuditQuota>>,
 }
@@ -60,6 +68,8 @@ impl AuditLog {
         Self {
             store,
             append_lock: Mutex::default(),
+            denials: std::sync::Mutex::default(),
+            denial_lock: Mutex::default(),
             quotas: std::sync::Mutex::default(),
         }
     }
@@ -134,10 +144,38 @@ impl AuditLog {
 
     /// Commits a transaction together with its entry.
     pub(crate) async fn write(&self, txn: Txn, event: AuditEvent) -> Result<TxnOutcome> {
-        self.write_to(&*self.store, txn, event).await
+        self.write_to(&*self.store, txn, &[event]).await
     }
 
-    async fn write_to(&self, store: &dyn Store, txn: Txn, event: AuditEvent) -> Result<TxnOutcome> {
+    /// Commits the entry of a denied request, together with those of concurrent ones.
+    pub(crate) async fn write_denial(&self, event: AuditEvent) -> Result<()> {
+        if codec::encode(&event)?.len() > BATCHED_BYTES_MAX {
+            let _turn = self.denial_lock.lock().await;
+            return self.write(Txn::new(), event).await.map(drop);
+        }
+
+        lock(&self.denials).push_back(event);
+        let _turn = self.denial_lock.lock().await;
+        let batch: Vec<AuditEvent> = {
+            let mut denials = lock(&self.denials);
+            let count = denials.len().min(BATCH_ENTRIES_MAX);
+            denials.drain(..count).collect()
+        };
+
+        if batch.is_empty() {
+            return Ok(());
+        }
+        self.write_to(&*self.store, Txn::new(), &batch)
+            .await
+            .map(drop)
+    }
+
+    async fn write_to(
+        &self,
+        store: &dyn Store,
+        txn: Txn,
+        events: &[AuditEvent],
+    ) -> Result<TxnOutcome> {
         let mut last = self.append_lock.lock().await;
         for _ in 0..ATTEMPTS {
             let head = match last.take() {
@@ -146,21 +184,24 @@ impl AuditLog {
                     .await?
                     .unwrap_or_default(),
             };
-            let entry = head.value.next(event.clone());
-            let mut txn = txn
-                .clone()
-                .check(HEAD_KEY, head.revision)
-                .put(HEAD_KEY, codec::encode(&entry.head())?)
-                .put(key(entry.seq), codec::encode(&entry)?);
-            if let Some(old) = entry.seq.checked_sub(RETAINED_MAX) {
-                txn = txn.delete(key(old));
+
+            let mut txn = txn.clone().check(HEAD_KEY, head.revision);
+            let mut newest = head.value;
+            for event in events {
+                let entry = newest.next(event.clone());
+                txn = txn.put(key(entry.seq), codec::encode(&entry)?);
+                if let Some(old) = entry.seq.checked_sub(RETAINED_MAX) {
+                    txn = txn.delete(key(old));
+                }
+                newest = entry.head();
             }
+            txn = txn.put(HEAD_KEY, codec::encode(&newest)?);
 
             match store.transact(txn).await? {
                 TxnOutcome::Conflict { key, .. } if key == HEAD_KEY => {}
                 outcome => {
                     *last = outcome.committed().map(|revision| Stored {
-                        value: entry.head(),
+                        value: newest,
                         revision,
                     });
                     return Ok(outcome);
@@ -325,7 +366,7 @@ impl StoreLayer for Audited {
         };
 
         let event = context.event_for(&*self.store, &txn).await?;
-        let outcome = self.audit_log.write_to(&*self.store, txn, event).await?;
+        let outcome = self.audit_log.write_to(&*self.store, txn, &[event]).await?;
         if outcome.committed().is_some() {
             context.written.store(true, Ordering::Relaxed);
         }

@@ -310,7 +310,7 @@ async fn audit_denial(app: &App, event: AuditEvent, code: &str) {
         ..event
     };
     if app.audit_log.record_denial(&event)
-        && let Err(error) = app.audit_log.write(Txn::new(), event).await
+        && let Err(error) = app.audit_log.write_denial(event).await
     {
         tracing::error!(error = chain(&error), "cannot audit a denied request");
     }
