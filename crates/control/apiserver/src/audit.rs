@@ -149,7 +149,7 @@ impl AuditLog {
 
     /// Commits the entry of a denied request, together with those of concurrent ones.
     pub(crate) async fn write_denial(&self, event: AuditEvent) -> Result<()> {
-        if codec::encode(&event)?.len() > BATCHED_BYTES_MAX {
+        if codec::encode(&(&event.user, &event.object, &event.after))?.len() > BATCHED_BYTES_MAX {
             let _turn = self.denial_lock.lock().await;
             return self.write(Txn::new(), event).await.map(drop);
         }

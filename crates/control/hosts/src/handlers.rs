@@ -1,11 +1,13 @@
 //! The endpoints through which an agent watches its assignment and reports its work. It may call them only for its own host.
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use dujiang_access::Action;
 use dujiang_api::HostId;
+use dujiang_api::status::HostView;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
@@ -21,6 +23,7 @@ use crate::reports::WorkReports;
 pub(crate) fn routes(all: &mut Routes) {
     all.add(Action::AgentsReport, routes!(watch_assignment));
     all.add(Action::AgentsReport, routes!(report_work));
+    all.add(Action::AgentsReport, routes!(get_agent_status));
 }
 
 /// Streams the host's assignment: a `snapshot` event, then a `patch` with the entries that each change has replaced or removed.
@@ -74,4 +77,26 @@ async fn report_work(
 
     app.extension::<WorkReports>().record(&app, &host, report);
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns whether this server receives the host's reports. `dujiang join` waits for that.
+#[utoipa::path(get, path = "/v1/agents/{host}/status", tag = "agents", params(("host" = String, Path,)),
+    responses((status = 200, body = HostView)))]
+async fn get_agent_status(
+    State(app): State<App>,
+    Path(host): Path<HostId>,
+) -> ApiResult<Json<HostView>> {
+    let cache = app.cache();
+    let record = cache
+        .hosts
+        .get(&host)
+        .ok_or_else(|| ApiError::not_found("Host", host.as_str()))?;
+    let reported_at = app.observed().agents.get(&host).map(|seen| seen.at);
+
+    Ok(Json(HostView {
+        dc: record.spec.dc.clone(),
+        phase: record.status.phase,
+        reporting: app.is_reporting(&host),
+        age_ms: reported_at.map(|at| app.age_ms(at)),
+    }))
 }

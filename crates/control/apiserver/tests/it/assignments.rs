@@ -120,6 +120,7 @@ async fn host_learns_only_what_it_runs() {
             "/v1/evidence",
             "/v1/releases/web-1/content",
             "/v1/agents/a2/watch",
+            "/v1/agents/a2/status",
             "/v1/agents/a2/releases/a3/content",
             "/v1/agents/a3/releases/web-1/content",
             "/v1/agents/a3/tasks/unknown/input",

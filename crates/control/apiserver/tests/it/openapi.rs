@@ -37,8 +37,12 @@ async fn serves_every_documented_route() {
                     Code::MetricsUnavailable,
                 ];
                 let is_unsigned = path.ends_with("/webhook") && problem.code == Code::Forbidden;
+                let is_unassigned = problem.code == Code::Forbidden
+                    && problem.detail.contains("is not in the assignment");
                 assert!(
-                    is_unsigned || expected.contains(&problem.platform_code().unwrap()),
+                    is_unsigned
+                        || is_unassigned
+                        || expected.contains(&problem.platform_code().unwrap()),
                     "{name} {path}: {problem}"
                 );
             } else {
@@ -50,7 +54,7 @@ async fn serves_every_documented_route() {
         }
     }
 
-    assert_eq!(operations, 98);
+    assert_eq!(operations, 109);
 }
 
 #[tokio::test]

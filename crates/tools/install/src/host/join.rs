@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
 use dujiang_api::protocol::Secret;
+use dujiang_api::status::HostView;
 use dujiang_client::Client;
 use dujiang_pki::{JoinToken, Role, ca_file};
 use dujiang_service::files;
@@ -79,17 +80,13 @@ pub async fn join(
         cluster.promote().await?;
     }
     let client = Client::new(&config.control, &config.identity(&data)?)?;
-    let reported = readiness::wait(
+    let path = format!("/v1/agents/{}/status", config.name);
+    let reported = readiness::wait_at(
         &client,
+        &path,
         readiness::SERVING_TIMEOUT,
         |message| reporter.progress(message),
-        |status| {
-            let is_reporting = status
-                .hosts
-                .get(&config.name)
-                .is_some_and(|host| host.reporting);
-            (!is_reporting).then(|| format!("the first report of {}", config.name))
-        },
+        |host: &HostView| (!host.reporting).then(|| format!("the first report of {}", config.name)),
     );
     reported.await.map_err(|reason| {
         Failure::failed(format!("the agent is not reporting: {reason}"))

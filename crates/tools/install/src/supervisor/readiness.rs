@@ -7,6 +7,7 @@ use dujiang_api::unit::Phase;
 use dujiang_api::validation::join;
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
+use serde::de::DeserializeOwned;
 
 use crate::manifest::Manifest;
 
@@ -92,10 +93,21 @@ pub async fn wait(
     progress: impl Fn(&str),
     missing: impl Fn(&Status) -> Option<String>,
 ) -> Result<Status, WaitError> {
+    wait_at(client, "/v1/status", timeout, progress, missing).await
+}
+
+/// Like [`wait`], for the document at another path.
+pub(crate) async fn wait_at<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    timeout: Duration,
+    progress: impl Fn(&str),
+    missing: impl Fn(&T) -> Option<String>,
+) -> Result<T, WaitError> {
     let deadline = Instant::now() + timeout;
     loop {
         let expired = Instant::now() > deadline;
-        let message = match client.get::<Status>("/v1/status").await {
+        let message = match client.get::<T>(path).await {
             Ok(status) => match missing(&status) {
                 Some(missing) => format!("waiting for {missing}"),
                 None => return Ok(status),

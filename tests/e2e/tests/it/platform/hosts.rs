@@ -375,7 +375,7 @@ async fn hosts_join_drain_fail_and_are_replaced() {
     let revoked = Identity::from_file(&worker.join("dc/chengdu-1/identity/agent.pem")).unwrap();
     let denied = Client::new(&platform.control_urls(), &revoked)
         .unwrap()
-        .get::<Status>("/v1/status")
+        .get::<serde_json::Value>("/v1/agents/chengdu-1b/status")
         .await;
     assert_eq!(denied.unwrap_err().status(), Some(403));
 

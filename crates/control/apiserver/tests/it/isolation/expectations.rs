@@ -136,6 +136,7 @@ pub(super) const DENIED: &[&str] = &[
     "GET /metrics",
     "POST /v1/agents/{host}/report",
     "GET /v1/agents/{host}/watch",
+    "GET /v1/agents/{host}/status",
     "POST /v1/agents/{host}/work/report",
     "GET /v1/agents/{host}/tasks/{id}/input",
     "GET /v1/agents/{host}/releases/{id}/content",
