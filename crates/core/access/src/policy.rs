@@ -4,15 +4,17 @@
 //! policy, even a `forbid`.
 
 mod any_scope;
+mod index;
 mod parser;
 mod schema;
 
-use std::collections::BTreeSet;
-use std::sync::LazyLock;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use cedar_policy::{AuthorizationError, Decision, Effect, Policy, PolicySet, Response};
 use dujiang_api::{AccessClass, DcId};
 
+use self::index::PolicyIndex;
 pub use self::parser::PolicyError;
 pub use self::schema::Object;
 use self::schema::RequestContext;
@@ -30,6 +32,12 @@ const FAIL_CLOSED_POLICIES: [&str; 2] = ["no-role", "self-service"];
 /// Stack size for nested conditions. Each level takes up to 100 KB in a debug build, and an overflow aborts
 /// the process.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
+
+/// Users whose allowed actions are remembered.
+const USERS_MAX: usize = 1_024;
+
+/// Results of [`Policies::allowed_actions`], which every read of a session needs, by user and grants.
+type AllowedActions = BTreeMap<(String, BTreeSet<Grant>), Vec<Action>>;
 
 /// Why a request is denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -74,9 +82,10 @@ impl Denial {
 #[derive(Debug, Clone)]
 pub struct Policies {
     /// The unmodified policies.
-    exact: PolicySet,
+    exact: PolicyIndex,
     /// The policies rewritten for a target of which only kind and access class are known.
-    any_scope: PolicySet,
+    any_scope: PolicyIndex,
+    allowed: Arc<Mutex<AllowedActions>>,
     /// Why the custom policies could not be loaded.
     load_error: Option<String>,
 }
@@ -125,8 +134,9 @@ impl Policies {
 
     fn new(exact: PolicySet) -> Result<Self, PolicyError> {
         Ok(Self {
-            any_scope: any_scope::rewrite(&exact)?,
-            exact,
+            any_scope: PolicyIndex::new(any_scope::rewrite(&exact)?),
+            exact: PolicyIndex::new(exact),
+            allowed: Arc::default(),
             load_error: None,
         })
     }
@@ -142,8 +152,9 @@ impl Policies {
         let indeterminate = |reason| Denial::Indeterminate { action, reason };
         let user = schema::user(user, &effective_roles(grants, object), grants);
         let context = schema::object(object).and_then(|object| RequestContext::new(user, object));
-        let response =
-            context.and_then(|context| with_large_stack(|| context.evaluate(&self.exact, action)));
+        let response = context.and_then(|context| {
+            with_large_stack(|| context.evaluate(self.exact.of(action), action))
+        });
         let response = response.map_err(|error| indeterminate(error.to_string()))?;
 
         match response.diagnostics().errors().next() {
@@ -173,9 +184,23 @@ impl Policies {
 
     /// The actions that may be permitted on some object. Clients hide all others.
     pub fn allowed_actions(&self, user: &str, grants: &BTreeSet<Grant>) -> Vec<Action> {
+        let known = || self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (user.to_owned(), grants.clone());
+        if let Some(actions) = known().get(&key) {
+            return actions.clone();
+        }
+
         let contexts = any_scope_contexts(user, grants, None).unwrap_or_default();
         let is_allowed = |action: &Action| self.authorize_any(&contexts, grants, *action).is_ok();
-        with_large_stack(|| Action::ALL.iter().copied().filter(is_allowed).collect())
+        let actions: Vec<Action> =
+            with_large_stack(|| Action::ALL.iter().copied().filter(is_allowed).collect());
+
+        let mut known = known();
+        if known.len() >= USERS_MAX {
+            known.pop_first();
+        }
+        known.insert(key, actions.clone());
+        actions
     }
 
     fn authorize_any(
@@ -186,7 +211,7 @@ impl Policies {
     ) -> Result<(), Denial> {
         let mut denial = Denial::not_permitted(grants, action);
         for context in contexts {
-            let response = context.evaluate(&self.any_scope, action);
+            let response = context.evaluate(self.any_scope.of(action), action);
             let response = response.map_err(|error| Denial::Indeterminate {
                 action,
                 reason: error.to_string(),
@@ -210,7 +235,7 @@ impl Policies {
             .diagnostics()
             .errors()
             .any(|AuthorizationError::PolicyEvaluationError(error)| {
-                let policy = self.any_scope.policy(error.policy_id());
+                let policy = self.any_scope.all.policy(error.policy_id());
                 policy.is_some_and(|policy| policy.effect() == Effect::Permit)
             })
     }
