@@ -288,7 +288,7 @@ impl Replica<'_> {
             TransferCommand::Compare(_) => return Ok(json!(0)),
             TransferCommand::Publish => self.database().is_published = true,
             TransferCommand::Seal => {
-                self.database().sealed = Some(fence(self.unit).ok_or("the fence is open")?)
+                self.database().sealed = Some(fence(self.unit).ok_or("the fence is open")?);
             }
             TransferCommand::TakeOver { source, .. } => {
                 let sealed = self.world.databases[&source.unit].sealed;

@@ -207,9 +207,9 @@ impl<'a> Subgraph<'a> {
                     distance[edge.to] = next;
                     predecessors[edge.to] = Some((node, edge.dependency));
                     if free {
-                        queue.push_front((next, edge.to))
+                        queue.push_front((next, edge.to));
                     } else {
-                        queue.push_back((next, edge.to))
+                        queue.push_back((next, edge.to));
                     }
                 }
             }

@@ -73,7 +73,7 @@ impl World {
             }
             Fault::Reconnect(cut) => self.net.reconnect(&cut),
             Fault::Stall(dc, duration) => {
-                self.disk_until[dc] = self.disk_until[dc].max(self.now + duration)
+                self.disk_until[dc] = self.disk_until[dc].max(self.now + duration);
             }
             Fault::Backup => self.control.back_up(),
             Fault::Restore => {

@@ -231,7 +231,7 @@ impl World {
             (Proc::Control, Message::Report(report)) => self.control_report(*report),
             (Proc::Control, Message::List(dc)) => self.control_list(dc),
             (Proc::Control, Message::GatewayReport { dc, report }) => {
-                self.control_gateway_report(dc, report)
+                self.control_gateway_report(dc, report);
             }
             (
                 Proc::Agent(dc),
@@ -270,7 +270,7 @@ impl World {
             }
             (Proc::Gateway(dc), Message::Request { attempt }) => self.gateway_request(dc, attempt),
             (Proc::Gateway(dc), Message::Forward { attempt, epoch }) => {
-                self.application(dc, attempt, epoch)
+                self.application(dc, attempt, epoch);
             }
             (Proc::Gateway(dc), Message::Result { attempt, outcome }) => {
                 self.gateway_result(dc, attempt, outcome);

@@ -182,7 +182,7 @@ fn check_balances<'b>(
         match reported.get(account.account.as_str()) {
             None => report.add("balance.missing", &account.account, "no reported balance"),
             Some(actual) => {
-                report.compare("balance", &account.account, i128::from(*actual), balance)
+                report.compare("balance", &account.account, i128::from(*actual), balance);
             }
         }
 

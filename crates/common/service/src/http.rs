@@ -170,7 +170,7 @@ impl Server {
             };
             match accepted {
                 Ok(handshake) => {
-                    Arc::clone(&server).spawn(&mut connections, handshake, drain.subscribe())
+                    Arc::clone(&server).spawn(&mut connections, handshake, drain.subscribe());
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");

@@ -73,7 +73,7 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
                     .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
                 {
                     Ok(length) if length as u64 <= FILE_BYTES_MAX => {
-                        drop(files.insert(relative, text))
+                        drop(files.insert(relative, text));
                     }
                     Ok(_) => return Err(DirectoryError::TooLarge { path }),
                     Err(error) => return Err(DirectoryError::Read { path, error }),

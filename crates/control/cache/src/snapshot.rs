@@ -300,12 +300,12 @@ impl ResourceCache {
     fn update_views(&mut self, key: &str, entry: Option<&Entry>) -> Result {
         match key.split_once('/') {
             Some((DataCenterSpec::PLURAL, name)) => {
-                replace(&mut self.datacenters, name.parse()?, entry)?
+                replace(&mut self.datacenters, name.parse()?, entry)?;
             }
             Some((HostSpec::PLURAL, name)) => replace(&mut self.hosts, name.parse()?, entry)?,
             Some((REVOKED_HOSTS, name)) => drop(self.revoked_hosts.insert(name.parse()?)),
             Some((ApplicationSpec::PLURAL, name)) => {
-                replace(&mut self.applications, name.parse()?, entry)?
+                replace(&mut self.applications, name.parse()?, entry)?;
             }
             Some((UnitSpec::PLURAL, name)) => replace(&mut self.units, name.parse()?, entry)?,
             Some((ApiSpec::PLURAL, name)) => {

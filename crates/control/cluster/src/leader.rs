@@ -148,7 +148,7 @@ impl Leader {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(error = chain(&error), "cannot read the election state")
+                    tracing::debug!(error = chain(&error), "cannot read the election state");
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;

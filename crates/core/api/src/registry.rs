@@ -287,7 +287,7 @@ impl DynKind {
             new.status = old.status.clone();
             new.metadata.generation += u64::from(new.spec != old.spec);
         } else {
-            new.metadata.name = name.to_owned();
+            name.clone_into(&mut new.metadata.name);
             new.metadata.created_at = Some(now);
             new = new.in_scope(&scope);
         }

@@ -52,7 +52,7 @@ impl SchemaDrift {
             match state.applied.get(&migration.version) {
                 None => drift.pending.push(migration.version),
                 Some(applied) if *applied != checksum(migration) => {
-                    drift.edited.push(migration.version)
+                    drift.edited.push(migration.version);
                 }
                 Some(_) => {}
             }

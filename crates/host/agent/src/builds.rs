@@ -39,7 +39,7 @@ async fn input(shared: &Shared, task: &TaskHandle) -> Result<Value, TaskError> {
             Err(error)
                 if task.is_assigned() && error.status().is_none_or(|status| status >= 500) =>
             {
-                task.set_blocked(chain(&error))
+                task.set_blocked(chain(&error));
             }
             result => return Ok(result?),
         }

@@ -158,7 +158,7 @@ impl Instances {
                 .and_then(|(application, _)| self.missing_keys.get(application))
             {
                 report.ready = false;
-                report.note = reason.clone();
+                report.note.clone_from(reason);
             }
         }
 
@@ -297,7 +297,7 @@ impl Instances {
             match files::write_json(&path, &file) {
                 Ok(()) => self.units = Some(file.clone()),
                 Err(error) => {
-                    tracing::error!(path = %path.display(), %error, "cannot write the units file")
+                    tracing::error!(path = %path.display(), %error, "cannot write the units file");
                 }
             }
         }

@@ -79,7 +79,7 @@ async fn reconcile(
                 }
             }
             Err(error) => {
-                tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache")
+                tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache");
             }
         }
     }

@@ -188,12 +188,14 @@ impl FieldType {
                     ),
                 };
 
-                let padding = bytes.len().checked_sub(encoded.len()).ok_or_else(|| {
-                    ValueError::TextTooLong {
-                        needed: encoded.len(),
-                        available: bytes.len(),
-                    }
-                })?;
+                let padding =
+                    bytes
+                        .len()
+                        .checked_sub(encoded.len())
+                        .ok_or(ValueError::TextTooLong {
+                            needed: encoded.len(),
+                            available: bytes.len(),
+                        })?;
                 for (index, byte) in bytes.iter_mut().enumerate() {
                     *byte = space[index % 2];
                 }

@@ -114,7 +114,7 @@ impl Description {
         }
 
         let unsupported = || EntryError::UnsupportedPicture {
-            picture: self.picture.to_owned(),
+            picture: self.picture.clone(),
         };
         let symbols = symbols(&self.picture).ok_or_else(unsupported)?;
         let has = |any: &str| symbols.iter().any(|symbol| any.contains(*symbol));

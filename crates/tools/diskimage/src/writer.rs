@@ -140,7 +140,7 @@ impl Writer {
                 self.header(path, EntryType::Directory, attributes, 0, b"")?;
             }
             Node::Symlink(target) => {
-                self.header(path, EntryType::Symlink, attributes, 0, target)?
+                self.header(path, EntryType::Symlink, attributes, 0, target)?;
             }
             Node::Fifo => self.header(path, EntryType::Fifo, attributes, 0, b"")?,
             _ => {}

@@ -109,7 +109,7 @@ pub(crate) fn open(
 
     let (sender, receiver) = sync_channel(ACCESS_LOG_QUEUE * threads);
     Ok(Some((AccessLogQueue(sender), move || {
-        write_all(&receiver, BufWriter::new(out))
+        write_all(&receiver, BufWriter::new(out));
     })))
 }
 

@@ -99,7 +99,7 @@ async fn serve_unit<A: Application>(
                 tracing::error!(unit = %unit.name(), error, "background task failed");
             }
             Err(failure) => {
-                tracing::debug!(unit = %unit.name(), %failure, "background task stopped")
+                tracing::debug!(unit = %unit.name(), %failure, "background task stopped");
             }
         }
 

@@ -72,7 +72,7 @@ impl<A: Application> Server<A> {
         let dc = identity
             .name()
             .dc()
-            .ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
+            .ok_or_else(|| StartError::NoDataCenter(Box::new(identity.name().clone())))?;
         let units = open_units(A::NAME, &options.units, &options.secret, &identity)?;
         let listen_error = |source| StartError::Listen {
             address: options.listen,

@@ -52,7 +52,7 @@ pub enum StartError {
     Identity(#[from] dujiang_pki::Error),
     /// The certificate names no data center.
     #[error("the identity {0} belongs to no data center")]
-    NoDataCenter(SpiffeId),
+    NoDataCenter(Box<SpiffeId>),
     /// Building the HTTP client failed.
     #[error("cannot build an HTTP client")]
     Client(#[from] reqwest::Error),
@@ -74,7 +74,7 @@ pub(crate) fn open_units(
     // A user's read-only certificate names no data center.
     let listed = || Some(read_json::<UnitsFile>(units).ok()??.dc);
     let dc = identity.name().dc().cloned().or_else(listed);
-    let dc = &dc.ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
+    let dc = &dc.ok_or_else(|| StartError::NoDataCenter(Box::new(identity.name().clone())))?;
 
     // PostgreSQL requires the certificate's name to match the role.
     let role = identity.name().subject().unwrap_or(application);

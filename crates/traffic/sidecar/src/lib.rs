@@ -118,7 +118,7 @@ async fn serve(
 
         let outbox = database::relay_outbox(&context, &upstream, stopping.clone());
         let requests = ingress::serve(listener, upstream.clone(), async {
-            drop(stopping.wait_for(|stop| *stop).await)
+            drop(stopping.wait_for(|stop| *stop).await);
         });
         tokio::join!(requests, outbox, async {
             shutdown.await;

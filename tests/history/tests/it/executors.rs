@@ -114,7 +114,7 @@ impl Database {
                     view.entry(*list).or_default().push(*element);
                 }
                 Step::Read { list, seen } => {
-                    *seen = Some(view.get(list).cloned().unwrap_or_default())
+                    *seen = Some(view.get(list).cloned().unwrap_or_default());
                 }
             }
         }

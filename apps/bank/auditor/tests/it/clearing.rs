@@ -144,7 +144,7 @@ fn checks_clearing_positions() {
             |books| {
                 books.entries[4..8]
                     .iter_mut()
-                    .for_each(|entry| entry.credit_minor *= 2)
+                    .for_each(|entry| entry.credit_minor *= 2);
             },
             "members.open",
         ),

@@ -150,9 +150,9 @@ impl MessageErrors {
     /// Adds an error. Beyond [`ERRORS_MAX`], errors are only counted.
     pub fn push(&mut self, violation: MessageError) {
         if self.listed.len() < ERRORS_MAX {
-            self.listed.push(violation)
+            self.listed.push(violation);
         } else {
-            self.omitted += 1
+            self.omitted += 1;
         }
     }
 

@@ -483,7 +483,7 @@ pub fn write(message: &Initiation) -> Result<Vec<u8>, MessageErrors> {
         .build();
 
     write_document(NAMESPACE, &SCHEMA, body, |body, validation| {
-        validate(body, None, validation)
+        validate(body, None, validation);
     })
 }
 

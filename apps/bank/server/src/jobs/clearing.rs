@@ -131,7 +131,7 @@ async fn process(
             config.system.send(unit.unit().name(), response).await?;
         }
         Err(faults) => {
-            tracing::error!(%faults, "cannot parse a status report from the clearing system")
+            tracing::error!(%faults, "cannot parse a status report from the clearing system");
         }
     }
 

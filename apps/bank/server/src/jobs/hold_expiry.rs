@@ -33,7 +33,7 @@ pub(crate) async fn expire(unit: UnitContext) {
                 tracing::error!(unit = %unit.unit().name(), error, "hold expiry failed");
             }
             Err(failure) => {
-                tracing::debug!(unit = %unit.unit().name(), %failure, "hold expiry will retry")
+                tracing::debug!(unit = %unit.unit().name(), %failure, "hold expiry will retry");
             }
         }
 

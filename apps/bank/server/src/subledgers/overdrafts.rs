@@ -59,7 +59,7 @@ pub(crate) async fn write(
         match &state.overdraft {
             None if known.is_some() => ended.push(account.to_string()),
             Some(overdraft) if known != Some(overdraft) => {
-                changed.push((account.to_string(), overdraft))
+                changed.push((account.to_string(), overdraft));
             }
             _ => {}
         }

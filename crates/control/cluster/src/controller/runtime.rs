@@ -282,7 +282,7 @@ async fn reconcile(
             Err(error)
                 if error.0.code == Code::RevisionConflict && conflicts < CONFLICT_RETRIES =>
             {
-                conflicts += 1
+                conflicts += 1;
             }
             result => return result,
         }

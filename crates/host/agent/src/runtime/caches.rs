@@ -47,7 +47,7 @@ impl Caches {
             match prepare(view, &root.join(name.as_str()), name, port, cache) {
                 Ok(process) => desired.extend(process),
                 Err(error) => {
-                    tracing::error!(application = %name, %error, "cannot write the cache's files")
+                    tracing::error!(application = %name, %error, "cannot write the cache's files");
                 }
             }
         }

@@ -250,7 +250,7 @@ impl ReplicaTask {
 
                 match (running.action, outcome) {
                     (_, ActionOutcome::Followed(compatibility)) => {
-                        self.set_compatibility(compatibility)
+                        self.set_compatibility(compatibility);
                     }
                     (Action::SetSync { set }, ActionOutcome::Done) => self.confirmed = Some(set),
                     (Action::Clone { .. } | Action::Rebuild { .. } | Action::Rewind { .. }, _) => {

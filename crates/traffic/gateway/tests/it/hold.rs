@@ -317,7 +317,7 @@ async fn abandons_frozen_home_after_failover() {
     away.mesh.insert(host("b"), frozen.address);
 
     let fixture = Fixture::start_with(away.clone(), |options| {
-        options.limits.first_byte_max = Duration::from_secs(3)
+        options.limits.first_byte_max = Duration::from_secs(3);
     })
     .await;
     let mut keyed = RawClient::connect(fixture.clients()).await;

@@ -289,7 +289,7 @@ async fn truncated_response_is_detectable() {
 async fn sends_continue_only_for_accepted_requests() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start_with(table(1, &[instance.address]), |options| {
-        options.limits.body_bytes_max = 1000
+        options.limits.body_bytes_max = 1000;
     })
     .await;
     let head = |length: usize| {

@@ -202,7 +202,7 @@ async fn rejects_impostor_control_server() {
         let impostor = FakeControl::start_as(&identity, table(2, &[])).await;
         // The impostor is tried first. Adopting its newer table would block the real server's table.
         let fixture = Fixture::start_with(table(1, &[]), |options| {
-            options.control.insert(0, impostor.url())
+            options.control.insert(0, impostor.url());
         })
         .await;
         wait_until("the watch and report handshakes fail", || {

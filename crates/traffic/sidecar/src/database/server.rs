@@ -138,7 +138,7 @@ impl ServerSession {
                     sasl_response(scram.message(), &mut reply)?;
                 }
                 (backend::AUTHENTICATION, Some(authentication::SASL_FINAL)) => {
-                    scram.finish(&message.body()[4..])?
+                    scram.finish(&message.body()[4..])?;
                 }
                 (backend::AUTHENTICATION, Some(authentication::OK))
                 | (backend::NOTICE_RESPONSE, _) => {}

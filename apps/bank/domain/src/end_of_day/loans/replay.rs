@@ -134,8 +134,8 @@ impl LoanState {
                 ),
             ] {
                 let taken = (*left).min(scheduled - *paid);
-                *left = *left - taken;
-                *paid = *paid + taken;
+                *left -= taken;
+                *paid += taken;
             }
         }
 

@@ -60,7 +60,7 @@ pub fn write(message: &Transfers) -> Result<Vec<u8>, MessageErrors> {
         .extend(transfers)
         .build();
     write_document(NAMESPACE, &SCHEMA, body, |body, validation| {
-        validate(body, None, validation)
+        validate(body, None, validation);
     })
 }
 

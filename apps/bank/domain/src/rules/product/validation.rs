@@ -65,7 +65,7 @@ impl Product {
 
         match &self.kind {
             ProductKind::Current { interest } => {
-                check_interest(&mut errors, "kind.interest", interest)
+                check_interest(&mut errors, "kind.interest", interest);
             }
             ProductKind::FixedTerm {
                 months,
@@ -147,7 +147,7 @@ fn check_interest(errors: &mut Validator, path: &str, terms: &InterestTerms) {
     match &terms.rate {
         RateRule::Single(source) => check_source(errors, &format!("{path}.rate.single"), source),
         RateRule::WholeBalance(tiers) => {
-            check_tiers(errors, &format!("{path}.rate.whole_balance"), tiers)
+            check_tiers(errors, &format!("{path}.rate.whole_balance"), tiers);
         }
         RateRule::Marginal(tiers) => check_tiers(errors, &format!("{path}.rate.marginal"), tiers),
         RateRule::ByTerm(_) => errors.require(

@@ -208,7 +208,7 @@ pub(crate) async fn settle_all(unit: &UnitContext, report: &Report) -> Result<()
                     payment,
                     reason: reason(&transfer.outcome),
                 })
-                .await?
+                .await?;
             }
             // Not final; another report follows.
             _ => {}

@@ -311,7 +311,10 @@ async fn goes_live_only_as_reconciled() {
         let error = reconcile(delta, &target, Scope::Takeover, &mut Vec::new())
             .await
             .unwrap_err();
-        assert!(error.0.contains("reconcile a full extract"), "{error}");
+        assert!(
+            error.to_string().contains("reconcile a full extract"),
+            "{error}"
+        );
     };
 
     // A field that only the load's mapping fills.
@@ -366,7 +369,7 @@ async fn goes_live_only_as_reconciled() {
         .await
         .unwrap_err();
     assert!(
-        error.0.contains("after its final reconciliation"),
+        error.to_string().contains("after its final reconciliation"),
         "{error}"
     );
     target.set_state(ImportState::Live).await.unwrap();
