@@ -12,7 +12,7 @@ use dujiang_api::diff::{Diff, FieldChange};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
-use dujiang_api::{Code, Document, DynKind, Kind, Object};
+use dujiang_api::{Code, Document, DynKind, Kind, Object, Scope};
 use dujiang_cache::RESTORE_KEY;
 use dujiang_cache::Transaction;
 use dujiang_store::Txn;
@@ -262,8 +262,11 @@ impl Creator {
     }
 
     /// Admits and stores a resource on behalf of a controller, within its transaction.
-    pub async fn create(&self, plural: &str, name: &str, input: &Value) -> ApiResult<()> {
+    pub async fn create<K: Kind>(&self, scope: &Scope, name: &str, spec: &K) -> ApiResult<()> {
         let Self(app) = self;
+        let plural = K::PLURAL;
+        let input = &json!({"metadata": {"scope": scope}, "spec": spec});
+
         if app.entry(plural, name).await?.is_some() {
             return Err(ApiError::new(
                 Code::AlreadyExists,

@@ -11,17 +11,16 @@ use dujiang_api::instances::{ApplicationStatus, UPDATED};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
-use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Condition, ConditionStatus, DcId, Kind as _};
+use dujiang_api::unit::{BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, FailureDomain, UnitSpec};
+use dujiang_api::{AppId, Condition, ConditionStatus, DcId, Kind as _, SlotRange};
 use dujiang_apiserver::admission::Creator;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, deletion};
 use dujiang_cache::transaction;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
 use dujiang_service::lock;
 use jiff::Timestamp;
-use serde_json::json;
 
 use crate::canary;
 use crate::rollout::{self, HostState};
@@ -176,16 +175,23 @@ async fn create_unit(
     application: &Application,
 ) -> ApiResult<()> {
     let replicas = &application.spec.data_centers;
-    let input = json!({
-        "metadata": {"scope": application.scope()},
-        "spec": {
-            "application": application.id(),
-            "home": replicas.first(),
-            "replicas": replicas,
-            "slots": ["0-16383"],
-            "durability": "synchronous",
-        },
-    });
+    let home = replicas
+        .first()
+        .ok_or_else(|| ApiError::invalid("spec.data_centers: must not be empty"))?;
+    let spec = UnitSpec {
+        application: AppId::new(application.id()).map_err(ApiError::internal)?,
+        home: home.clone(),
+        replicas: replicas.clone(),
+        slots: vec![SlotRange::ALL],
+        durability: Durability::Synchronous,
+        failure_domain: FailureDomain::default(),
+        failover: FailoverPolicy::default(),
+        port: None,
+        buffers_mb: BUFFERS_MB_DEFAULT,
+        version: None,
+        parameters: BTreeMap::new(),
+        backup_repository: None,
+    };
 
     transaction(|| async {
         let has_unit = cluster
@@ -198,13 +204,8 @@ async fn create_unit(
             return Ok(());
         }
 
-        creator
-            .create(
-                UnitSpec::PLURAL,
-                &unused_unit_id(cluster, application),
-                &input,
-            )
-            .await
+        let id = unused_unit_id(cluster, application);
+        creator.create(application.scope(), &id, &spec).await
     })
     .await
 }

@@ -233,6 +233,12 @@ pub struct SlotRange {
 }
 
 impl SlotRange {
+    /// Every slot.
+    pub const ALL: Self = Self {
+        first: Slot(0),
+        last: Slot(SLOT_COUNT - 1),
+    };
+
     /// True if the slot lies in the range.
     pub fn contains(self, slot: Slot) -> bool {
         self.first <= slot && slot <= self.last
