@@ -6,6 +6,7 @@ const ROUTES = {
   overview: '',
   databases: '/databases',
   database: '/databases/*/*',
+  lineage: '/lineage',
   instance: '/applications/*/*/*',
   report: '/reports/*/*',
   servicemap: '/servicemap',

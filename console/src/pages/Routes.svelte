@@ -35,10 +35,10 @@
     ),
   );
   const [first = '', second = '', third = ''] = $derived(params);
-  const kind = $derived(discovery.kinds.find(({ plural }) => plural === first));
+  const kind = $derived(discovery.kinds.find(({ plural }) => plural === (page === 'lineage' ? 'databases' : first)));
 </script>
 
-{#if page === 'resources' && kind}<ResourceListPage {kind} />
+{#if (page === 'resources' || page === 'lineage') && kind}<ResourceListPage {kind} />
 {:else if page === 'resource' && kind}<ResourcePage {kind} name={second} />
 {:else if page === 'portal' || page === 'overview'}<PortalPage />
 {:else if page === 'capacity'}<CapacityPage />

@@ -15,7 +15,7 @@ use dujiang_database::command::{CopyEndpoint, OpenCopyRequest};
 use dujiang_database::operation::{BackupDatabase, CancelSession, DeleteCopy, RestoreDatabase};
 use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::SchemaDrift;
-use dujiang_database::series::{Backup, RecoveryTarget, Series};
+use dujiang_database::series::{BackupSet, RecoveryTarget, Series};
 use serde_json::{Value, from_value};
 use tokio::time::{Instant, sleep};
 
@@ -57,7 +57,7 @@ impl Suite<'_> {
                 full: true,
             }))
             .await;
-        let backup: Backup = from_value(taken.status.result.unwrap()).unwrap();
+        let backup: BackupSet = from_value(taken.status.result.unwrap()).unwrap();
         let listed: Vec<Series> = self
             .operator
             .get(&format!("/v1/units/{}/backups", self.unit))
@@ -109,7 +109,7 @@ impl Suite<'_> {
 
         for (dc, replica) in &unit.status.placement {
             let version = format!("/{}/replicas/{dc}/version", self.unit);
-            self.wait_for("/v1/databases", &version, &Value::is_string)
+            self.wait_for("/v1/database-status", &version, &Value::is_string)
                 .await;
 
             let number = application.status.instances_in(dc).serving.first;
@@ -185,7 +185,7 @@ impl Suite<'_> {
 
     async fn view(&self) -> DatabaseView {
         let mut all: BTreeMap<UnitId, DatabaseView> =
-            self.operator.get("/v1/databases").await.unwrap();
+            self.operator.get("/v1/database-status").await.unwrap();
         all.remove(&self.unit).unwrap()
     }
 

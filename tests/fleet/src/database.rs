@@ -9,7 +9,7 @@ use dujiang_database::report::{
     BackupStatus, DatabaseCopy, DatabaseReport, REPLACED_COPY_PREFIX, VERIFICATION_COPY,
 };
 use dujiang_database::schema::checksum;
-use dujiang_database::series::{Backup, BackupType, RecoveryTarget, Series};
+use dujiang_database::series::{BackupSet, BackupType, RecoveryTarget, Series};
 use dujiang_tasks::TaskError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -193,12 +193,12 @@ impl Replica<'_> {
         Ok(Value::Null)
     }
 
-    fn back_up(&mut self) -> Result<Backup, TaskError> {
+    fn back_up(&mut self) -> Result<BackupSet, TaskError> {
         self.backup_status()?;
 
         let now = Timestamp::now();
         let backups = &mut self.database().backups;
-        let backup = Backup {
+        let backup = BackupSet {
             label: format!("{}F", backups.len()),
             kind: BackupType::Full,
             started_at: now,

@@ -9,7 +9,7 @@ use dujiang_api::{AppId, HostId, UnitId};
 use dujiang_assignment::Work;
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::schema::SchemaState;
-use dujiang_database::series::Backup;
+use dujiang_database::series::BackupSet;
 use dujiang_service::lock;
 
 /// The installed releases of PostgreSQL. The first is the default.
@@ -51,7 +51,7 @@ pub struct WorldState {
 #[derive(Debug, Default)]
 pub struct Database {
     /// The backups in its repository, oldest first.
-    pub backups: Vec<Backup>,
+    pub backups: Vec<BackupSet>,
     /// Its schema.
     pub schema: SchemaState,
     /// The copies beside its replicas, by host and name.

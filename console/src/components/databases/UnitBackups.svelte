@@ -19,7 +19,7 @@
 
   const POLL_MS = 10_000;
   const databases = new Query<Record<string, DatabaseView>>();
-  $effect(() => databases.poll(POLL_MS, () => get('/v1/databases')));
+  $effect(() => databases.poll(POLL_MS, () => get('/v1/database-status')));
 
   const text = $derived(t().backups);
   const view = $derived(databases.value?.[unit]);

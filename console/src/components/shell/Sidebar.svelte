@@ -14,7 +14,7 @@
 
   /** Built-in pages by group, each with the permission that it needs. */
   const PAGES = {
-    workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read', migrationsets: 'resources.read', waves: 'resources.read' },
+    workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read', lineage: 'resources.read', backups: 'resources.read', migrationsets: 'resources.read', waves: 'resources.read' },
     services: { servicemap: 'metrics.read' },
     infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', operations: 'resources.read' },
     observability: { alerts: 'metrics.read', explore: 'metrics.read', controllers: 'controllers.read' },
@@ -51,7 +51,7 @@
     '': session.isTenantUser
       ? [{ href: '/', label: t().nav.portal }, link('operations'), ...members]
       : [{ href: '/', label: t().nav.overview }, ...view('portal', 'tenants'), ...members],
-    workloads: session.isTenantUser ? readable(['applications', 'units']) : permitted(PAGES.workloads),
+    workloads: session.isTenantUser ? [...readable(['applications', 'units']), ...view('lineage', 'databases'), ...readable(['backups'])] : permitted(PAGES.workloads),
     services: [...(session.isTenantUser ? [] : permitted(PAGES.services)), ...readable(SERVICE_KINDS)],
     infrastructure: session.isTenantUser ? [] : [...permitted(PAGES.infrastructure), ...view('capacity', 'pools')],
     delivery: readable(KINDS.delivery),

@@ -20,7 +20,7 @@ const SCOPED_COLLECTIONS: [&str; 8] = [
     "audit",
     "billing",
     "compliance",
-    "databases",
+    "database-status",
     "flows",
     "logs",
     "watch",

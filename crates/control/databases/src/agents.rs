@@ -12,7 +12,7 @@ use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_cluster::Cluster;
 use dujiang_database::command::Command;
-use dujiang_database::report::DatabaseView;
+use dujiang_database::report::{DatabaseReport, DatabaseView};
 use dujiang_database::schema::SchemaState;
 use dujiang_hosts::{tasks, work_report};
 use futures_util::{StreamExt as _, stream};
@@ -125,6 +125,14 @@ pub(crate) fn view(cluster: &Cluster, unit: &Unit) -> DatabaseView {
         repository: has_repository.then(|| repository.to_owned()),
         replicas: replicas.collect(),
     }
+}
+
+/// The primary's report under the unit's current record. An earlier one may describe a database that has been replaced.
+pub(crate) fn current_report(cluster: &Cluster, unit: &Unit) -> Option<DatabaseReport> {
+    view(cluster, unit)
+        .replicas
+        .remove(&unit.status.home)
+        .filter(|report| report.revision >= unit.metadata.revision)
 }
 
 /// The PostgreSQL version that the unit's primary runs.

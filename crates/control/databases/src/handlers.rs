@@ -37,7 +37,7 @@ pub(crate) fn routes(routes: &mut Routes) {
 }
 
 /// Lists every visible unit's database with its version, size, pending restarts, backups and copies.
-#[utoipa::path(get, path = "/v1/databases", tag = "databases",
+#[utoipa::path(get, path = "/v1/database-status", tag = "databases",
     responses((status = 200, body = BTreeMap<String, DatabaseView>)))]
 async fn list_databases(
     State(app): State<App>,

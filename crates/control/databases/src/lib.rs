@@ -6,9 +6,11 @@
 mod admission;
 mod agents;
 mod applied;
+mod catalog;
 mod discard;
 mod final_backup;
 mod handlers;
+mod lineage;
 mod scheduler;
 mod workflows;
 
@@ -16,14 +18,18 @@ pub use agents::schema_states;
 pub use applied::check_migration_change;
 use dujiang_apiserver::Extensions;
 use dujiang_cluster::controller::Settings;
+use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
+    extensions.kinds.register::<DatabaseSpec>();
+    extensions.kinds.register::<BackupSpec>();
     extensions
         .admission
         .push(Box::new(admission::AppliedMigrations));
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
+    extensions.controller(Settings::new("database-catalog"), |_| catalog::Catalog);
     extensions.controller(Settings::new("test-restores"), |_| {
         scheduler::TestRestores::default()
     });

@@ -17,7 +17,7 @@ use crate::series::RecoveryTarget;
 pub enum Command {
     /// Archives all WAL of the primary. Returns its `BackupStatus`, and the error if archiving failed.
     Archive,
-    /// Backs up the primary. Returns the `Backup`.
+    /// Backs up the primary. Returns the `BackupSet`.
     Backup {
         /// False takes a differential backup if there is a full one.
         full: bool,

@@ -5,6 +5,7 @@
 
 pub mod command;
 pub mod discard;
+pub mod kinds;
 pub mod operation;
 pub mod report;
 pub mod schema;

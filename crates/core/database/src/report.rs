@@ -14,7 +14,7 @@ pub const VERIFICATION_COPY: &str = "verification";
 /// Prefix of the copy that holds the data which an activation replaced. The activation's epoch follows it.
 pub const REPLACED_COPY_PREFIX: &str = "replaced-";
 
-/// An entry of `GET /v1/databases`.
+/// An entry of `GET /v1/database-status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseView {
     /// The unit's application.

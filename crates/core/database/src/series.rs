@@ -21,18 +21,19 @@ pub enum RecoveryError {
 }
 
 /// The type of a backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BackupType {
     /// All files.
+    #[default]
     Full,
     /// The files that changed since the last full backup.
     Differential,
 }
 
 /// A backup whose WAL is archived.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Backup {
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupSet {
     /// pgBackRest's label, such as `20261226-061614F`.
     pub label: String,
     /// Its type.
@@ -65,7 +66,7 @@ pub struct Series {
     /// PostgreSQL's major version.
     pub major_version: String,
     /// The restorable backups, oldest first.
-    pub backups: Vec<Backup>,
+    pub backups: Vec<BackupSet>,
     /// The end of the last archived segment.
     pub archived: Option<Position>,
     /// Why the series cannot be read.
@@ -132,7 +133,7 @@ impl Series {
     /// The restorable periods, oldest first. `archived_until` is the time of the last archived commit, which only the
     /// primary knows. Without it, and before a gap, WAL is certain to exist only up to the last backup.
     pub fn windows(&self, archived_until: Option<Timestamp>) -> Vec<RecoveryWindow> {
-        let window = |run: &[Backup]| {
+        let window = |run: &[BackupSet]| {
             let first = run.iter().find(|backup| !backup.has_checksum_errors)?;
             let last = run.last()?;
             let until = archived_until
@@ -154,7 +155,7 @@ impl Series {
     ///
     /// # Errors
     /// Explains why no backup qualifies.
-    pub fn base_backup(&self, target: &RecoveryTarget) -> Result<&Backup, RecoveryError> {
+    pub fn base_backup(&self, target: &RecoveryTarget) -> Result<&BackupSet, RecoveryError> {
         if let Some(error) = &self.error {
             return Err(RecoveryError::Repository {
                 reported: error.clone(),
@@ -187,7 +188,7 @@ impl Series {
 
     /// The backup that the schedule calls for at `now`, if any.
     pub fn due(&self, schedule: &BackupSchedule, now: Timestamp) -> Option<BackupType> {
-        let is_recent = |backup: &Backup, hours: u16| {
+        let is_recent = |backup: &BackupSet, hours: u16| {
             now.duration_since(backup.started_at) < SignedDuration::from_hours(hours.into())
         };
         let usable = || self.backups.iter().filter(|backup| backup.later_gaps == 0);
@@ -212,7 +213,7 @@ mod tests {
 
     /// Full backups that take an hour, each given by its start and its number of later gaps.
     fn series(backups: &[(i64, usize)]) -> Series {
-        let backup = |&(hour, later_gaps): &(i64, usize)| Backup {
+        let backup = |&(hour, later_gaps): &(i64, usize)| BackupSet {
             label: hour.to_string(),
             kind: BackupType::Full,
             started_at: at(hour),

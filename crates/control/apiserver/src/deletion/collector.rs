@@ -20,7 +20,7 @@ use crate::caller::Caller;
 use crate::error::ApiResult;
 
 /// Set before the first part is removed. From then on the deletion is final, whatever the clock or the zone says.
-pub(super) const PURGE_FINALIZER: &str = "dujiang/purge";
+pub const PURGE_FINALIZER: &str = "dujiang/purge";
 
 /// How soon the collector notices a shorter retention period, or that a resource is no longer in use.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);

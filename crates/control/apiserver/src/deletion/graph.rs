@@ -11,6 +11,8 @@ use jiff::{SignedDuration, Timestamp};
 
 /// The retention period outside any zone: one week.
 const DEFAULT_RETENTION_HOURS: u32 = 168;
+/// Kinds that only describe a unit's data. Naming them as deleted would mislead, because backups outlive a purge.
+const UNLISTED_KINDS: [&str; 2] = ["backups", "databases"];
 
 /// The resources that depend on one that is to be deleted.
 #[derive(Debug, Default)]
@@ -200,7 +202,11 @@ impl<'a> DependencyGraph<'a> {
             }
         };
 
-        let names: BTreeSet<String> = resources.iter().map(describe).collect();
+        let names: BTreeSet<String> = resources
+            .iter()
+            .filter(|resource| !UNLISTED_KINDS.contains(&self.plural(resource)))
+            .map(describe)
+            .collect();
         names.into_iter().collect()
     }
 

@@ -7,6 +7,7 @@ mod rules;
 mod tombstones;
 
 pub(crate) use collector::GarbageCollector;
+pub use collector::PURGE_FINALIZER;
 pub use graph::{DependencyGraph, Impact};
 pub(crate) use rules::{
     admit_deletion, admit_write, is_complete, require_live, require_no_parts, store_or_remove,

@@ -30,6 +30,7 @@ mod incus;
 mod incus_conformance;
 mod isolation;
 mod join;
+mod lineage;
 mod malformed;
 mod members;
 mod mtls;

@@ -25,7 +25,7 @@ use super::steps::{
     APPROVAL_TTL, CALL_INTERVAL, EXCLUSIVE, check_exclusive, check_unlinked, stored, wait,
 };
 use crate::agents::{self, rejected};
-use crate::discard;
+use crate::{discard, lineage};
 
 /// The requester waits for the answer.
 const ESTIMATE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -217,6 +217,7 @@ async fn switch(
     let replaced_in = unit.status.home.clone();
     unit.status = activate(&unit, &copy.name, &params.dc, copy.timeline, now);
     ctx.txn.save(&unit)?;
+    lineage::record_activation(ctx, &unit, copy)?;
 
     let epoch = unit.status.epoch;
     operation.status.log(

@@ -8,7 +8,7 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_database::command::Command;
 use dujiang_database::operation::BackupDatabase;
-use dujiang_database::series::Backup;
+use dujiang_database::series::BackupSet;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;
 
@@ -48,7 +48,7 @@ impl Workflow for BackupWorkflow {
 
         let command = Command::Backup { full: params.full };
         let label = format!("epoch {}", unit.status.epoch);
-        let backup: Backup = match agents::poll(
+        let backup: BackupSet = match agents::poll(
             &ctx.app,
             operation,
             &label,

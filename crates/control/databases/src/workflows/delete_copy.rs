@@ -14,6 +14,7 @@ use dujiang_workflow::{Progress, Step};
 
 use super::steps::{APPROVAL_TTL, check_exclusive, delete_everywhere};
 use crate::agents::{self, rejected};
+use crate::lineage;
 
 pub(super) struct DeleteCopyWorkflow;
 
@@ -56,6 +57,10 @@ impl Workflow for DeleteCopyWorkflow {
                 "{copy} may remain in {}, whose agent is unreachable",
                 join(unreachable)
             )));
+        }
+
+        if let Some(unit) = ctx.app.cache().units.get(database) {
+            lineage::record_deleted_copy(ctx, unit, copy)?;
         }
 
         operation.status.log(

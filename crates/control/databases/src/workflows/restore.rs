@@ -19,6 +19,7 @@ use super::steps::{
     require_repository, run_job, stored,
 };
 use crate::agents::{self, rejected};
+use crate::lineage;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RestoreStep {
@@ -135,6 +136,8 @@ impl Workflow for RestoreWorkflow {
         else {
             return Ok(Progress::Waiting);
         };
+
+        lineage::record_restore(ctx, &unit, &restored, params.series.as_deref())?;
 
         let reason = format!(
             "the copy {copy} in {dc} holds {database} as of {:.0}",

@@ -24,7 +24,8 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
 use dujiang_cluster::unit_state::ObservedState;
 use dujiang_database::command::{Command, CopyProgress, Publisher, TransferCommand};
-use dujiang_database::series::Backup;
+use dujiang_database::kinds::DatabaseOrigin;
+use dujiang_database::series::BackupSet;
 use dujiang_hosts::tasks;
 use dujiang_unit::controller::{handover, undrained_gateways};
 use dujiang_unit::durability;
@@ -39,6 +40,7 @@ use super::steps::{
 };
 use super::transfer_plan::{Transfer, TransferRequest, preflight, slot_owner};
 use crate::agents::{self, rejected};
+use crate::lineage;
 
 const DRAIN_POLL: Duration = Duration::from_millis(2);
 
@@ -188,14 +190,25 @@ async fn create_target(
 ) -> ApiResult<Progress> {
     let name = transfer.target.as_str();
     let now = ctx.app.now();
-    if ctx.app.resources.get::<UnitSpec>(name).await?.is_some() {
-        return Ok(Progress::Done);
-    }
-
     let source = ctx
         .app
         .require::<UnitSpec>(transfer.source.as_str())
         .await?;
+    let origin = if transfer.is_split() {
+        DatabaseOrigin::Split
+    } else {
+        DatabaseOrigin::Upgrade
+    };
+
+    let existing = ctx.app.resources.get::<UnitSpec>(name).await?;
+    if let Some(target) = existing {
+        // The leftover of a failed attempt may have had another parent.
+        if target.status.link().is_none() {
+            lineage::record_transfer(ctx, &source, &target, origin)?;
+        }
+        return Ok(Progress::Done);
+    }
+
     let home = transfer.home.clone();
     let version = transfer.version.clone();
     let spec = UnitSpec {
@@ -203,7 +216,7 @@ async fn create_target(
         port: None,
         home,
         version,
-        ..source.spec
+        ..source.spec.clone()
     };
 
     let mut target = Unit::new(name_of(name), spec.clone(), spec.initial_status(now))
@@ -211,8 +224,9 @@ async fn create_target(
     target.status.ownership = Some(Ownership::default());
     target.metadata.uid = uuid::Uuid::new_v4().to_string();
     target.metadata.created_at = Some(now);
-    target.metadata.labels = source.metadata.labels;
+    target.metadata.labels.clone_from(&source.metadata.labels);
     ctx.txn.save(&target)?;
+    lineage::record_transfer(ctx, &source, &target, origin)?;
 
     operation
         .status
@@ -533,7 +547,7 @@ impl Attempt<'_> {
             )
             .await?
             {
-                Some(Backup { label, .. }) => self.log(
+                Some(BackupSet { label, .. }) => self.log(
                     "backed up",
                     format!("{} has the backup {label}", self.target.name()),
                 ),
@@ -593,6 +607,7 @@ impl Attempt<'_> {
         )
         .map_err(rejected)?;
         self.save_both()?;
+        lineage::record_cutover(self.ctx, &self.source, &self.target)?;
 
         let slots = join(&self.transfer.slots);
         let target = self.target.id();

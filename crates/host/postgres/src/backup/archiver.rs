@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use dujiang_api::{Lsn, Position};
 use dujiang_database::report::BackupStatus;
-use dujiang_database::series::{Backup, BackupType, Series};
+use dujiang_database::series::{BackupSet, BackupType, Series};
 use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};
 use jiff::Timestamp;
@@ -138,7 +138,7 @@ impl Archiver {
     }
 
     /// Takes a backup, archives its WAL and then applies the retention. Without a usable full backup, it is a full one.
-    pub async fn back_up(&self, kind: BackupType) -> Result<Backup, PostgresError> {
+    pub async fn back_up(&self, kind: BackupType) -> Result<BackupSet, PostgresError> {
         let _running = self.backup.lock().await;
         let stanza = self.archive(true).await?;
         let result = self.take_backup(&stanza, kind).await;
@@ -151,7 +151,7 @@ impl Archiver {
     }
 
     /// Takes the backup that the schedule calls for, unless one is running or archiving fails.
-    pub async fn back_up_if_due(&self) -> Result<Option<Backup>, PostgresError> {
+    pub async fn back_up_if_due(&self) -> Result<Option<BackupSet>, PostgresError> {
         let due = {
             let progress = lock(&self.progress);
             let series = progress
@@ -166,7 +166,11 @@ impl Archiver {
         }
     }
 
-    async fn take_backup(&self, stanza: &str, kind: BackupType) -> Result<Backup, PostgresError> {
+    async fn take_backup(
+        &self,
+        stanza: &str,
+        kind: BackupType,
+    ) -> Result<BackupSet, PostgresError> {
         let repository = &self.repository;
         let catalog = self.catalog.lock().await;
         let due = repository

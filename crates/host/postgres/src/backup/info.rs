@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use dujiang_api::{Lsn, Position};
-use dujiang_database::series::{Backup, BackupType, Series, later_gaps};
+use dujiang_database::series::{BackupSet, BackupType, Series, later_gaps};
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -166,7 +166,7 @@ impl Stanza {
                     )
                     .is_none();
 
-            is_restorable.then_some(Backup {
+            is_restorable.then_some(BackupSet {
                 label: info.label.clone(),
                 kind: if info.kind == "full" {
                     BackupType::Full

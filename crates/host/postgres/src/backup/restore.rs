@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dujiang_api::Position;
 use dujiang_database::report::DatabaseCopy;
-use dujiang_database::series::{Backup, RecoveryTarget};
+use dujiang_database::series::{BackupSet, RecoveryTarget};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
 use nix::sys::statvfs::statvfs;
@@ -118,7 +118,7 @@ impl Repository {
         &self,
         server: &CopyServer,
         stanza: &str,
-        backup: &Backup,
+        backup: &BackupSet,
         target: &RecoveryTarget,
         archived: Position,
     ) -> Result<u32, PostgresError> {

@@ -7,6 +7,7 @@ use dujiang_api::unit::Unit;
 use dujiang_assignment::Work;
 use dujiang_cache::TASKS_PREFIX;
 use dujiang_database::command::{Command, TransferCommand};
+use dujiang_database::kinds::{DatabaseOrigin, DatabaseSpec, DatabaseState};
 use dujiang_fleet::{Database, SESSION_PID, VERSIONS};
 use dujiang_pki::SigningRequest;
 use reqwest::Method;
@@ -150,6 +151,32 @@ impl DatabaseCase {
         }
 
         changes
+    }
+
+    /// Checks that the run has left one child of the unit's first database.
+    fn verify_lineage(&self) {
+        let (origin, state) = match self.kind.as_str() {
+            "activate-copy" => (DatabaseOrigin::Restore, DatabaseState::Current),
+            "restore" => (DatabaseOrigin::Restore, DatabaseState::Copy),
+            "split-unit" => (DatabaseOrigin::Split, DatabaseState::Current),
+            "roll-back-upgrade" | "upgrade-database" => {
+                (DatabaseOrigin::Upgrade, DatabaseState::Current)
+            }
+            _ => return,
+        };
+
+        let cache = self.server.app().cache();
+        let (children, roots): (Vec<_>, Vec<_>) = cache
+            .list::<DatabaseSpec>()
+            .filter(|database| database.status.state != DatabaseState::Retired)
+            .partition(|database| database.spec.parent.is_some());
+        let ([child], [root]) = (&children[..], &roots[..]) else {
+            panic!("{roots:?} have the children {children:?}");
+        };
+
+        assert_eq!(child.spec.parent.as_deref(), Some(root.id()));
+        assert_eq!((child.spec.origin, child.status.state), (origin, state));
+        assert!(child.spec.branched_at.is_some());
     }
 
     fn verify_success(&self) {
@@ -300,6 +327,7 @@ impl Case for DatabaseCase {
 
         if has_succeeded {
             self.verify_success();
+            self.verify_lineage();
             assert!(self.hosts.assignment("a").await.tasks.is_empty());
         }
     }

@@ -47,7 +47,7 @@ pub(super) fn get<T: DeserializeOwned>(path: &str, context: &Context) -> Result<
 }
 
 pub(super) fn view(unit: &UnitId, context: &Context) -> Result<DatabaseView, Failure> {
-    let mut all: BTreeMap<UnitId, DatabaseView> = get("/v1/databases", context)?;
+    let mut all: BTreeMap<UnitId, DatabaseView> = get("/v1/database-status", context)?;
     let id = scopes::qualify(&context.selected()?.scope, unit)?;
 
     all.remove(&id).ok_or_else(|| {
@@ -64,7 +64,7 @@ pub(super) fn or_dash(text: String) -> Cell {
 }
 
 pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure> {
-    let all: BTreeMap<UnitId, DatabaseView> = get("/v1/databases", context)?;
+    let all: BTreeMap<UnitId, DatabaseView> = get("/v1/database-status", context)?;
     if format == Format::Json {
         return output::json(&all);
     }

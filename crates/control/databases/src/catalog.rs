@@ -1,0 +1,256 @@
+//! The controller that keeps an application's `Database` and `Backup` resources in line with its units' reports.
+//!
+//! A primary that does not report, or cannot read its repository, changes nothing: its backups are unknown, not absent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::operation::OperationSpec;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::{Kind, Object};
+use dujiang_apiserver::admission::new_object;
+use dujiang_apiserver::deletion::PURGE_FINALIZER;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_cache::ResourceCache;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_database::kinds::{
+    Backup, BackupSpec, Database, DatabaseSpec, DatabaseState, derived_name,
+};
+use dujiang_database::series::Series;
+use dujiang_store::Txn;
+use jiff::SignedDuration;
+
+use crate::{agents, lineage};
+
+/// Scheduled backups raise no event.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// One reconciliation serves all changes of an application's units within this time.
+const CHANGE_DELAY: Duration = Duration::from_secs(1);
+/// Writes per transaction, well within the store's limit.
+const BATCH: usize = 32;
+/// The age from which a retired database without backups or children is forgotten.
+const RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
+
+/// Its keys are the ids of applications.
+pub(crate) struct Catalog;
+
+#[async_trait]
+impl Controller for Catalog {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            let cache = cluster.cache();
+            queue.add_all(cache.applications.keys());
+            queue.add_all(
+                cache
+                    .list::<DatabaseSpec>()
+                    .map(|database| &database.spec.application),
+            );
+        }
+
+        for unit in event.versions::<UnitSpec>() {
+            queue.add_after(&unit.spec.application, CHANGE_DELAY);
+        }
+
+        if let Some(operation) = event.written::<OperationSpec>()
+            && operation.status.state.is_finished()
+            && let Some(unit) = cluster.cache().get::<UnitSpec>(&operation.spec.target.name)
+        {
+            queue.add(&unit.spec.application);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let key = ApplicationSpec::key(id);
+        let is_purging = cache
+            .get::<ApplicationSpec>(id)
+            .is_some_and(|application| application.metadata.finalizers.contains(PURGE_FINALIZER));
+        if is_purging {
+            return Ok(Action::RequeueAfter(INTERVAL));
+        }
+
+        let mut changes = Changes {
+            cluster,
+            cache: &cache,
+            batches: Vec::new(),
+        };
+        changes.add_application(&key)?;
+        for txn in changes.batches {
+            cluster.commit(txn).await?;
+        }
+
+        Ok(if cache.dependents(&key).next().is_some() {
+            Action::RequeueAfter(INTERVAL)
+        } else {
+            Action::Done
+        })
+    }
+}
+
+/// The writes of one reconciliation, in order.
+struct Changes<'a> {
+    cluster: &'a Cluster,
+    cache: &'a ResourceCache,
+    batches: Vec<Txn>,
+}
+
+impl Changes<'_> {
+    /// Takes the last transaction if it has room, and otherwise starts one.
+    fn open_batch(&mut self) -> Txn {
+        self.batches
+            .pop_if(|txn| txn.writes.len() < BATCH)
+            .unwrap_or_default()
+    }
+
+    fn save<K: Kind>(&mut self, resource: &Object<K>) -> ApiResult<()> {
+        let mut txn = self.open_batch();
+        txn.save(resource)?;
+        self.batches.push(txn);
+        Ok(())
+    }
+
+    fn remove<K: Kind>(&mut self, resource: &Object<K>) {
+        let key = resource.key();
+        let txn = self.open_batch().check(&*key, resource.metadata.revision);
+        self.batches.push(txn.delete(key));
+    }
+
+    fn add_application(&mut self, key: &str) -> ApiResult<()> {
+        let cache = self.cache;
+        let stored: Vec<&Database> = cache.referring::<DatabaseSpec>(key).collect();
+        let parents: BTreeSet<&str> = stored
+            .iter()
+            .filter_map(|database| database.spec.parent.as_deref())
+            .collect();
+
+        let mut recorded_units = BTreeSet::new();
+        for &database in &stored {
+            let backups: Vec<&Backup> = cache.referring::<BackupSpec>(&database.key()).collect();
+            let is_expired = database.status.state == DatabaseState::Retired
+                && backups.is_empty()
+                && !parents.contains(database.id())
+                && database.metadata.created_at < Some(self.cluster.now() - RETENTION);
+
+            if is_expired || cache.record(key).is_none() {
+                for backup in backups {
+                    self.remove::<BackupSpec>(backup);
+                }
+                self.remove::<DatabaseSpec>(database);
+            } else {
+                self.observe(database.clone())?;
+            }
+
+            if let Some(unit) = &database.status.unit
+                && database.status.state == DatabaseState::Current
+            {
+                recorded_units.insert(unit.as_str());
+            }
+        }
+
+        for unit in cache.referring::<UnitSpec>(key) {
+            if unit.status.phase == Phase::Serving && !recorded_units.contains(unit.id()) {
+                self.observe(lineage::initial(unit))?;
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Updates a database and its backups from the reports of its unit.
+    fn observe(&mut self, mut database: Database) -> ApiResult<()> {
+        let cache = self.cache;
+        let unit = database
+            .status
+            .unit
+            .as_ref()
+            .and_then(|id| cache.units.get(id));
+
+        let mut series = None;
+        match (database.status.state, unit) {
+            (DatabaseState::Current, Some(unit)) => {
+                series = observe_current(self.cluster, unit, &mut database);
+            }
+            (DatabaseState::Copy, Some(unit)) => {
+                let view = agents::view(self.cluster, unit);
+                let name = database.status.copy.clone();
+                database.status.replicas = view
+                    .copies()
+                    .filter(|(_, copy)| Some(&copy.name) == name.as_ref())
+                    .map(|(dc, _)| dc.clone())
+                    .collect();
+            }
+            _ => lineage::retire(&mut database),
+        }
+
+        if cache.get::<DatabaseSpec>(database.id()) != Some(&database) {
+            self.save::<DatabaseSpec>(&database)?;
+        }
+
+        match unit.zip(series) {
+            Some((unit, series)) => self.observe_backups(&database, unit, series),
+            None => Ok(()),
+        }
+    }
+
+    fn observe_backups(
+        &mut self,
+        database: &Database,
+        unit: &Unit,
+        series: Series,
+    ) -> ApiResult<()> {
+        let cache = self.cache;
+        let spec = BackupSpec {
+            database: database.id().to_owned(),
+            repository: unit.spec.repository().to_owned(),
+            series: series.name,
+        };
+        let mut unreported: BTreeMap<&str, &Backup> = cache
+            .referring::<BackupSpec>(&database.key())
+            .map(|backup| (backup.status.label.as_str(), backup))
+            .collect();
+
+        for set in series.backups {
+            let mut backup = match unreported.remove(set.label.as_str()) {
+                Some(known) if known.spec == spec && known.status == set => continue,
+                Some(known) => known.clone(),
+                None => {
+                    let seed = format!("{}/{}", database.id(), set.label);
+                    new_object(&derived_name(unit.name(), &seed), spec.clone())
+                        .in_scope(unit.scope())
+                }
+            };
+
+            backup.spec.clone_from(&spec);
+            backup.status = set;
+            self.save::<BackupSpec>(&backup)?;
+        }
+
+        for expired in unreported.into_values() {
+            self.remove::<BackupSpec>(expired);
+        }
+
+        Ok(())
+    }
+}
+
+/// Updates the status of a unit's current database. Returns its series, if the primary has read that.
+fn observe_current(cluster: &Cluster, unit: &Unit, database: &mut Database) -> Option<Series> {
+    let status = &mut database.status;
+    status.replicas = unit.status.placement.keys().cloned().collect();
+    if !unit.spec.slots.is_empty() {
+        status.slots.clone_from(&unit.spec.slots);
+    }
+
+    let report = agents::current_report(cluster, unit)?;
+    status.version = Some(report.version?);
+
+    let series = report
+        .backups?
+        .series
+        .filter(|series| series.error.is_none())?;
+    status.series = Some(series.name.clone());
+    Some(series)
+}

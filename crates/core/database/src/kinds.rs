@@ -1,0 +1,218 @@
+//! The kinds `Database` and `Backup`, which record the lineage of an application's data (ADR 0080).
+//!
+//! Only the control plane writes them. Neither failover nor a restore needs them to exist.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::kind::qualify;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::{
+    AccessClass, AppId, Code, DcId, FieldError, Kind, Object, Problem, Reference, Scope,
+    ScopeLevel, SlotRange, UnitId,
+};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use utoipa::ToSchema;
+
+use crate::series::BackupSet;
+
+/// Leaves room in a DNS label for a suffix and for the tag of the scope.
+const PREFIX_LEN_MAX: usize = 36;
+
+/// A database resource.
+pub type Database = Object<DatabaseSpec>;
+/// A backup resource.
+pub type Backup = Object<BackupSpec>;
+
+/// `PREFIX-SUFFIX`, with the first 40 bits of the SHA-256 of both arguments as the suffix. A long prefix is shortened.
+pub fn derived_name(prefix: &str, seed: &str) -> String {
+    let digest = Sha256::digest(format!("{prefix}/{seed}"));
+    let suffix = data_encoding::HEXLOWER.encode(&digest[..5]);
+    let prefix = prefix.get(..PREFIX_LEN_MAX).unwrap_or(prefix);
+
+    format!("{}-{suffix}", prefix.trim_end_matches('-'))
+}
+
+/// How a database came to be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DatabaseOrigin {
+    /// The first one that the control store knows of a unit.
+    Initial,
+    /// A logical copy of its parent, on a later major version.
+    Upgrade,
+    /// A logical copy of its parent, for some of the slots.
+    Split,
+    /// A physical copy of its parent as of an earlier time.
+    Restore,
+}
+
+/// One history of a unit's data, on one major version of PostgreSQL. An upgrade, a split or a restore starts another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DatabaseSpec {
+    /// The application whose data it holds.
+    pub application: AppId,
+    /// How it came to be.
+    pub origin: DatabaseOrigin,
+    /// The database that it was copied from, if the control store knows that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
+    /// The time up to which it has its parent's commits. An upgrade or a split sets it at the first cutover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub branched_at: Option<Timestamp>,
+}
+
+/// What a database is to its unit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DatabaseState {
+    /// The unit's replicas run it.
+    Current,
+    /// It is a read-only copy beside one or more of them.
+    Copy,
+    /// The unit or the copy was deleted. Its backups remain in the repository.
+    #[default]
+    Retired,
+}
+
+/// Where a database is, and what its hosts last reported about it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseStatus {
+    /// What it is to its unit.
+    pub state: DatabaseState,
+    /// The unit that has it, or last had it.
+    pub unit: Option<UnitId>,
+    /// Its name as a copy.
+    pub copy: Option<String>,
+    /// The data centers in which it is placed or, as a copy, reported.
+    pub replicas: BTreeSet<DcId>,
+    /// The release that its primary last ran, such as `18.6`.
+    pub version: Option<String>,
+    /// The slots that it last served.
+    pub slots: Vec<SlotRange>,
+    /// The series of its backups.
+    pub series: Option<String>,
+}
+
+impl Kind for DatabaseSpec {
+    type Status = DatabaseStatus;
+
+    const KIND: &'static str = "Database";
+    const PLURAL: &'static str = "databases";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Unit", "/status/unit"),
+        ("State", "/status/state"),
+        ("Version", "/status/version"),
+        ("Origin", "/spec/origin"),
+        ("Parent", "/spec/parent"),
+    ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    const WRITABLE: bool = false;
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> DatabaseStatus {
+        DatabaseStatus::default()
+    }
+
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        qualify(scope, "spec.application", &mut self.application)
+    }
+
+    fn references(database: &Database) -> Vec<Reference> {
+        vec![Reference::to::<ApplicationSpec>(
+            "spec.application",
+            &database.spec.application,
+        )]
+    }
+
+    fn check_deletion(_: &Database) -> Result<(), Problem> {
+        Err(Problem::new(
+            Code::Rejected,
+            "a database ends with its application, with `dujiang db delete-copy` or with `dujiang db upgrade finalize`",
+        ))
+    }
+}
+
+/// A backup in a repository, as the primary of its database last reported it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupSpec {
+    /// The database of which it was taken.
+    pub database: String,
+    /// The `BackupRepository` that holds it.
+    pub repository: String,
+    /// Its series, as `dujiang db restore --series` takes it.
+    pub series: String,
+}
+
+impl Kind for BackupSpec {
+    type Status = BackupSet;
+
+    const KIND: &'static str = "Backup";
+    const PLURAL: &'static str = "backups";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Database", "/spec/database"),
+        ("Label", "/status/label"),
+        ("Type", "/status/type"),
+        ("Finished", "/status/finished_at"),
+        ("Verified", "/status/verified_at"),
+        ("Damaged", "/status/has_checksum_errors"),
+    ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
+    const RELATED: &'static [&'static str] = &[DatabaseSpec::PLURAL];
+    const PART_OF: &'static [&'static str] = &[DatabaseSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    const WRITABLE: bool = false;
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> BackupSet {
+        BackupSet::default()
+    }
+
+    fn qualify(&mut self, scope: &Scope) -> Result<(), FieldError> {
+        qualify(scope, "spec.database", &mut self.database)
+    }
+
+    fn references(backup: &Backup) -> Vec<Reference> {
+        vec![Reference::to::<DatabaseSpec>(
+            "spec.database",
+            &backup.spec.database,
+        )]
+    }
+
+    fn check_deletion(_: &Backup) -> Result<(), Problem> {
+        Err(Problem::new(
+            Code::Rejected,
+            "backups expire by themselves; change spec.schedule.retention of their BackupRepository",
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::ids::check_name;
+    use dujiang_api::scope::is_name;
+
+    use super::*;
+
+    #[test]
+    fn derives_valid_and_distinct_names() {
+        let scope: Scope = "emei/web/dev".parse().unwrap();
+        let long = "a".repeat(PREFIX_LEN_MAX - 1);
+        let names = ["1", "22"].map(|end| derived_name(&format!("{long}-{end}"), ""));
+
+        assert_ne!(names[0], names[1]);
+        for name in names {
+            assert!(
+                is_name(&name) && check_name(&scope.id_of(&name)).is_ok(),
+                "{name}"
+            );
+        }
+    }
+}
