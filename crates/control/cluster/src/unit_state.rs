@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::cutover::CutoverStage;
 use dujiang_api::operation::{Move, Operation};
 use dujiang_api::report::{GatewayReport, ReplicaReport};
-use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::unit::Unit;
 use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_cache::ResourceCache;
 use dujiang_unit::Timing;
@@ -114,8 +115,7 @@ fn gateways(
     id: &UnitId,
     unit: &Unit,
 ) -> BTreeMap<DcId, Observation<GatewayReport>> {
-    let is_draining =
-        matches!(unit.status.phase, Phase::Holding { .. }) || unit.status.handover().is_some();
+    let is_draining = CutoverStage::of(&unit.status) == Some(CutoverStage::Draining);
     let hosts: Vec<&HostId> = if is_draining {
         observed.gateways.keys().collect()
     } else {

@@ -3,10 +3,11 @@
 //! The legacy system stays sealed while it applies the export. An aborted fallback therefore leaves it only more up to date.
 
 use dujiang_access::Action;
+use dujiang_api::cutover::RequestHold;
 use dujiang_api::import::ImportState;
 use dujiang_api::operation::Operation;
 use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_migration::{Scope, Target, export};
 use dujiang_workflow::{Progress, Step};
@@ -16,8 +17,8 @@ use crate::kind::{FallBack, WavePhase, WaveSpec};
 use crate::legacy::LegacyState;
 use crate::migrate::HELD_TIMEOUT_S;
 use crate::session::{
-    APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_not_paused,
-    require_wave, run_job, set_phase, start_pause,
+    APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_wave, run_job,
+    set_phase, start_pause,
 };
 
 /// The export and the reconciliation cover the whole wave.
@@ -135,7 +136,7 @@ impl Workflow for FallbackWorkflow {
                 | FallbackStep::Export
                 | FallbackStep::Reconcile
         ) {
-            require_not_paused(operation)?;
+            RequestHold::check(&operation.status).map_err(ApiError)?;
         }
 
         match step {

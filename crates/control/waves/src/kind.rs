@@ -1,6 +1,7 @@
 //! The kind `Wave`, and the parameters and results of its operations.
 
 use dujiang_api::access_class::AccessClass;
+use dujiang_api::cutover::RequestHold;
 use dujiang_api::kind::Reference;
 use dujiang_api::kind::qualify;
 use dujiang_api::operation::Target;
@@ -202,8 +203,7 @@ pub struct WaveProgress {
     pub reconciliation: Reconciliation,
     /// The first breaks. Values other than numbers are withheld, because all staff can read operations.
     pub breaks: Vec<Break>,
-    /// When the hold began.
-    pub held_at: Option<Timestamp>,
-    /// How long requests were held, in milliseconds.
-    pub pause_ms: Option<i64>,
+    /// For how long requests were held.
+    #[serde(flatten)]
+    pub hold: RequestHold,
 }

@@ -1,10 +1,11 @@
 //! The `migrate-wave` workflow: preload, hold, final delta, reconcile, switch.
 
 use dujiang_access::Action;
+use dujiang_api::cutover::RequestHold;
 use dujiang_api::import::ImportState;
 use dujiang_api::operation::Operation;
 use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_migration::{Error, Scope, load};
 use dujiang_workflow::{Progress, Step};
@@ -13,8 +14,8 @@ use crate::jobs::{Outcome, Reporter};
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
 use crate::session::{
-    APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_not_paused, require_wave,
-    run_job, set_phase, start_pause,
+    APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_wave, run_job, set_phase,
+    start_pause,
 };
 
 /// An open import delays the application's end of day, so a load is not allowed to take longer.
@@ -126,7 +127,7 @@ impl Workflow for MigrateWorkflow {
             step,
             MigrateStep::Hold | MigrateStep::FinalDelta | MigrateStep::Reconcile
         ) {
-            require_not_paused(operation)?;
+            RequestHold::check(&operation.status).map_err(ApiError)?;
         }
 
         match step {

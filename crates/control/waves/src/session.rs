@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Code, Kind as _, Object};
@@ -97,9 +98,9 @@ pub(crate) fn progress_of(operation: &Operation) -> WaveProgress {
 
 /// Records that requests are held from the start of the current step.
 pub(crate) fn start_pause(operation: &mut Operation) {
-    let held_at = operation.status.step.as_ref().map(|step| step.since);
+    let hold = RequestHold::begin(&operation.status);
     operation.status.result = Some(json!(WaveProgress {
-        held_at,
+        hold,
         ..progress_of(operation)
     }));
 }
@@ -107,25 +108,13 @@ pub(crate) fn start_pause(operation: &mut Operation) {
 /// Records the end of the hold.
 pub(crate) fn end_pause(operation: &mut Operation, server: &str, now: Timestamp) {
     let mut progress = progress_of(operation);
-    let pause_ms = progress
-        .held_at
-        .map_or(0, |at| now.as_millisecond() - at.as_millisecond());
-    progress.pause_ms = Some(pause_ms);
+    let pause_ms = progress.hold.release(now);
     operation.status.result = Some(json!(progress));
     operation.status.log(
         "switched",
         format!("{server} serves the wave; its requests were held for {pause_ms} ms"),
         now,
     );
-}
-
-/// Fails a step during which requests are held, if the operation was paused.
-pub(crate) fn require_not_paused(operation: &Operation) -> ApiResult<()> {
-    if operation.status.paused {
-        Err(rejected("it was paused while requests were held"))
-    } else {
-        Ok(())
-    }
 }
 
 /// Connections to both systems, for one import of a wave.

@@ -11,6 +11,7 @@ pub mod bindings;
 pub mod canary;
 pub mod config;
 pub mod controller;
+pub mod cutover;
 pub mod database_access;
 pub mod deletion;
 pub mod diff;

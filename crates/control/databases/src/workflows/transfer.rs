@@ -5,10 +5,10 @@
 //! for the next attempt.
 
 use std::marker::PhantomData;
-use std::time::Duration;
 
 use dujiang_access::Action;
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::cutover::{CutoverStage, RequestHold};
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::Operation;
 use dujiang_api::ownership::Ownership;
@@ -19,7 +19,7 @@ use dujiang_api::unit::{Durability, Phase, Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{ConditionStatus, Kind as _, UnitId};
 use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
 use dujiang_cluster::unit_state::ObservedState;
@@ -27,12 +27,11 @@ use dujiang_database::command::{Command, CopyProgress, Publisher, TransferComman
 use dujiang_database::kinds::DatabaseOrigin;
 use dujiang_database::series::BackupSet;
 use dujiang_hosts::tasks;
-use dujiang_unit::controller::{handover, undrained_gateways};
+use dujiang_unit::controller::handover;
 use dujiang_unit::durability;
 use dujiang_workflow::{Progress, Step};
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use super::steps::{
     COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, on_primary, retry_on_primary,
@@ -41,8 +40,6 @@ use super::steps::{
 use super::transfer_plan::{Transfer, TransferRequest, preflight, slot_owner};
 use crate::agents::{self, rejected};
 use crate::lineage;
-
-const DRAIN_POLL: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TransferStep {
@@ -87,10 +84,18 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         Step::new(TransferStep::SubscribeReverse, "subscribe-reverse").timeout_s(300),
         Step::new(TransferStep::CatchUp, "catch-up").timeout_s(3600),
         Step::new(TransferStep::Hold, "hold").timeout_s(60),
-        Step::new(TransferStep::Drain, "drain").timeout_s(60),
-        Step::new(TransferStep::Seal, "seal").timeout_s(60),
-        Step::new(TransferStep::TakeOver, "take-over").timeout_s(60),
-        Step::new(TransferStep::Switch, "switch").timeout_s(60),
+        Step::new(TransferStep::Drain, "drain")
+            .timeout_s(60)
+            .while_paused(),
+        Step::new(TransferStep::Seal, "seal")
+            .timeout_s(60)
+            .while_paused(),
+        Step::new(TransferStep::TakeOver, "take-over")
+            .timeout_s(60)
+            .while_paused(),
+        Step::new(TransferStep::Switch, "switch")
+            .timeout_s(60)
+            .while_paused(),
         Step::new(TransferStep::OpenTarget, "open-target").point_of_no_return(),
         Step::new(TransferStep::FinishSource, "finish-source"),
         Step::new(TransferStep::FinishTarget, "finish-target"),
@@ -147,6 +152,12 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
                 .await?
             }
         };
+
+        if step == TransferStep::OpenTarget && progress == Progress::Done {
+            let now = ctx.app.now();
+            let reason = format!("requests were held for {} ms", transfer.hold.release(now));
+            operation.status.log("released", reason, now);
+        }
 
         operation.status.result = Some(json!(transfer));
         Ok(progress)
@@ -298,8 +309,12 @@ enum Side {
 
 impl Attempt<'_> {
     async fn run(&mut self, step: TransferStep) -> ApiResult<Progress> {
-        if step == TransferStep::Link {
-            return self.link();
+        // Only the steps that hold requests run during a pause.
+        RequestHold::check(&self.operation.status).map_err(ApiError)?;
+        match step {
+            TransferStep::Link => return self.link(),
+            TransferStep::Drain => return self.drain(),
+            _ => {}
         }
 
         let retry = |reason| {
@@ -337,7 +352,6 @@ impl Attempt<'_> {
                 TransferCommand::CatchUp(self.publisher(Side::Source).await?),
             ),
             TransferStep::Hold => return self.hold(),
-            TransferStep::Drain => return self.drain().await,
             TransferStep::Seal => (Side::Source, TransferCommand::Seal),
             TransferStep::TakeOver => {
                 let Transfer { slots, kept, .. } = &*self.transfer;
@@ -561,6 +575,7 @@ impl Attempt<'_> {
             return Err(rejected(reason));
         }
 
+        self.transfer.hold = RequestHold::begin(&self.operation.status);
         handover::hold(&mut self.source.status, self.ctx.app.now());
         self.ctx.txn.save(&self.source)?;
         Ok(self.log(
@@ -569,36 +584,19 @@ impl Attempt<'_> {
         ))
     }
 
-    async fn drain(&mut self) -> ApiResult<Progress> {
-        let app = &self.ctx.app;
-        let deadline = Instant::now() + Duration::from_millis(app.timing().drain_ms_max);
-        loop {
-            let waiting =
-                undrained_gateways(&ObservedState::of(app, &self.source).view(&self.source, None));
-            if waiting.is_empty() {
-                break;
-            } else if Instant::now() >= deadline {
-                return Err(rejected(format!(
-                    "the cutover was aborted: {}",
-                    join(waiting)
-                )));
+    /// Waits for the unit's controller, which drains the gateways as it does for a move.
+    fn drain(&mut self) -> ApiResult<Progress> {
+        match CutoverStage::of(&self.source.status) {
+            Some(CutoverStage::Draining) => Ok(Progress::Waiting),
+            Some(CutoverStage::Sealing) => {
+                Ok(self.log("sealing", "no request is in flight".to_owned()))
             }
-
-            sleep(DRAIN_POLL).await;
+            None => Err(rejected(&self.source.status.reason)),
         }
-
-        handover::fence(&mut self.source.status);
-        self.ctx.txn.save(&self.source)?;
-        Ok(self.log("sealing", "no request is in flight".to_owned()))
     }
 
     fn switch(&mut self) -> ApiResult<Progress> {
         let now = self.ctx.app.now();
-        self.transfer.hold_ms = self
-            .source
-            .status
-            .handover()
-            .map(|handover| now.as_millisecond() - handover.since.as_millisecond());
         handover::commit(
             &mut self.source,
             &mut self.target,

@@ -1,5 +1,6 @@
 //! Turns the request for an upgrade, a rollback or a split into a transfer of slots between two units.
 
+use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Params;
 use dujiang_api::ownership::{compress, expand};
 use dujiang_api::parameters::major_version;
@@ -35,8 +36,8 @@ pub(super) struct Transfer {
     pub(super) needs_copy: bool,
     /// The rows that the comparison has found equal.
     pub(super) rows_compared: Option<u64>,
-    /// From holding requests until the slots were switched, in milliseconds.
-    pub(super) hold_ms: Option<i64>,
+    #[serde(flatten)]
+    pub(super) hold: RequestHold,
 }
 
 impl Transfer {
@@ -50,7 +51,7 @@ impl Transfer {
             home: source.status.home.clone(),
             needs_copy: true,
             rows_compared: None,
-            hold_ms: None,
+            hold: RequestHold::default(),
         })
     }
 

@@ -13,6 +13,7 @@ use crate::view::View;
 
 /// The unit's controller cancels a longer handover, so that a stalled or paused workflow cannot block writes.
 pub const HANDOVER_TIMEOUT: SignedDuration = SignedDuration::from_secs(6);
+const CANCELLED: &str = "the handover of slots was cancelled";
 
 /// Why slots cannot pass from one unit to another.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -95,9 +96,13 @@ pub fn fence(source: &mut UnitStatus) {
 /// Reopens the source. The target may have stopped replicating, so its data is no longer trusted.
 pub fn cancel(source: &mut UnitStatus) {
     let ownership = ownership(source);
-    ownership.generation += u64::from(ownership.handover.take().is_some());
     if let Some(link) = &mut ownership.link {
         link.epoch = None;
+    }
+
+    if ownership.handover.take().is_some() {
+        ownership.generation += 1;
+        CANCELLED.clone_into(&mut source.reason);
     }
 }
 
@@ -128,6 +133,7 @@ pub fn commit(
     for (unit, slots) in [(source, kept), (target, moved)] {
         unit.spec.slots = compress(&slots);
         unit.metadata.generation += 1;
+        "slots were handed over".clone_into(&mut unit.status.reason);
 
         let ownership = ownership(&mut unit.status);
         ownership.handover = None;
@@ -157,8 +163,5 @@ pub fn expired(status: &UnitStatus, now: Timestamp) -> Option<UnitStatus> {
 
 pub(super) fn expire(view: &View) -> Option<Decision> {
     let status = expired(&view.unit.status, view.wall)?;
-    Some(change_within_phase(
-        status,
-        "the handover of slots was cancelled".to_owned(),
-    ))
+    Some(change_within_phase(status, CANCELLED.to_owned()))
 }

@@ -5,6 +5,7 @@
 
 mod activation;
 mod change;
+mod cutover;
 mod failover;
 pub mod handover;
 mod health;
@@ -26,7 +27,7 @@ pub use failover::{
 };
 pub use health::request_rebuild;
 pub(crate) use health::unfit_target;
-pub use moves::{move_rejection, undrained_gateways};
+pub use moves::move_rejection;
 pub use restored::{UNKNOWN_EPOCH, mark_stale};
 pub use standby_restart::{RestartError, check_standby_restart};
 pub use suspension::{check_suspend_sync, suspend_sync};
@@ -34,7 +35,7 @@ pub use suspension::{check_suspend_sync, suspend_sync};
 use crate::durability::set_replication_condition;
 use change::{change_within_phase, keep};
 use failover::{cancel_forced_promotion, elect, failed_promotion, lost_home, primary_terminated};
-use moves::{begin_move, hold, seal};
+use moves::{begin_move, seal};
 use promotion::start_serving;
 use restored::{detect_stale_record, recover_epoch};
 use sync_set::{reconfigure, release_host};
@@ -76,11 +77,14 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
         Phase::Serving => lost_home(view, memory)
             .or_else(|| cancel_forced_promotion(view))
             .or_else(|| handover::expire(view))
+            .or_else(|| cutover::drain(view, memory))
             .or_else(|| reconfigure(view, memory))
             .or_else(|| release_host(view))
             .or_else(|| begin_move(view))
             .unwrap_or_else(|| keep("serving")),
-        Phase::Holding { to } => lost_home(view, memory).unwrap_or_else(|| hold(view, memory, to)),
+        Phase::Holding { .. } => lost_home(view, memory)
+            .or_else(|| cutover::drain(view, memory))
+            .unwrap_or_else(|| keep("holding")),
         Phase::Sealing { to } => seal(view, memory, to),
         Phase::Electing => elect(view, memory),
         Phase::Promoting { from } => reconfigure(view, memory)

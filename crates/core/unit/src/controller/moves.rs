@@ -1,9 +1,9 @@
-//! The transitions of a planned move: hold requests, drain them, seal the primary.
+//! The start of a planned move, and its proof: the target has replayed the sealed primary's last WAL record.
 
 use dujiang_api::operation::{Move, OperationEvent, OperationState};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Phase, UnitStatus};
-use dujiang_api::{DcId, OperationId, UnitId};
+use dujiang_api::{DcId, OperationId};
 
 use super::change::{Change, Decision, Effect, change, keep};
 use super::failover::fail_over;
@@ -130,72 +130,6 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
         status,
         operations: vec![effect],
     })))
-}
-
-/// Describes each gateway that does not hold the unit's requests yet, or still has some in flight.
-pub fn undrained_gateways(view: &View) -> Vec<String> {
-    let unit = UnitId::new(view.unit.id());
-    // Unreachable gateways are not waited for. If one is still alive, the epoch check rejects its requests
-    // and it retries them.
-    let alive_ms_max = view.timing.gateway_alive_ms();
-    let mut waiting = Vec::new();
-    for (dc, seen) in view
-        .gateways
-        .iter()
-        .filter(|(_, seen)| seen.age_ms <= alive_ms_max)
-    {
-        let in_flight = unit
-            .as_ref()
-            .ok()
-            .and_then(|unit| seen.report.in_flight.get(unit))
-            .copied()
-            .unwrap_or(0);
-        if seen.report.table < view.unit.metadata.revision {
-            waiting.push(format!("gateway {dc} is not holding requests yet"));
-        } else if in_flight > 0 {
-            waiting.push(format!("{in_flight} requests in flight at gateway {dc}"));
-        }
-    }
-
-    waiting
-}
-
-/// Holding → sealing once every gateway holds and nothing is in flight; → serving if that takes too long.
-pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
-    let status = view.unit.status.clone();
-    let waiting = undrained_gateways(view);
-    if waiting.is_empty() {
-        let status = UnitStatus {
-            phase: Phase::Sealing { to: to.clone() },
-            ..status
-        };
-        let reason = "all gateways are holding requests and none is in flight".to_owned();
-        return change(view, status, reason)
-            .update_operation(OperationState::Running)
-            .decide();
-    }
-
-    let waiting = waiting.join(", ");
-    if view.now_ms.saturating_sub(memory.phase_since_ms) <= view.timing.drain_ms_max {
-        return keep(waiting);
-    }
-
-    let reason = format!(
-        "the move was aborted: {waiting} after {} ms",
-        view.timing.drain_ms_max
-    );
-    let mut rollback = change(
-        view,
-        UnitStatus {
-            phase: Phase::Serving,
-            ..status
-        },
-        reason,
-    )
-    .update_operation(OperationState::Failed);
-
-    rollback.status.operation = None;
-    rollback.decide()
 }
 
 /// Sealing → promoting once the target has replayed past the shutdown checkpoint; → electing if the seal failed.
