@@ -27,8 +27,8 @@ CUTOVERS = [
     ("rollback", ["db", "upgrade", "rollback", "unit-1"]),
     ("major upgrade", ["db", "upgrade", "unit-1", "--to", "18.4"]),
     (None, ["db", "upgrade", "finalize", "unit-1"]),
-    ("minor upgrade", ["db", "upgrade", "unit-1-pg18", "--to", "18.6"]),
-    ("split", ["unit", "split", "unit-1-pg18"]),
+    ("minor upgrade", ["db", "upgrade", "unit-1", "--to", "18.6"]),
+    ("split", ["unit", "split", "unit-1"]),
 ]
 
 
@@ -60,7 +60,7 @@ def measure(accounts, probe):
                 print(f"  {accounts} accounts, {name}: {gap_ms:.0f} ms", file=sys.stderr)
         size = max(it["bytes"] for view in json.loads(bank.run("db", "list", "-o", "json")).values() for it in view["replicas"].values())
         bank.run("down")
-        link_ms = 1000 * pg_upgrade(bank.data / "dc/chengdu-1/units/unit-1/copies/peer/pgdata", bank.data.with_name("link"))
+        link_ms = 1000 * pg_upgrade(bank.data / "dc/chengdu-1/units/unit-1-shadow/copies/peer/pgdata", bank.data.with_name("link"))
     return {"pause_ms": pauses, "seconds": seconds, "failed": failed, "pg_upgrade_ms": round(link_ms), "database_bytes": size}
 
 

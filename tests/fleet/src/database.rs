@@ -40,8 +40,9 @@ impl Replica<'_> {
     }
 
     fn series(&mut self) -> Series {
+        let first = format!("{}-0", self.id);
         Series {
-            name: format!("{}-0", self.id),
+            name: self.database().series.get_or_insert(first).clone(),
             backups: self.database().backups.clone(),
             ..Series::default()
         }
@@ -187,7 +188,10 @@ impl Replica<'_> {
                     .applied
                     .insert(migration.version, checksum(migration));
             }
-            Command::DeleteCopy { .. } | Command::Restart | Command::CheckReplicable => {}
+            Command::DeleteCopy { .. }
+            | Command::Restart
+            | Command::CheckReplicable
+            | Command::PrepareExchange => {}
         }
 
         Ok(Value::Null)

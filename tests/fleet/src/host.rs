@@ -167,13 +167,8 @@ impl HostState {
     fn receive(&self, event: &Event) -> Result<(), Error> {
         let patch: AssignmentPatch = event.json()?;
         for (id, unit) in &patch.units {
-            let units = &mut self.options.world.state().units;
-            if let Some(unit) = unit
-                && units
-                    .get(id)
-                    .is_none_or(|known| known.metadata.revision < unit.metadata.revision)
-            {
-                units.insert(id.clone(), Arc::clone(unit));
+            if let Some(unit) = unit {
+                self.options.world.state().receive(id, unit);
             }
         }
 

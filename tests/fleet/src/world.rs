@@ -47,9 +47,36 @@ pub struct WorldState {
     pub executed: Vec<(HostId, Work)>,
 }
 
+impl WorldState {
+    /// Records a unit that a host has received, and carries out an exchange that is new in it.
+    pub(crate) fn receive(&mut self, id: &UnitId, unit: &Arc<Unit>) {
+        let known = self.units.get(id);
+        if known.is_some_and(|known| known.metadata.revision >= unit.metadata.revision) {
+            return;
+        }
+
+        // Both records describe the exchange, and the first to arrive counts.
+        if let Some(exchange) = unit.status.exchange()
+            && [id, &exchange.peer].into_iter().all(|side| {
+                self.units
+                    .get(side)
+                    .is_some_and(|known| known.status.epoch < exchange.epoch)
+            })
+        {
+            let own = self.databases.remove(id).unwrap_or_default();
+            let other = self.databases.insert(exchange.peer.clone(), own);
+            self.databases.insert(id.clone(), other.unwrap_or_default());
+        }
+
+        self.units.insert(id.clone(), Arc::clone(unit));
+    }
+}
+
 /// One unit's database.
 #[derive(Debug, Default)]
 pub struct Database {
+    /// The name of its series, once it has one.
+    pub series: Option<String>,
     /// The backups in its repository, oldest first.
     pub backups: Vec<BackupSet>,
     /// Its schema.

@@ -1,6 +1,6 @@
 //! Simulates the cutover of upgrades, rollbacks and splits between two units.
 //!
-//! The records change only through `dujiang_unit::controller::handover`. Agents, gateways and commands act on records of
+//! The records change only through `handover` and `exchange` of `dujiang_unit`. Agents, gateways and commands act on records of
 //! any age, transactions stay open across steps, and primaries fail or the workflow stalls at any time.
 
 use std::collections::BTreeSet;
@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use dujiang_api::ownership::expand;
 use dujiang_api::unit::{Durability, FailoverPolicy, FailureDomain, Phase, Unit, UnitSpec};
 use dujiang_api::{Epoch, Kind as _, Slot, SlotRange, UnitId};
-use dujiang_unit::controller::handover;
+use dujiang_unit::controller::{exchange, handover};
 use jiff::{SignedDuration, Timestamp};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 const EVENTS: u32 = 3_000;
 const SLOTS: u16 = 4;
+const MAJOR_VERSIONS: [u64; 2] = [15, 18];
 
 /// An invariant of the slot handover that a schedule broke.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +72,7 @@ struct World {
     rng: ChaCha8Rng,
     bug: Option<TransferBug>,
     now: Timestamp,
-    /// Every version of the two records, oldest first.
+    /// Every version of the two records, oldest first. A record has the index of its database.
     history: Vec<[Unit; 2]>,
     databases: [Database; 2],
     acknowledged: BTreeSet<(Slot, u32)>,
@@ -304,8 +305,28 @@ impl World {
                 Step::Switch
             }
             Step::Switch => {
-                if handover::commit(source, target, &self.moving, self.now).is_err() {
+                let is_upgrade = self.moving == source.spec.slots;
+                let switched = if is_upgrade {
+                    exchange::commit(
+                        source,
+                        target,
+                        [MAJOR_VERSIONS[from], MAJOR_VERSIONS[to]],
+                        self.now,
+                    )
+                } else {
+                    handover::commit(source, target, &self.moving, self.now)
+                };
+                if switched.is_err() {
                     return self.abort();
+                }
+
+                // The promotions complete. Open transactions stay, as on a host that has not seen the exchange.
+                if is_upgrade {
+                    std::mem::swap(source, target);
+                    for status in [&mut source.status, &mut target.status] {
+                        status.phase = Phase::Serving;
+                        status.claims.remove(0);
+                    }
                 }
                 self.source = to;
                 self.switches += 1;

@@ -76,15 +76,15 @@ export const messages = {
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */
   effects: {
     'upgrade-database': [
-      'The data is copied into a new unit with this release, and compared.',
-      'Gateways hold requests briefly while the new unit takes over the slots.',
-      'The old unit follows the new one, and schema changes are rejected, until the upgrade is finalized.',
+      'The data is copied into a new database with this release, and compared.',
+      'Gateways hold requests briefly while the unit switches to it. The unit keeps its name.',
+      'The old database follows the new one, and schema changes are rejected, until the upgrade is finalized.',
     ],
     'roll-back-upgrade': [
-      'The old unit is compared with the new one, and takes the slots back. No commit is lost.',
+      'The old database is compared with the new one, and the unit switches back to it. No commit is lost.',
     ],
     'finalize-upgrade': [
-      'The unit without slots is deleted. Its files and backups are kept, but switching back is no longer possible.',
+      'The shadow unit is deleted. Its files and backups are kept, but the unit can neither switch back to them nor restore them.',
     ],
     'split-unit': [
       'The data is copied into a new unit, which takes over the upper half of the slots.',

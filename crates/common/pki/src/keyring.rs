@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+use dujiang_api::ownership::principal_id;
 use dujiang_api::protocol::{HostKeys, Secret};
 use dujiang_api::{AppId, UnitId};
 use ring::hmac::{self, HMAC_SHA256, Key};
@@ -133,10 +134,11 @@ impl Keyring {
     }
 
     /// The password of a role in a unit's database: HMAC-SHA-256 of `UNIT/ROLE` under the platform secret, in
-    /// hexadecimal. Empty, which PostgreSQL never accepts, if the keyring lacks it.
+    /// hexadecimal. Empty, which PostgreSQL never accepts, if the keyring lacks it. A shadow has those of its unit.
     pub fn password(&self, unit: &UnitId, role: &str) -> String {
         match &self.passwords {
             Passwords::Derived(key) => {
+                let unit = principal_id(unit.as_str());
                 HEXLOWER.encode(hmac::sign(key, format!("{unit}/{role}").as_bytes()).as_ref())
             }
             Passwords::Listed(keys, _) => {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_api::instances::{ApplicationStatus, UPDATED};
 use dujiang_api::operation::OperationSpec;
+use dujiang_api::ownership::is_shadow;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_api::unit::{BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, FailureDomain, UnitSpec};
@@ -220,7 +221,7 @@ fn unused_unit_id(cluster: &Cluster, application: &Application) -> String {
 
     let mut id = application.id().to_owned();
     let mut number = 1_u64;
-    while is_used(&id) {
+    while is_used(&id) || is_shadow(&id) {
         number += 1;
         id = application
             .scope()

@@ -6,7 +6,7 @@ use dujiang_api::cutover::CutoverStage;
 use dujiang_api::operation::{Move, Operation};
 use dujiang_api::report::{GatewayReport, ReplicaReport};
 use dujiang_api::unit::Unit;
-use dujiang_api::{DcId, HostId, UnitId};
+use dujiang_api::{DcId, Epoch, HostId, UnitId};
 use dujiang_cache::ResourceCache;
 use dujiang_unit::Timing;
 use dujiang_unit::controller::{Observation, View};
@@ -53,7 +53,12 @@ impl ObservedState {
             };
 
             let age_ms = cluster.age_ms(seen.at);
-            let report = seen.report.units.get(&id).cloned();
+            let report = seen
+                .report
+                .units
+                .get(&id)
+                .filter(|report| !describes_other_database(unit, report))
+                .cloned();
             state
                 .reports
                 .extend(report.map(|report| (dc.clone(), Observation { report, age_ms })));
@@ -104,6 +109,11 @@ impl ObservedState {
             .filter(|seen| seen.age_ms <= self.timing.fresh_ms)
             .map(|seen| &seen.report)
     }
+}
+
+/// Whether the replica has yet to carry out an exchange. A report without an epoch describes no data, but may have an error.
+fn describes_other_database(unit: &Unit, report: &ReplicaReport) -> bool {
+    report.epoch_seen > Epoch(0) && unit.status.exchange_after(report.epoch_seen).is_some()
 }
 
 /// The gateways' reports about a unit, by data center. A cutover waits for every live gateway; otherwise only the one on

@@ -77,8 +77,13 @@ pub(crate) fn record_transfer(
     Ok(ctx.txn.save(&child)?)
 }
 
-/// Records that the target's database has taken over from the source's.
-pub(crate) fn record_cutover(ctx: &mut Context, source: &Unit, target: &Unit) -> ApiResult<()> {
+/// Records that the target's database has taken over from the source's, and whether the units have exchanged them.
+pub(crate) fn record_cutover(
+    ctx: &mut Context,
+    source: &Unit,
+    target: &Unit,
+    is_exchange: bool,
+) -> ApiResult<()> {
     let cache = ctx.app.cache();
     let old = current(&cache, source);
     let mut new = current(&cache, target);
@@ -88,7 +93,23 @@ pub(crate) fn record_cutover(ctx: &mut Context, source: &Unit, target: &Unit) ->
         new.spec.branched_at.get_or_insert(ctx.app.now());
     }
 
-    Ok(ctx.txn.save(&new)?)
+    if !is_exchange {
+        return Ok(ctx.txn.save(&new)?);
+    }
+
+    // Copies are in the directory of their replica, and go with it.
+    for (database, from, to) in [(old, source, target), (new, target, source)] {
+        let mut moving = of_unit(&cache, from);
+        moving.retain(|other| other.status.state == DatabaseState::Copy);
+        moving.push(database);
+
+        for mut database in moving {
+            database.status.unit = UnitId::new(to.id()).ok();
+            ctx.txn.save(&database)?;
+        }
+    }
+
+    Ok(())
 }
 
 /// Records a copy that was restored from `series`, or else from the backups of the unit's current database.

@@ -4,7 +4,11 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::scope::{name_of, sibling_id};
 use crate::{Epoch, Slot, SlotRange, UnitId};
+
+/// Follows a unit's name in that of its shadow, with a number from the second upgrade on.
+pub const SHADOW_SUFFIX: &str = "-shadow";
 
 /// The part of a unit's status that transfers maintain. A unit has none before its first transfer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -23,6 +27,35 @@ pub struct Ownership {
     /// The cutover in progress, during which gateways hold the unit's requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
+    /// The last exchange of databases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exchange: Option<Exchange>,
+}
+
+/// The cutover of a major upgrade or its rollback, in which a unit and its shadow have exchanged their databases (ADR 0080).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Exchange {
+    /// The first epoch after it. A replica that has seen only earlier ones may still hold the other database.
+    pub epoch: Epoch,
+    /// The other unit.
+    pub peer: UnitId,
+    /// The major version of the database that this unit has received, by which hosts tell the two apart.
+    pub major_version: u64,
+    /// The major version of the database that it has given up.
+    pub peer_major_version: u64,
+}
+
+/// The id of the unit whose shadow `id` is, or else `id` itself. The two share their passwords and backup directory.
+pub fn principal_id(id: &str) -> String {
+    name_of(id)
+        .trim_end_matches(|character: char| character.is_ascii_digit())
+        .strip_suffix(SHADOW_SUFFIX)
+        .map_or_else(|| id.to_owned(), |name| sibling_id(id, name))
+}
+
+/// Whether a name or an id is that of a shadow: the unit without slots that holds the other database of an upgrade.
+pub fn is_shadow(id: &str) -> bool {
+    principal_id(id) != id
 }
 
 /// One end of a logical replication. The unit with slots publishes, and the one without subscribes.
@@ -77,4 +110,22 @@ pub fn compress(slots: &[Slot]) -> Vec<SlotRange> {
         })
     })
     .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_principal_within_the_scope() {
+        for (id, principal) in [
+            ("unit-1", "unit-1"),
+            ("unit-1-shadow", "unit-1"),
+            ("web-shadow2--tag", "web--tag"),
+            ("web-shadow-2", "web-shadow-2"),
+            ("shadow", "shadow"),
+        ] {
+            assert_eq!(principal_id(id), principal);
+        }
+    }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::health::RebuildRequest;
-use crate::ownership::{Handover, Ownership, ReplicationLink};
+use crate::ownership::{Exchange, Handover, Ownership, ReplicationLink};
 use crate::platform::TimingProfile;
 use crate::{
     AppId, Condition, DcId, Epoch, HostId, OperationId, RegionId, Resource, Slot, SlotRange,
@@ -66,7 +66,7 @@ pub struct UnitSpec {
     pub home: DcId,
     /// Data centers that hold a replica, the home among them.
     pub replicas: BTreeSet<DcId>,
-    /// Slots the unit owns. Only the target of a transfer, or a unit that an upgrade has replaced, has none.
+    /// Slots the unit owns. Only the target of a transfer, or the shadow of an upgraded unit, has none.
     pub slots: Vec<SlotRange>,
     /// Replication mode.
     pub durability: Durability,
@@ -362,11 +362,31 @@ impl UnitStatus {
         self.phase.holds() || self.handover().is_some()
     }
 
-    /// Whether an activation has replaced the data of a replica that has seen no later epoch than this.
+    /// The last exchange of databases with another unit, if any.
+    pub fn exchange(&self) -> Option<&Exchange> {
+        self.ownership.as_ref()?.exchange.as_ref()
+    }
+
+    /// The exchange that a replica has yet to carry out, if it has seen no later epoch than this.
+    pub fn exchange_after(&self, epoch_seen: Epoch) -> Option<&Exchange> {
+        self.exchange()
+            .filter(|exchange| epoch_seen < exchange.epoch)
+    }
+
+    /// Whether the promotion with which an exchange ends is in progress.
+    pub fn is_exchanging(&self) -> bool {
+        matches!(self.phase, Phase::Promoting { .. })
+            && self
+                .exchange()
+                .is_some_and(|exchange| exchange.epoch == self.epoch)
+    }
+
+    /// Whether an activation or an exchange has replaced the data of a replica that has seen no later epoch than this.
     pub fn supersedes(&self, epoch_seen: Epoch) -> bool {
         self.activation
             .as_ref()
             .is_some_and(|activation| epoch_seen < activation.epoch)
+            || self.exchange_after(epoch_seen).is_some()
     }
 
     /// The host of the replica in a data center.

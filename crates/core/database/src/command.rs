@@ -88,6 +88,8 @@ pub enum Command {
     },
     /// Checks that logical replication can copy everything in the primary.
     CheckReplicable,
+    /// Checks that the replica's directory can be exchanged, and runs a checkpoint so that it restarts quickly.
+    PrepareExchange,
     /// Runs a step of a slot transfer on the primary, once its fence and passwords match the unit's record.
     Transfer {
         /// The record's lowest acceptable revision.
@@ -128,8 +130,8 @@ pub enum TransferCommand {
         /// For a split, the slots of the target and those of the source.
         split: Option<[Vec<SlotRange>; 2]>,
     },
-    /// On the former source: starts the reverse replication.
-    Follow,
+    /// On the shadow, which now has the replaced database: starts the reverse replication.
+    Follow(Publisher),
     /// After a split: calls the application's cleanup hook until it has finished.
     CleanUp,
 }
@@ -142,15 +144,11 @@ impl TransferCommand {
             | Self::Compare(publisher)
             | Self::PrepareReverse(publisher)
             | Self::CatchUp(publisher)
+            | Self::Follow(publisher)
             | Self::TakeOver {
                 source: publisher, ..
             } => Some(publisher),
-            Self::Confirm
-            | Self::Publish
-            | Self::Progress
-            | Self::Seal
-            | Self::Follow
-            | Self::CleanUp => None,
+            Self::Confirm | Self::Publish | Self::Progress | Self::Seal | Self::CleanUp => None,
         }
     }
 }

@@ -87,23 +87,20 @@ params! {
         #[serde(default)]
         pub change: DatabaseChange,
     }
-    /// Replaces a unit by a new one with a later major version of PostgreSQL. Until the upgrade is finalized, the old unit
-    /// follows the new one.
+    /// Replaces a unit's database by one on a later major version of PostgreSQL. Until the upgrade is finalized, the old one
+    /// follows it in the unit's shadow.
     UpgradeDatabase = "upgrade-database", |params| target(&params.database), {
         /// The unit.
         pub database: UnitId,
         /// The release, such as `18.6`.
         pub version: String,
-        /// The new unit's name. Default: the unit's name with the suffix `-pgMAJOR`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub into: Option<UnitId>,
     }
-    /// Returns the slots of an upgraded unit to the old one, with all commits since the upgrade.
+    /// Returns an upgraded unit to its old database, with all commits since the upgrade.
     RollBackUpgrade = "roll-back-upgrade", |params| target(&params.database), {
         /// Either unit of the upgrade.
         pub database: UnitId,
     }
-    /// Ends an upgrade or its rollback, and deletes the unit that has no slots. Its files and backups are kept.
+    /// Ends an upgrade or its rollback, and deletes the unit's shadow. Its files and backups are kept.
     FinalizeUpgrade = "finalize-upgrade", |params| target(&params.database), {
         /// Either unit of the upgrade.
         pub database: UnitId,
@@ -269,7 +266,6 @@ impl FleetJob {
             Self::Upgrade(version) => OperationSpec::new(&UpgradeDatabase {
                 database,
                 version: version.clone(),
-                into: None,
             }),
             Self::RollBack => OperationSpec::new(&RollBackUpgrade { database }),
             Self::Finalize => OperationSpec::new(&FinalizeUpgrade { database }),

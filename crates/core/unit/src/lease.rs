@@ -66,6 +66,9 @@ pub struct Promises {
 }
 
 impl Promises {
+    /// No promise binds the agent.
+    pub const NONE: Self = Self { until_ms: 0 };
+
     /// The state of a restarted agent, which must assume that it has just given the longest possible promise.
     pub fn after_start(now_ms: u64) -> Self {
         Self {

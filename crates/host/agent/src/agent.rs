@@ -12,7 +12,7 @@ use dujiang_api::host::HostSpec;
 use dujiang_api::unit::Unit;
 use dujiang_client::{Client, Method};
 use dujiang_pki::{AllowedPeers, Keyring, Role};
-use dujiang_postgres::{Installation, ListenMode, Settings, Tuning};
+use dujiang_postgres::{Installation, ListenMode, Settings, Tuning, exchange};
 use dujiang_service::{lease_thread, lock};
 use dujiang_unit::restart::RestartState;
 use tokio::sync::{Notify, watch};
@@ -35,6 +35,8 @@ use crate::{cache_file, executor, faults, host_stats, jwks, purge, server};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 /// How often instances and tasks are reconciled while no resource changes.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+/// How soon an ended task is replaced during an exchange, for which gateways hold requests.
+const EXCHANGE_POLL: Duration = Duration::from_millis(5);
 /// How often the agent checks that its host has not been removed.
 const REVOCATION_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -204,7 +206,13 @@ impl Agent {
                 return tracing::warn!(host = %name, "this host was removed from the platform");
             }
             self.shared.set_instances(self.instances.report());
+
+            let is_exchanging = resources
+                .units
+                .values()
+                .any(|unit| unit.status.is_exchanging());
             tokio::select! {
+                () = Self::task_ended(&self.tasks), if is_exchanging => {}
                 changed = timeout(RECONCILE_INTERVAL, self.resources.changed()) => {
                     if let Ok(Err(_)) = changed {
                         return;
@@ -238,7 +246,7 @@ impl Agent {
             return;
         }
 
-        let Options { host, dc, .. } = &self.shared.options;
+        let host = &self.shared.options.host;
         let lacks_version = |(name, unit): (&UnitId, &Arc<Unit>)| {
             !self.tasks.contains_key(name)
                 && unit
@@ -261,21 +269,61 @@ impl Agent {
             !task.is_finished()
         });
 
-        for (name, unit) in resources.units_on(host) {
-            let keyring = self.keyring.get().filter(|keyring| keyring.covers(name));
-            if let (Some(keyring), Some((_, address))) = (keyring, resources.replica(name, dc))
-                && !self.tasks.contains_key(name)
+        let idle: Vec<(UnitId, Arc<Unit>)> = resources
+            .units_on(host)
+            .filter(|(name, _)| !self.tasks.contains_key(*name))
+            .map(|(name, unit)| (name.clone(), Arc::clone(unit)))
+            .collect();
+        for (name, unit) in idle {
+            Box::pin(self.start_task(resources, &name, &unit)).await;
+        }
+    }
+
+    /// Spawns a replica's task, unless it must wait for its passwords or for the other replica of an exchange to stop.
+    async fn start_task(&mut self, resources: &ResourceCache, name: &UnitId, unit: &Unit) {
+        let dc = self.shared.options.dc.clone();
+        let keyring = self.keyring.get().filter(|keyring| keyring.covers(name));
+        let (Some(keyring), Some((_, address))) = (keyring, resources.replica(name, &dc)) else {
+            return;
+        };
+
+        let mut settings = self.settings(name, unit, address, keyring.clone());
+        let status = &unit.status;
+        let pending = exchange::pending(&settings.dir, status).filter(|_| resources.synced);
+        let mut installed = Ok(());
+        if let Some(pending) = pending {
+            if self.tasks.contains_key(&pending.peer)
+                && exchange::needs_swap(&settings.dir, pending)
             {
-                let mut settings = self.settings(name, unit, address, keyring.clone());
-                let selected =
-                    self.installation
-                        .select(&self.alternatives, unit.version(), &settings.dir);
-                let missing = selected
-                    .map(|installation| settings.installation = installation)
-                    .err();
-                let (handle, task) = task::spawn(settings, missing, self.context.clone());
-                lock(handles).insert(name.clone(), handle);
-                self.tasks.insert(name.clone(), task);
+                return;
+            }
+            installed = exchange::install(&settings, status, pending).await;
+        }
+
+        let failure = installed
+            .and_then(|()| {
+                self.installation
+                    .select(&self.alternatives, unit.version(), &settings.dir)
+            })
+            .map(|installation| settings.installation = installation)
+            .err();
+        let (handle, task) = task::spawn(settings, failure, self.context.clone());
+
+        // Any promise of this home went to a primary before the exchange, whose fence is closed.
+        if pending.is_some() && status.is_exchanging() && status.home == dc {
+            handle.clear_promises();
+        }
+
+        lock(&self.shared.handles).insert(name.clone(), handle);
+        self.tasks.insert(name.clone(), task);
+    }
+
+    /// Returns when a replica's task has ended.
+    async fn task_ended(tasks: &BTreeMap<UnitId, JoinHandle<()>>) {
+        loop {
+            sleep(EXCHANGE_POLL).await;
+            if tasks.values().any(JoinHandle::is_finished) {
+                return;
             }
         }
     }

@@ -146,6 +146,11 @@ impl ReplicaHandle {
         *lock(&self.promises)
     }
 
+    /// Drops the promise that a new handle must otherwise assume.
+    pub(crate) fn clear_promises(&self) {
+        *lock(&self.promises) = Promises::NONE;
+    }
+
     /// The replica's report, and the epoch whose lease should be renewed.
     pub(crate) fn report(&self, resources: &ResourceCache) -> (ReplicaReport, Option<Epoch>) {
         let (mut report, renewal) = self.with_view(resources, |view, reason| match view {

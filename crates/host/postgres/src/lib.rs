@@ -11,6 +11,7 @@ mod config;
 mod drift;
 mod enforce;
 mod error;
+pub mod exchange;
 pub mod guard;
 mod health;
 mod inspection;

@@ -14,6 +14,7 @@ use tokio_postgres::error::SqlState;
 
 use crate::config::slot_name;
 use crate::error::{PostgresError, file_error};
+use crate::exchange;
 use crate::lifecycle::POLL;
 use crate::replica::{RELOAD, Replica};
 use crate::settings::ROLE_REPLICATION;
@@ -166,14 +167,38 @@ impl Replica {
         };
 
         let tls = as_database().map_err(PostgresError::Identity)?;
-        Session::connect(
+        let session = Session::connect(
             &tls,
             upstream.address,
             ROLE_REPLICATION,
             &password,
             "postgres",
         )
-        .await
+        .await?;
+
+        self.check_major_version(&session).await?;
+        Ok(session)
+    }
+
+    /// Until its host has carried out an exchange, the upstream's address leads to the unit's other database. That would
+    /// look like a diverged history, and be cloned.
+    async fn check_major_version(&self, upstream: &Session) -> Result<(), PostgresError> {
+        let sql = "SELECT current_setting('server_version_num')::int / 10000";
+        let row = upstream.row("read the upstream's version", sql).await?;
+        let major: u64 = field(&row, 0).unwrap_or_default();
+        if exchange::major_version(&self.settings.dir) == Some(major) {
+            return Ok(());
+        }
+
+        // A replica without data has only its programs to compare.
+        let installed = self.settings.installation.version().await?;
+        if installed.starts_with(&format!("{major}.")) {
+            return Ok(());
+        }
+
+        Err(PostgresError::State(format!(
+            "the upstream runs PostgreSQL {major}, but this replica runs {installed}"
+        )))
     }
 
     /// The LSN at which the local WAL diverges from the upstream's, if it does.

@@ -1,4 +1,4 @@
-//! The `finalize-upgrade` workflow: ends the replication that an upgrade has left, and deletes the unit without slots.
+//! The `finalize-upgrade` workflow: ends the replication that an upgrade has left, and deletes the unit's shadow.
 
 use dujiang_access::Action;
 use dujiang_api::UnitId;
@@ -74,8 +74,9 @@ impl Workflow for FinalizeWorkflow {
         deletion::reserve_name(&ctx.app, &retired.to_document(), &mut ctx.txn)?;
 
         let reason = format!(
-            "{} is deleted; its hosts keep its files, and its backups remain",
-            retired.name()
+            "{} is deleted; its hosts keep its files, and its backups remain among those of {}",
+            retired.name(),
+            owner.name()
         );
         operation.status.log("finalized", reason, ctx.app.now());
         operation.status.result = Some(json!(owner.id()));

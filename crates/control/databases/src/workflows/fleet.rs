@@ -158,17 +158,7 @@ async fn check_next(
         }
         FleetJob::Update(change) => update::preflight(app, &record, &change).await?,
         FleetJob::Upgrade(version) => {
-            drop(
-                preflight(
-                    app,
-                    &UpgradeDatabase {
-                        database,
-                        version,
-                        into: None,
-                    },
-                )
-                .await?,
-            );
+            drop(preflight(app, &UpgradeDatabase { database, version }).await?);
         }
         FleetJob::RollBack => drop(preflight(app, &RollBackUpgrade { database }).await?),
         FleetJob::Migrate(plan) => drop(migrate::pending(app, &record, &plan).await?),

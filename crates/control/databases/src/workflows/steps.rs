@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::agents::{self, Poll, rejected};
+use crate::lineage;
 
 /// Long enough to find an approver, short enough that the request still describes the situation.
 pub(super) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
@@ -250,6 +251,9 @@ pub(super) async fn plan_restore(
         .and_then(|status| Some(status.series.as_ref()?.name.as_str()));
     let all: Vec<Series> = agents::call(app, unit, &dc, Command::ListSeries).await?;
 
+    // The repository also has the series of the unit's shadow.
+    let recorded = lineage::current(&app.cache(), unit).status.series;
+
     // A series name ends with the time of the activation that began it.
     let suffix = format!(
         "-{}",
@@ -261,6 +265,7 @@ pub(super) async fn plan_restore(
     let is_selected = |candidate: &&Series| {
         series
             .or(written)
+            .or(recorded.as_deref())
             .map_or(candidate.name.ends_with(&suffix), |name| {
                 candidate.name == name
             })

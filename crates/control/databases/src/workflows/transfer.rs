@@ -1,5 +1,6 @@
 //! The workflows `upgrade-database`, `roll-back-upgrade` and `split-unit`: copy a unit into another by logical
-//! replication, compare them, and hand over slots in one store transaction (ADR 0063).
+//! replication, compare them, and hand over slots in one store transaction (ADR 0063). In an upgrade or a rollback the
+//! target is the unit's shadow, and the two exchange their databases instead (ADR 0080).
 //!
 //! Until that transaction the source holds every commit, so any failure merely reopens it. The target stays, without slots,
 //! for the next attempt.
@@ -27,7 +28,7 @@ use dujiang_database::command::{Command, CopyProgress, Publisher, TransferComman
 use dujiang_database::kinds::DatabaseOrigin;
 use dujiang_database::series::BackupSet;
 use dujiang_hosts::tasks;
-use dujiang_unit::controller::handover;
+use dujiang_unit::controller::{exchange, handover};
 use dujiang_unit::durability;
 use dujiang_workflow::{Progress, Step};
 use serde::de::DeserializeOwned;
@@ -38,7 +39,7 @@ use super::steps::{
     run_job, stored, wait,
 };
 use super::transfer_plan::{Transfer, TransferRequest, preflight, slot_owner};
-use crate::agents::{self, rejected};
+use crate::agents::{self, Poll, rejected};
 use crate::lineage;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +54,7 @@ pub(super) enum TransferStep {
     BackUp,
     PublishReverse,
     SubscribeReverse,
+    Prepare,
     CatchUp,
     Hold,
     Drain,
@@ -82,6 +84,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         Step::new(TransferStep::BackUp, "back-up").timeout_s(COPY_TIMEOUT_S),
         Step::new(TransferStep::PublishReverse, "publish-reverse").timeout_s(300),
         Step::new(TransferStep::SubscribeReverse, "subscribe-reverse").timeout_s(300),
+        Step::new(TransferStep::Prepare, "prepare").timeout_s(600),
         Step::new(TransferStep::CatchUp, "catch-up").timeout_s(3600),
         Step::new(TransferStep::Hold, "hold").timeout_s(60),
         Step::new(TransferStep::Drain, "drain")
@@ -233,6 +236,9 @@ async fn create_target(
     let mut target = Unit::new(name_of(name), spec.clone(), spec.initial_status(now))
         .in_scope(&source.metadata.scope);
     target.status.ownership = Some(Ownership::default());
+    if !transfer.is_split() {
+        target.status.password_generation = source.status.password_generation;
+    }
     target.metadata.uid = uuid::Uuid::new_v4().to_string();
     target.metadata.created_at = Some(now);
     target.metadata.labels.clone_from(&source.metadata.labels);
@@ -245,35 +251,46 @@ async fn create_target(
     Ok(Progress::Done)
 }
 
-/// The steps after the switch. They cannot fail, because the target owns the slots.
+/// The unit's primary, for another unit to replicate from.
+async fn publisher(app: &App, unit: &Unit) -> ApiResult<Publisher> {
+    let status = &unit.status;
+    let placement = status.placement.get(&status.home);
+    let placement = placement.ok_or_else(|| rejected(format!("{} has no primary", unit.name())))?;
+    let host = app.require::<HostSpec>(placement.host.as_str()).await?;
+
+    Ok(Publisher {
+        unit: UnitId::new(unit.id()).map_err(ApiError::internal)?,
+        dc: status.home.clone(),
+        address: host.spec.socket(placement.port),
+        replication_password: Secret::default(),
+        maintenance_password: Secret::default(),
+    })
+}
+
+/// The steps after the switch. They cannot fail, because the new database owns the slots.
 async fn finish(
     app: &App,
     step: TransferStep,
     transfer: &Transfer,
     operation: &mut Operation,
 ) -> ApiResult<Progress> {
+    // After an exchange, the source has the new database, and its shadow the old one.
     let Transfer { source, target, .. } = transfer;
-    let (unit, command) = match (step, transfer.is_split()) {
+    let (id, command) = match (step, transfer.is_split()) {
         (TransferStep::FinishSource, true) => (source, TransferCommand::CleanUp),
         (TransferStep::FinishTarget, true) => (target, TransferCommand::CleanUp),
-        (TransferStep::FinishSource, false) => (source, TransferCommand::Follow),
-        _ => (target, TransferCommand::Confirm),
+        (_, true) => (target, TransferCommand::Confirm),
+        (TransferStep::FinishSource, false) => return follow(app, transfer, operation).await,
+        (_, false) => (source, TransferCommand::Confirm),
     };
 
-    if command == TransferCommand::Follow {
-        let old = app.require::<UnitSpec>(source.as_str()).await?;
-        let new = app.require::<UnitSpec>(target.as_str()).await?;
-        if let Err(reason) = handover::check_link(&new, &old) {
-            operation.status.log(
-                "warning",
-                format!("{reason}; a rollback copies the data again"),
-                app.now(),
-            );
-            return Ok(Progress::Done);
-        }
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    if unit.status.phase != Phase::Serving {
+        let reason = format!("{} is {}", unit.name(), unit.status.phase);
+        return Ok(wait(operation, reason, app.now()));
     }
 
-    let progress = retry_on_primary(app, operation, unit, command).await?;
+    let progress = retry_on_primary(app, operation, id, command).await?;
     if progress == Progress::Done && step == TransferStep::FinishTarget {
         let reason = if transfer.is_split() {
             format!(
@@ -282,14 +299,35 @@ async fn finish(
                 join(&transfer.slots)
             )
         } else {
+            let name = unit.name();
+            let shadow = name_of(target.as_str());
             format!(
-                "{target} serves; {source} is kept until `dujiang db upgrade finalize {target}`"
+                "{name} serves; {shadow} keeps the other database until `dujiang db upgrade finalize {name}`"
             )
         };
         operation.status.log("completed", reason, app.now());
     }
 
     Ok(progress)
+}
+
+/// Makes the shadow follow its unit, unless either has failed over since the exchange.
+async fn follow(app: &App, transfer: &Transfer, operation: &mut Operation) -> ApiResult<Progress> {
+    let unit = app.require::<UnitSpec>(transfer.source.as_str()).await?;
+    let shadow = app.require::<UnitSpec>(transfer.target.as_str()).await?;
+    if shadow.status.is_exchanging() {
+        let reason = format!("{} is {}", shadow.name(), shadow.status.phase);
+        return Ok(wait(operation, reason, app.now()));
+    }
+
+    if let Err(cause) = handover::check_link(&unit, &shadow) {
+        let reason = format!("{cause}; a rollback copies the data again");
+        operation.status.log("warning", reason, app.now());
+        return Ok(Progress::Done);
+    }
+
+    let command = TransferCommand::Follow(publisher(app, &unit).await?);
+    retry_on_primary(app, operation, &transfer.target, command).await
 }
 
 /// One attempt at a step that involves both units.
@@ -329,7 +367,9 @@ impl Attempt<'_> {
             TransferStep::Publish | TransferStep::Subscribe if !self.transfer.needs_copy => {
                 return Ok(Progress::Done);
             }
-            TransferStep::PublishReverse | TransferStep::SubscribeReverse
+            TransferStep::PublishReverse
+            | TransferStep::SubscribeReverse
+            | TransferStep::Prepare
                 if self.transfer.is_split() =>
             {
                 return Ok(Progress::Done);
@@ -351,6 +391,7 @@ impl Attempt<'_> {
                 Side::Target,
                 TransferCommand::CatchUp(self.publisher(Side::Source).await?),
             ),
+            TransferStep::Prepare => return self.prepare().await,
             TransferStep::Hold => return self.hold(),
             TransferStep::Seal => (Side::Source, TransferCommand::Seal),
             TransferStep::TakeOver => {
@@ -404,22 +445,11 @@ impl Attempt<'_> {
     }
 
     async fn publisher(&self, side: Side) -> ApiResult<Publisher> {
-        let (id, status): (&UnitId, _) = match side {
-            Side::Source => (&self.transfer.source, &self.source.status),
-            Side::Target => (&self.transfer.target, &self.target.status),
+        let unit = match side {
+            Side::Source => &self.source,
+            Side::Target => &self.target,
         };
-        let app = &self.ctx.app;
-        let placement = status.placement.get(&status.home);
-        let placement = placement.ok_or_else(|| rejected(format!("{id} has no primary")))?;
-        let host = app.require::<HostSpec>(placement.host.as_str()).await?;
-
-        Ok(Publisher {
-            unit: id.clone(),
-            dc: status.home.clone(),
-            address: host.spec.socket(placement.port),
-            replication_password: Secret::default(),
-            maintenance_password: Secret::default(),
-        })
+        publisher(&self.ctx.app, unit).await
     }
 
     /// Why the target cannot take over yet: its commits must be as safe as the source's.
@@ -450,11 +480,12 @@ impl Attempt<'_> {
     fn link(&mut self) -> ApiResult<Progress> {
         let app = &self.ctx.app;
         let name = &self.transfer.target;
-        let version = match (
+        let version_of = |unit: &Unit| agents::current_report(app, unit)?.version;
+        let (running, version) = match (
             self.unready_target(),
-            agents::running_version(app, &self.target),
+            version_of(&self.source).zip(version_of(&self.target)),
         ) {
-            (None, Ok(version)) if self.source.status.phase == Phase::Serving => version,
+            (None, Some(versions)) if self.source.status.phase == Phase::Serving => versions,
             (reason, _) => {
                 return Ok(wait(
                     self.operation,
@@ -464,15 +495,25 @@ impl Attempt<'_> {
             }
         };
 
-        if self.transfer.version.is_none() {
-            let running = agents::running_version(app, &self.source)?;
-            if major_version(&running) != major_version(&version) {
-                let source = self.source.id();
+        let old = major_version(&running).map_err(rejected)?;
+        let new = major_version(&version).map_err(rejected)?;
+        let source = self.source.name();
+        if self.transfer.is_split() && old != new {
+            return Err(rejected(format!(
+                "{name} started on PostgreSQL {version}; pin {source} with `dujiang db upgrade {source} --to {running}` first"
+            )));
+        }
+
+        if !self.transfer.is_split() {
+            exchange::check(&self.source, &self.target).map_err(rejected)?;
+            let wanted = self.transfer.version.as_deref().map(major_version);
+            if old == new || wanted != Some(Ok(new)) {
                 return Err(rejected(format!(
-                    "{name} started on PostgreSQL {version}; pin {source} with `dujiang db upgrade {source} --to {running}` first"
+                    "{name} runs PostgreSQL {version}, from the files of an earlier unit; delete it, and run the operation again"
                 )));
             }
         }
+        self.transfer.major_versions = [old, new];
 
         if self
             .target
@@ -570,6 +611,35 @@ impl Attempt<'_> {
         )
     }
 
+    /// Prepares one more of the reporting replicas for the exchange. A standby's restartpoint needs its primary's checkpoint.
+    async fn prepare(&mut self) -> ApiResult<Progress> {
+        let app = &self.ctx.app;
+        let mut replicas = Vec::new();
+        for unit in [&self.source, &self.target] {
+            let home = &unit.status.home;
+            let mut reports = agents::view(app, unit).replicas;
+            reports.retain(|dc, report| dc != home && report.version.is_some());
+
+            replicas.push((unit, home.clone()));
+            replicas.extend(reports.into_keys().map(|dc| (unit, dc)));
+        }
+
+        let Some((unit, dc)) = replicas.get(self.transfer.prepared) else {
+            return Ok(Progress::Done);
+        };
+
+        let label = format!("prepare {}", unit.id());
+        let command = Command::PrepareExchange;
+        let state = agents::poll::<()>(app, self.operation, &label, (*unit, dc), command).await?;
+        match state {
+            Poll::Done(()) => self.transfer.prepared += 1,
+            Poll::Running => {}
+            Poll::Unreachable(cause) => return Ok(wait(self.operation, cause, app.now())),
+        }
+
+        Ok(Progress::Waiting)
+    }
+
     fn hold(&mut self) -> ApiResult<Progress> {
         if let Some(reason) = self.unready_target() {
             return Err(rejected(reason));
@@ -597,23 +667,35 @@ impl Attempt<'_> {
 
     fn switch(&mut self) -> ApiResult<Progress> {
         let now = self.ctx.app.now();
-        handover::commit(
-            &mut self.source,
-            &mut self.target,
-            &self.transfer.slots,
-            now,
-        )
-        .map_err(rejected)?;
-        self.save_both()?;
-        lineage::record_cutover(self.ctx, &self.source, &self.target)?;
+        let is_exchange = !self.transfer.is_split();
+        let Self {
+            source,
+            target,
+            transfer,
+            ..
+        } = self;
 
-        let slots = join(&self.transfer.slots);
-        let target = self.target.id();
-        let source = self.source.id();
-        Ok(self.log(
-            "switched",
-            format!("{target} has the last commit of {source}, and owns slots {slots}"),
-        ))
+        let reason = if is_exchange {
+            exchange::commit(source, target, transfer.major_versions, now).map_err(rejected)?;
+            let [old, new] = transfer.major_versions;
+            format!(
+                "{} runs PostgreSQL {new} from epoch {} on, with the last commit of PostgreSQL {old}",
+                source.name(),
+                source.status.epoch
+            )
+        } else {
+            handover::commit(source, target, &transfer.slots, now).map_err(rejected)?;
+            format!(
+                "{} has the last commit of {}, and owns slots {}",
+                target.name(),
+                source.name(),
+                join(&transfer.slots)
+            )
+        };
+
+        self.save_both()?;
+        lineage::record_cutover(self.ctx, &self.source, &self.target, is_exchange)?;
+        Ok(self.log("switched", reason))
     }
 
     fn save_both(&mut self) -> ApiResult<()> {

@@ -2,7 +2,7 @@
 
 use dujiang_api::cutover::RequestHold;
 use dujiang_api::operation::Params;
-use dujiang_api::ownership::{compress, expand};
+use dujiang_api::ownership::{SHADOW_SUFFIX, compress, expand, is_shadow};
 use dujiang_api::parameters::major_version;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
@@ -19,7 +19,7 @@ use super::steps::check_unlinked;
 use super::update::check_installed;
 use crate::agents::{self, rejected};
 
-/// The result of a transfer's operation.
+/// The result of a transfer's operation. In an upgrade or a rollback, the target is the source's shadow.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Transfer {
     pub(super) source: UnitId,
@@ -34,6 +34,10 @@ pub(super) struct Transfer {
     pub(super) home: DcId,
     /// False if the target has followed the source since an earlier cutover.
     pub(super) needs_copy: bool,
+    /// The major versions that the source and the target run before the cutover.
+    pub(super) major_versions: [u64; 2],
+    /// The number of replicas that are prepared for an exchange.
+    pub(super) prepared: usize,
     /// The rows that the comparison has found equal.
     pub(super) rows_compared: Option<u64>,
     #[serde(flatten)]
@@ -50,6 +54,8 @@ impl Transfer {
             version,
             home: source.status.home.clone(),
             needs_copy: true,
+            major_versions: [0; 2],
+            prepared: 0,
             rows_compared: None,
             hold: RequestHold::default(),
         })
@@ -65,6 +71,10 @@ impl Transfer {
             .as_ref()
             .map(|version| format!(" on PostgreSQL {version}"))
             .unwrap_or_default();
+        if !self.is_split() {
+            return format!("switch {} to a database{version}", self.source);
+        }
+
         format!(
             "transfer slots {} from {} to {}{version}",
             join(&self.slots),
@@ -146,7 +156,7 @@ async fn free_name(
     for name in &names {
         let name = &source.scope().qualify(name);
         let id = UnitId::new(name)
-            .map_err(|error| ApiError::invalid(format!("params.into: {error}")))?;
+            .map_err(|error| ApiError::invalid(format!("cannot name the new unit: {error}")))?;
         let is_free = match app.resources.get::<UnitSpec>(name).await? {
             // Hosts keep the files of a removed unit.
             None => !deletion::is_reserved(app, &UnitSpec::key(name)),
@@ -178,19 +188,6 @@ fn candidates(into: Option<&UnitId>, default: impl Fn(u32) -> String) -> Vec<Str
     )
 }
 
-/// A name without its trailing `-pgMAJOR` or `-pgMAJOR-N`.
-fn base_name(name: &str) -> &str {
-    let is_suffix = |rest: &str| {
-        !rest.is_empty()
-            && rest
-                .bytes()
-                .all(|byte| byte.is_ascii_digit() || byte == b'-')
-    };
-    name.rsplit_once("-pg")
-        .filter(|(_, rest)| is_suffix(rest))
-        .map_or(name, |(base, _)| base)
-}
-
 impl TransferRequest for UpgradeDatabase {
     fn unit(&self) -> &UnitId {
         &self.database
@@ -214,28 +211,19 @@ impl TransferRequest for UpgradeDatabase {
         }
 
         let target = match upgrade_peer(app, source).await {
-            // The upgrade was rolled back, and its unit still follows.
+            // The upgrade was rolled back, and its shadow still follows.
             Ok(peer) if peer.version() == version => {
                 UnitId::new(peer.id()).map_err(ApiError::internal)?
             }
             _ => {
                 check_unlinked(source)?;
-                let first = format!("{}-pg{major}", base_name(source.name()));
-                let default = |number| {
-                    if number == 1 {
-                        first.clone()
-                    } else {
-                        format!("{first}-{number}")
-                    }
+                let first = format!("{}{SHADOW_SUFFIX}", source.name());
+                let name = |number| match number {
+                    1 => first.clone(),
+                    _ => format!("{first}{number}"),
                 };
 
-                free_name(
-                    app,
-                    source,
-                    version,
-                    candidates(self.into.as_ref(), default),
-                )
-                .await?
+                free_name(app, source, version, candidates(None, name)).await?
             }
         };
 
@@ -308,19 +296,19 @@ impl TransferRequest for SplitUnit {
             )));
         }
 
-        let prefix = base_name(name)
+        let prefix = name
             .trim_end_matches(|character: char| character.is_ascii_digit())
             .trim_end_matches('-');
-        let is_upgraded = |name: &String| {
-            app.cache().units.values().any(|unit| {
-                unit.scope() == source.scope()
-                    && unit.name() != name
-                    && base_name(unit.name()) == name
-            })
-        };
-
-        let mut names = candidates(self.into.as_ref(), |number| format!("{prefix}-{number}"));
-        names.retain(|name| self.into.is_some() || !is_upgraded(name));
+        let names = candidates(self.into.as_ref(), |number| format!("{prefix}-{number}"));
+        if self
+            .into
+            .as_ref()
+            .is_some_and(|into| is_shadow(into.as_str()))
+        {
+            return Err(ApiError::invalid(format!(
+                "params.into: must not end in `{SHADOW_SUFFIX}`, which upgrades use"
+            )));
+        }
 
         let target = free_name(app, source, source.version(), names).await?;
         if let Some(leftover) = app
@@ -388,11 +376,5 @@ mod tests {
                 "{owned} / {requested}"
             );
         }
-    }
-
-    #[test]
-    fn strips_only_version_suffixes() {
-        let names = ["unit-1", "unit-1-pg18", "unit-1-pg18-2", "a-pgx", "a-pg"].map(base_name);
-        assert_eq!(names, ["unit-1", "unit-1", "unit-1", "a-pgx", "a-pg"]);
     }
 }

@@ -8,6 +8,7 @@ use crate::backup::BackupRepositorySpec;
 use crate::error::{Code, Problem};
 use crate::host::HostSpec;
 use crate::kind::qualify;
+use crate::ownership::is_shadow;
 use crate::platform::{ApplicationSpec, DataCenterSpec, TimingProfile};
 use crate::unit::{
     BUFFERS_MB_MIN, Claim, Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
@@ -100,6 +101,13 @@ impl Kind for UnitSpec {
 
     fn validate(new: &Unit, old: Option<&Unit>, others: &ResourceSet, errors: &mut FieldErrors) {
         let spec = &new.spec;
+        // It would get the passwords and backups of another unit.
+        errors.require(
+            old.is_some() || !is_shadow(new.name()),
+            "metadata.name",
+            "must not end in `-shadow` or `-shadowNUMBER`, which upgrades use",
+        );
+
         validate_replicas(spec, others, errors);
         if old.is_none_or(|old| old.spec.slots != spec.slots) {
             validate_slots(

@@ -6,7 +6,7 @@
 //! | drain | here | here |
 //! | seal | the primary shuts down | its fence closes |
 //! | prove | WAL position, in `moves::seal` | logical replication position, in the workflow |
-//! | switch and release | `promotion` | `handover::commit` |
+//! | switch and release | `promotion` | `exchange::commit` and `promotion`; for a split, `handover::commit` |
 
 use dujiang_api::UnitId;
 use dujiang_api::cutover::CutoverStage;

@@ -25,6 +25,12 @@ pub enum HandoverError {
     Interrupted { name: String, peer: String },
     #[error("{name} is not fenced, or does not own the slots")]
     NotFenced { name: String },
+    #[error("spec.{field} of {peer} differs from that of {name}; make them equal first")]
+    SpecDiffers {
+        field: &'static str,
+        name: String,
+        peer: String,
+    },
 }
 
 fn ownership(status: &mut UnitStatus) -> &mut Ownership {

@@ -6,6 +6,7 @@
 mod activation;
 mod change;
 mod cutover;
+pub mod exchange;
 mod failover;
 pub mod handover;
 mod health;

@@ -8,8 +8,8 @@ use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::command::Command;
 use dujiang_database::report::{DatabaseCopy, VERIFICATION_COPY};
 use dujiang_database::series::{BackupType, RecoveryTarget};
-use dujiang_postgres::PostgresError;
 use dujiang_postgres::backup::{Archiver, CopyServer, Repository, delete_copy};
+use dujiang_postgres::{PostgresError, exchange};
 use dujiang_service::lock;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -123,6 +123,10 @@ impl Maintenance {
                 lock_timeout_ms,
             } => {
                 json!(self.replica.migrate(&migration, lock_timeout_ms).await?)
+            }
+            Command::PrepareExchange => {
+                exchange::check_support(&self.replica.settings().dir)?;
+                json!(self.replica.checkpoint().await?)
             }
             Command::CheckReplicable => json!(self.replica.check_replicable().await?),
             Command::Transfer {

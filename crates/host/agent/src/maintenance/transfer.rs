@@ -173,7 +173,7 @@ impl Maintenance {
                         .await?
                 )
             }
-            TransferCommand::Follow => json!(replica.follow_publisher().await?),
+            TransferCommand::Follow(unit) => json!(replica.follow_publisher(&unit).await?),
             TransferCommand::CleanUp => json!(replica.clean_up_split(hooks.as_ref()).await?),
         })
     }

@@ -27,15 +27,15 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the host is searched for a missing PostgreSQL version.
 const MISSING_RETRY: Duration = Duration::from_secs(10);
 
-/// Spawns the task. It ends when the host shuts down, or the replica leaves it or must be reopened. With a `missing`
-/// installation it only reports that error for a while.
+/// Spawns the task. It ends when the host shuts down, or the replica leaves it or must be reopened. With a `failure`,
+/// such as a missing installation, it only reports that for a while.
 pub(crate) fn spawn(
     settings: Settings,
-    missing: Option<PostgresError>,
+    failure: Option<PostgresError>,
     context: TaskContext,
 ) -> (Arc<ReplicaHandle>, JoinHandle<()>) {
     let handle = Arc::new(ReplicaHandle::new(settings.clone()));
-    let task = match missing {
+    let task = match failure {
         None => tokio::spawn(open_and_run(settings, context, handle.clone())),
         Some(error) => {
             publish_failure(&handle, &context, &error);

@@ -26,6 +26,9 @@ pub(super) const RETRY_MAX: Duration = Duration::from_secs(2);
 
 pub(super) const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How a task ends before an exchange. Only a clean shutdown saves the position of the reverse replication's slot.
+const EXCHANGE: (Action, &str) = (Action::Seal, "the unit switches to another database");
+
 /// Inputs shared by all replica tasks.
 #[derive(Debug, Clone)]
 pub(crate) struct TaskContext {
@@ -195,8 +198,14 @@ impl ReplicaTask {
     /// another task, which installs an activated copy and uses the current settings.
     pub(super) fn exit(&self) -> Option<(Action, &'static str)> {
         let resources = self.context.resources.borrow();
+        let takes_over = |other: &Arc<Unit>| {
+            let exchange = other.status.exchange_after(self.local.epoch_seen);
+            exchange.is_some_and(|exchange| exchange.peer == self.handle.unit)
+        };
+
         let status = match resources.unit_on(&self.handle.unit, &self.handle.host) {
             _ if !resources.synced => return None,
+            None if resources.units.values().any(takes_over) => return Some(EXCHANGE),
             None => {
                 return Some((
                     Action::StopNow,
@@ -205,6 +214,9 @@ impl ReplicaTask {
             }
             Some(unit) => &unit.status,
         };
+        if status.exchange_after(self.local.epoch_seen).is_some() {
+            return Some(EXCHANGE);
+        }
         if status.supersedes(self.local.epoch_seen) {
             return Some((Action::StopNow, "a copy replaces the unit's database"));
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::backup::{BackupRepositorySpec, S3Storage};
+use dujiang_api::ownership::principal_id;
 use dujiang_api::protocol::Secret;
 use dujiang_database::series::Series;
 use dujiang_service::process::Priority;
@@ -218,7 +219,7 @@ impl Repository {
             ));
         }
 
-        let path = self.spec.path.join(settings.unit.as_str());
+        let path = self.spec.path.join(principal_id(settings.unit.as_str()));
         settings.installation.create_dir(&self.work_dir())?;
 
         let mut env: Environment = OPTIONS
@@ -264,7 +265,7 @@ impl Repository {
         static THREADS: Semaphore = Semaphore::const_new(4);
         let root = self.spec.path.clone();
         let settings = &self.replica.settings;
-        let path = root.join(settings.unit.as_str());
+        let path = root.join(principal_id(settings.unit.as_str()));
         let installation = settings.installation.clone();
         let ensure = async {
             let permit = THREADS.acquire().await;

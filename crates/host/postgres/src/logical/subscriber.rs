@@ -291,8 +291,15 @@ impl Replica {
     }
 
     /// Starts the replication that [`Self::prepare_reverse`] has prepared, and releases the WAL of the opposite one.
-    pub async fn follow_publisher(&self) -> Result<(), PostgresError> {
+    pub async fn follow_publisher(&self, publisher: &Publisher) -> Result<(), PostgresError> {
         let session = self.new_session().await?;
+
+        // The exchange has changed the publisher's port, and the paths of this replica's credentials.
+        let redirect = format!(
+            "ALTER SUBSCRIPTION {NAME} CONNECTION {}",
+            literal(&self.publisher_conninfo(publisher)?)
+        );
+        session.rows("redirect the subscription", &redirect).await?;
         session
             .rows(
                 "start the subscription",

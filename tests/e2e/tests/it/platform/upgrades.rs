@@ -44,14 +44,22 @@ async fn start(version: Option<&str>) -> Cluster {
     cluster
 }
 
+/// The release of each of the unit's three replicas, once all have reported one.
 async fn versions(cluster: &Cluster, unit: &str) -> Vec<String> {
-    let all = json_of(cluster, "db list").await;
-    all[unit]["replicas"]
-        .as_object()
-        .unwrap()
-        .values()
-        .map(|replica| replica["version"].as_str().unwrap().to_owned())
-        .collect()
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    loop {
+        let all = json_of(cluster, "db list").await;
+        let reported: Vec<String> = all[unit]["replicas"]
+            .as_object()
+            .unwrap()
+            .values()
+            .filter_map(|replica| replica["version"].as_str().map(str::to_owned))
+            .collect();
+
+        if reported.len() == 3 || std::time::Instant::now() >= deadline {
+            return reported;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,7 +113,8 @@ async fn upgrades_minor_version_without_failed_request() {
 
 const UPGRADE: &str = "db upgrade unit-1 --to 18.6";
 const ROLLBACK: &str = "db upgrade rollback unit-1";
-const NEW: &str = "unit-1-pg18";
+const UNIT: &str = "unit-1";
+const SHADOW: &str = "unit-1-shadow";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: two major versions of PostgreSQL"]
@@ -141,11 +150,11 @@ async fn upgrades_major_version_and_rolls_back() {
     let partitioned = "CREATE TABLE daily (day date PRIMARY KEY) PARTITION BY LIST (day);
         CREATE FUNCTION add_partition() RETURNS trigger LANGUAGE plpgsql SET search_path = public AS $$ BEGIN
             EXECUTE format('CREATE TABLE IF NOT EXISTS %I PARTITION OF daily FOR VALUES IN (%L)',
-                'daily_' || to_char(NEW.day, 'YYYYMMDD'), NEW.day);
-            RETURN NEW;
+                'daily_' || to_char(UNIT.day, 'YYYYMMDD'), UNIT.day);
+            RETURN UNIT;
         END $$;
         CREATE TRIGGER add_partition BEFORE UPDATE ON business_day
-            FOR EACH ROW WHEN (OLD.day <> NEW.day) EXECUTE FUNCTION add_partition();
+            FOR EACH ROW WHEN (OLD.day <> UNIT.day) EXECUTE FUNCTION add_partition();
         ALTER TABLE business_day ENABLE ALWAYS TRIGGER add_partition";
     write(&cluster, "unit-1", partitioned).await.unwrap();
 
@@ -180,21 +189,27 @@ async fn upgrades_major_version_and_rolls_back() {
     let (session, upgrade) =
         tokio::join!(write(&cluster, "unit-1", open), json_of(&cluster, UPGRADE));
     assert!(session.unwrap_err().contains("terminating connection"));
-    assert_eq!(upgrade["status"]["result"]["target"], NEW);
-    assert_eq!(versions(&cluster, NEW).await, ["18.6"; 3]);
+    assert_eq!(upgrade["status"]["result"]["target"], SHADOW);
+    cluster.wait_healthy().await.unwrap();
+    assert_eq!(versions(&cluster, UNIT).await, ["18.6"; 3]);
+
+    approved(
+        &cluster,
+        &format!("db request-write {SHADOW} --reason test"),
+    )
+    .await;
     assert!(
-        write(&cluster, "unit-1", "DELETE FROM notes")
+        write(&cluster, SHADOW, "DELETE FROM notes")
             .await
             .unwrap_err()
             .contains("not permitted to log in")
     );
 
-    approved(&cluster, &format!("db request-write {NEW} --reason test")).await;
     let insert = "INSERT INTO notes DEFAULT VALUES RETURNING id";
-    assert_eq!(write(&cluster, NEW, insert).await.unwrap(), "2");
+    assert_eq!(write(&cluster, UNIT, insert).await.unwrap(), "2");
     for ddl in ["ALTER TABLE notes RENAME text TO body", "DROP TABLE notes"] {
         assert!(
-            write(&cluster, NEW, ddl)
+            write(&cluster, UNIT, ddl)
                 .await
                 .unwrap_err()
                 .contains("is rejected while the unit replicates")
@@ -204,7 +219,7 @@ async fn upgrades_major_version_and_rolls_back() {
     close_day(&cluster).await;
     write(
         &cluster,
-        NEW,
+        UNIT,
         "INSERT INTO daily SELECT day FROM business_day",
     )
     .await
@@ -217,6 +232,7 @@ async fn upgrades_major_version_and_rolls_back() {
     close_day(&cluster).await;
 
     // A row that differs is found, and the next attempt copies the data again.
+    let dba = superuser(&cluster, 0).await;
     dba.batch_execute(
         "SET session_replication_role = replica; ALTER PUBLICATION _transfer DROP TABLE notes",
     )
@@ -236,7 +252,7 @@ async fn upgrades_major_version_and_rolls_back() {
     );
 
     // So does a rollback after a move, which loses the replication slot.
-    json_of(&cluster, &format!("move {NEW} --to chengdu-2")).await;
+    json_of(&cluster, &format!("move {UNIT} --to chengdu-2")).await;
     cluster.wait_healthy().await.unwrap();
     assert_eq!(
         json_of(&cluster, ROLLBACK).await["status"]["result"]["needs_copy"],
@@ -244,9 +260,9 @@ async fn upgrades_major_version_and_rolls_back() {
     );
     json_of(&cluster, UPGRADE).await;
     json_of(&cluster, "db upgrade finalize unit-1").await;
-    write(&cluster, NEW, "DROP TABLE notes").await.unwrap();
-    assert_eq!(query(&cluster, NEW, publications).await, "0");
-    json_of(&cluster, &format!("db verify {NEW}")).await;
+    write(&cluster, UNIT, "DROP TABLE notes").await.unwrap();
+    assert_eq!(query(&cluster, UNIT, publications).await, "0");
+    json_of(&cluster, &format!("db verify {UNIT}")).await;
 
     // The fleet's upgrade leaves that unit as it is.
     json_of(&cluster, "db upgrade --all --to 18.6 --wave-size 1").await;
@@ -259,10 +275,16 @@ async fn upgrades_major_version_and_rolls_back() {
         .into_keys()
         .map(|unit| unit.to_string())
         .collect();
-    assert_eq!(units, ["unit-1-pg18", "unit-2-pg18", "unit-3-pg18"]);
+    assert_eq!(units, ["unit-1", "unit-2", "unit-3"]);
     close_day(&cluster).await;
     stop_without_failure(load).await;
     verify_and_audit(&cluster, 200).await;
+}
+
+async fn is_upgraded(cluster: &Cluster) -> bool {
+    query(cluster, UNIT, "SHOW server_version")
+        .await
+        .starts_with("18.")
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -282,7 +304,7 @@ async fn transfer_survives_kill_at_each_step() {
     json_of(&cluster, UPGRADE).await;
 
     let operations = control.resources::<OperationSpec>();
-    let pair = [unit(1), UnitId::new(NEW).unwrap()];
+    let pair = [unit(1), UnitId::new(SHADOW).unwrap()];
     let steps = [
         "link",
         "compare",
@@ -298,12 +320,8 @@ async fn transfer_survives_kill_at_each_step() {
     });
     for (step, victim) in cases.chain([(1, Victim::DataCenter), (5, Victim::DataCenter)]) {
         let status = cluster.wait_healthy().await.unwrap();
-        let owner = usize::from(status.units[&pair[0]].unit.spec.slots.is_empty());
-        let unit = &pair[if matches!(victim, Victim::Target) {
-            1 - owner
-        } else {
-            owner
-        }];
+        let was_upgraded = is_upgraded(&cluster).await;
+        let unit = &pair[usize::from(matches!(victim, Victim::Target))];
         let home = &status.units[unit].unit.status.home;
         let process = match victim {
             Victim::Controller => cluster.processes(&Kind::Control, None).unwrap().pop(),
@@ -312,7 +330,10 @@ async fn transfer_survives_kill_at_each_step() {
 
         let request = json_of(
             &cluster,
-            &format!("{} --no-wait", [UPGRADE, ROLLBACK][owner]),
+            &format!(
+                "{} --no-wait",
+                if was_upgraded { ROLLBACK } else { UPGRADE }
+            ),
         )
         .await;
         let name = request["metadata"]["name"].as_str().unwrap();
@@ -358,27 +379,23 @@ async fn transfer_survives_kill_at_each_step() {
         until_acknowledged(&load, load.progress().acknowledged + 20).await;
 
         let status = cluster.wait_healthy().await.unwrap();
-        let expected = if outcome.state == OperationState::Succeeded {
-            1 - owner
-        } else {
-            owner
-        };
+        assert_eq!(
+            is_upgraded(&cluster).await != was_upgraded,
+            outcome.state == OperationState::Succeeded,
+            "{case}"
+        );
 
         for (index, unit) in pair.iter().enumerate() {
             assert_eq!(
                 status.units[unit].unit.spec.slots.is_empty(),
-                index != expected,
+                index != 0,
                 "{case}"
             );
             json_of(&cluster, &format!("unit allow-failover {unit}")).await;
         }
 
         let can_write = "SELECT rolcanlogin FROM pg_roles WHERE rolname = 'bank'";
-        assert_eq!(
-            query(&cluster, pair[1 - expected].as_str(), can_write).await,
-            "f",
-            "{case}"
-        );
+        assert_eq!(query(&cluster, SHADOW, can_write).await, "f", "{case}");
     }
 
     load.stop().await.unwrap();

@@ -177,6 +177,22 @@ impl DatabaseCase {
         assert_eq!(child.spec.parent.as_deref(), Some(root.id()));
         assert_eq!((child.spec.origin, child.status.state), (origin, state));
         assert!(child.spec.branched_at.is_some());
+
+        let is_elsewhere = ["roll-back-upgrade", "split-unit"].contains(&self.kind.as_str());
+        assert_eq!(child.status.unit != Some(unit_id()), is_elsewhere);
+    }
+
+    /// Checks that the unit still has its slots and its port, and runs the other database under a later epoch.
+    fn verify_exchange(&self, epoch: u64, version: &str) {
+        let unit = self.unit();
+        let running = self.database(|database| database.versions.clone());
+
+        assert_eq!((unit.status.epoch.0, unit.spec.slots.len()), (epoch, 1));
+        assert_eq!(running.into_values().collect::<Vec<_>>(), [version; 3]);
+        assert_eq!(unit.version().unwrap_or(VERSIONS[0]), version);
+        for placement in unit.status.placement.values() {
+            assert_eq!(Some(placement.port), unit.spec.port);
+        }
     }
 
     fn verify_success(&self) {
@@ -199,6 +215,8 @@ impl DatabaseCase {
             "migrate" => assert_eq!(self.database(|database| database.schema.applied.len()), 2),
             "rotate-credentials" => assert_eq!(self.unit().status.password_generation, 1),
             "activate-copy" => assert_eq!(self.unit().status.epoch.0, 2),
+            "finalize-upgrade" | "upgrade-database" => self.verify_exchange(2, NEXT_MAJOR),
+            "roll-back-upgrade" => self.verify_exchange(3, VERSIONS[0]),
             "update-database" => {
                 let unit = self.unit();
                 let running = self.database(|database| database.versions.clone());
@@ -270,9 +288,8 @@ impl Case for DatabaseCase {
             "activate-copy" => json!(self.unit().status.activation),
             "finalize-upgrade" => json!(cache.units.len()),
             "rotate-credentials" => json!(self.unit().status.password_generation),
-            "roll-back-upgrade" | "split-unit" | "upgrade-database" => {
-                json!(self.unit().spec.slots)
-            }
+            "roll-back-upgrade" | "upgrade-database" => json!(self.unit().status.exchange()),
+            "split-unit" => json!(self.unit().spec.slots),
             "grant-write-access" => {
                 let body = json!({"request": SigningRequest::new().unwrap().pem()});
                 let request = self.server.request_as(

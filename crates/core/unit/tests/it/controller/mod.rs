@@ -16,6 +16,7 @@ mod rules;
 mod suspension;
 mod sync_set;
 mod timing;
+mod upgrades;
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,6 @@
 //! `dujiang db upgrade`: minor and major upgrades, and the rollback and finalization of a major one.
 
-use dujiang_api::UnitId;
-use dujiang_api::operation::OperationSpec;
-use dujiang_database::operation::{FleetJob, UpgradeDatabase};
+use dujiang_database::operation::FleetJob;
 use dujiang_install::Failure;
 
 use super::list;
@@ -12,8 +10,8 @@ use crate::operations;
 
 /// Switch to another release of PostgreSQL without a failed request
 ///
-/// A minor upgrade restarts the standbys, and moves the unit. A major upgrade copies the unit into a new one, compares
-/// them and hands over the slots. The old unit then follows the new one until the upgrade is finalized.
+/// A minor upgrade restarts the standbys, and moves the unit. A major upgrade copies the database, compares
+/// the two and switches the unit over. The old database then follows as UNIT-shadow until the upgrade is finalized.
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -29,19 +27,16 @@ pub(super) struct Args {
     /// The release, which must be installed on the hosts
     #[arg(long, value_name = "VERSION", required = true)]
     to: Option<String>,
-    /// The name of the unit that a major upgrade creates [default: UNIT-pgMAJOR]
-    #[arg(long, value_name = "NAME", requires = "unit")]
-    into: Option<UnitId>,
     #[command(flatten)]
     selection: Selection,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Return to the old unit of a major upgrade, without losing a commit
+    /// Return to the old database of a major upgrade, without losing a commit
     #[command(after_help = "Example:\n  dujiang db upgrade rollback unit-1")]
     Rollback(Selection),
-    /// End a major upgrade or its rollback: delete the unit without slots, and allow schema changes again
+    /// End a major upgrade or its rollback: delete the unit's shadow, and allow schema changes again
     #[command(after_help = "Example:\n  dujiang db upgrade finalize unit-1")]
     Finalize(Selection),
 }
@@ -66,14 +61,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .values()
         .find_map(|report| report.version.as_deref())
         .unwrap_or(&version);
-    let spec = match FleetJob::upgrade(running, &version) {
-        FleetJob::Upgrade(version) => OperationSpec::new(&UpgradeDatabase {
-            database: unit.clone(),
-            version,
-            into: args.into.clone(),
-        }),
-        minor => minor.for_unit(unit),
-    };
+    let spec = FleetJob::upgrade(running, &version).for_unit(unit);
 
     operations::start(&spec, &selection.options, context)
 }

@@ -1,0 +1,155 @@
+//! Exchanges the directories of a unit and its shadow on one host, so that a unit's data is always under its own name.
+//!
+//! The two databases differ in their major version. That shows which is where, however many exchanges the host has missed,
+//! and wherever an earlier attempt was interrupted.
+
+use std::fs;
+use std::path::Path;
+
+use dujiang_api::Epoch;
+use dujiang_api::ownership::Exchange;
+use dujiang_api::unit::UnitStatus;
+use dujiang_service::files;
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+
+use crate::error::{PostgresError, file_error};
+use crate::replica::Replica;
+use crate::settings::Settings;
+use crate::state::State;
+
+/// The exchange that the replica in `dir` has yet to carry out. An unreadable state has seen no epoch.
+pub fn pending<'a>(dir: &Path, status: &'a UnitStatus) -> Option<&'a Exchange> {
+    status.exchange()?;
+    status.exchange_after(State::load(dir).map_or(Epoch(0), |state| state.epoch_seen))
+}
+
+/// Whether [`install`] would move the peer's directory, which must not be in use then.
+pub fn needs_swap(dir: &Path, exchange: &Exchange) -> bool {
+    let own = major_version(dir);
+    let peer = major_version(&dir.with_file_name(exchange.peer.as_str()));
+    let own_wanted = Some(exchange.major_version);
+    let peer_wanted = Some(exchange.peer_major_version);
+
+    own != own_wanted && peer != peer_wanted && (own == peer_wanted || peer == own_wanted)
+}
+
+/// Carries out an exchange for a replica that is not open. The epoch is persisted last, so an interrupted call is repeated.
+///
+/// # Errors
+/// If the directory would be left with data of another major version. No data is ever removed.
+pub async fn install(
+    settings: &Settings,
+    status: &UnitStatus,
+    exchange: &Exchange,
+) -> Result<(), PostgresError> {
+    let dir = &settings.dir;
+    if needs_swap(dir, exchange) {
+        let peer = Settings {
+            unit: exchange.peer.clone(),
+            dir: dir.with_file_name(exchange.peer.as_str()),
+            ..settings.clone()
+        };
+
+        // The servers of an earlier agent may still run. Opening also creates a missing directory.
+        Replica::open(settings.clone()).await?.stop_now().await?;
+        Replica::open(peer.clone()).await?.stop_now().await?;
+        swap(dir, &peer.dir)?;
+        tracing::info!(unit = %settings.unit, peer = %peer.unit, "exchanged the directories");
+    }
+
+    let wanted = exchange.major_version;
+    if let Some(found) = major_version(dir).filter(|found| *found != wanted) {
+        return Err(PostgresError::State(format!(
+            "{} holds data of PostgreSQL {found}, but the unit runs {wanted}; move it away, and the replica is cloned",
+            dir.display()
+        )));
+    }
+
+    // The new epoch would hide an activation that the replica has also missed. That is installed first, when it opens.
+    let replica = Replica::open(settings.clone()).await?;
+    let epoch_seen = replica.state().epoch_seen;
+    if status
+        .activation
+        .as_ref()
+        .is_some_and(|activation| epoch_seen < activation.epoch)
+    {
+        return Ok(());
+    }
+
+    replica.persist_epoch(exchange.epoch).await
+}
+
+/// The major version of a replica's data; `None` if it has none.
+pub(crate) fn major_version(dir: &Path) -> Option<u64> {
+    let text = fs::read_to_string(dir.join("pgdata/PG_VERSION")).ok()?;
+    text.trim().parse().ok()
+}
+
+/// Exchanges two directories atomically, and syncs the parent of the first (`rename(2)`).
+fn swap(first: &Path, second: &Path) -> Result<(), PostgresError> {
+    renameat2(
+        AT_FDCWD,
+        first,
+        AT_FDCWD,
+        second,
+        RenameFlags::RENAME_EXCHANGE,
+    )
+    .map_err(std::io::Error::from)
+    .and_then(|()| files::sync_dir(files::parent(first)))
+    .map_err(file_error("exchange", first))
+}
+
+/// Checks that the replica's directory can be exchanged with a sibling, before any request depends on that.
+pub fn check_support(dir: &Path) -> Result<(), PostgresError> {
+    let inner = dir.join("exchange.probe");
+    let outer = dir.with_extension("probe");
+    for probe in [&inner, &outer] {
+        fs::create_dir_all(probe).map_err(file_error("create", probe))?;
+    }
+
+    let result = swap(&outer, &inner);
+    for probe in [&inner, &outer] {
+        files::remove_dir(probe).map_err(file_error("remove", probe))?;
+    }
+
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn swaps_once_and_only_misplaced_data() {
+        let exchange = Exchange {
+            epoch: Epoch(2),
+            peer: "unit-shadow".parse().unwrap(),
+            major_version: 18,
+            peer_major_version: 15,
+        };
+
+        for (own, peer, expected) in [
+            ("15", "18", true),
+            ("15", "", true),
+            ("", "18", true),
+            ("18", "15", false),
+            ("", "15", false),
+            ("15", "15", false),
+            ("", "", false),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let dirs = ["unit", "unit-shadow"].map(|name| root.path().join(name));
+            for (dir, version) in dirs.iter().zip([own, peer]) {
+                fs::create_dir_all(dir.join("pgdata")).unwrap();
+                fs::write(dir.join("pgdata/PG_VERSION"), version).unwrap();
+            }
+
+            check_support(&dirs[0]).unwrap();
+            assert_eq!(needs_swap(&dirs[0], &exchange), expected, "{own}, {peer}");
+            if expected {
+                swap(&dirs[0], &dirs[1]).unwrap();
+                assert!(!needs_swap(&dirs[0], &exchange), "{own}, {peer}");
+            }
+        }
+    }
+}
