@@ -130,14 +130,15 @@ impl Repository {
         let timeline = format!("--target-timeline={}", archived.timeline);
         let time;
         let stop: &[&str] = match target {
-            RecoveryTarget::Latest => &[],
+            RecoveryTarget::Latest => &[&timeline],
+            // A backup ends on its own timeline, and pgBackRest rejects the option.
             RecoveryTarget::Backup(_) => &["--type=immediate", "--target-action=promote"],
             RecoveryTarget::Time(at) => {
                 time = format!("--target={}", at.strftime("%Y-%m-%d %H:%M:%S%.6f+00"));
-                &["--type=time", &time, "--target-action=promote"]
+                &["--type=time", &time, &timeline, "--target-action=promote"]
             }
         };
-        let args = [&["restore", &set, &timeline], stop].concat();
+        let args = [&["restore", &set], stop].concat();
         let priority = Priority::Rebuild;
         self.run_with(env.clone(), &args, LONG_TIMEOUT, priority)
             .await?;
