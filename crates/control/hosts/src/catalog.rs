@@ -11,7 +11,7 @@ use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
 use dujiang_api::protocol::Secret;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, DcId, HostId, Kind as _, ObjectMeta, Revision, UnitId};
+use dujiang_api::{AppId, DcId, HostId, Kind, ObjectMeta, Revision, UnitId};
 use dujiang_assignment::{
     Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section, Task, UnitSummary,
     Work, replacement,
@@ -150,6 +150,10 @@ impl Catalog {
             applications.extend(self.cache.applications.keys().cloned());
         }
 
+        // Unreadable is not absent: the host keeps the last version, instead of stopping what it runs.
+        units.retain(|id| !self.is_corrupt::<UnitSpec>(id.as_str()));
+        applications.retain(|id| !self.is_corrupt::<ApplicationSpec>(id.as_str()));
+
         // Each part depends on the ones before it.
         let mut change = assignment.apply(self.replicas(host, &units));
         change.extend(assignment.apply(self.applications(host, assignment, &applications)));
@@ -160,6 +164,10 @@ impl Catalog {
         }
 
         change
+    }
+
+    fn is_corrupt<K: Kind>(&self, id: &str) -> bool {
+        self.cache.unreadable.contains_key(&K::key(id))
     }
 
     fn replicas(&self, host: &HostId, units: &BTreeSet<UnitId>) -> AssignmentPatch {

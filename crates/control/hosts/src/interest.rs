@@ -56,6 +56,17 @@ impl Interest {
     }
 
     fn add(&mut self, catalog: &mut Catalog, old: &ResourceCache, change: &Change) -> Option<()> {
+        // The hosts of a record that was corrupt are unknown, and still have its last readable version.
+        if old.unreadable.contains_key(&change.key) {
+            for host in catalog.cache.hosts.keys() {
+                let outdated = self.host(host);
+                outdated.units.extend(change.id().parse::<UnitId>().ok());
+                outdated
+                    .applications
+                    .extend(change.id().parse::<AppId>().ok());
+            }
+        }
+
         let id = change.id();
         match change.plural() {
             UnitSpec::PLURAL => self.add_unit(old, &catalog.cache, &id.parse().ok()?),

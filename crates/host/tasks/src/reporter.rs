@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use dujiang_api::HostId;
 use dujiang_api::error::chain;
-use dujiang_assignment::WorkReport;
+use dujiang_assignment::{TaskState, WorkReport};
 use dujiang_client::{Client, Method};
+use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -75,11 +76,18 @@ impl WorkReporter {
     /// Returns whether the server has accepted the report.
     async fn send(&mut self) -> bool {
         self.last.sequence += 1;
+        let report = WorkReport {
+            session: self.last.session.clone(),
+            sequence: self.last.sequence,
+            tasks: smallest_first(&self.last.tasks, WorkReport::BYTES_MAX / 2),
+            databases: self.last.databases.clone(),
+        };
+
         let request = self
             .server
             .request(Method::POST, &self.path)
             .timeout(SEND_TIMEOUT)
-            .body(&self.last);
+            .body(&report);
 
         // The reports that renew leases already warn of an unreachable server.
         let result = request.send().await;
@@ -92,5 +100,47 @@ impl WorkReporter {
         }
 
         result.is_ok()
+    }
+}
+
+/// Reports the states that exceed `bytes_max` as running, until others are acknowledged. A server refuses an oversized
+/// report as a whole, so one unit's large results would otherwise withhold the outcomes of all tasks on the host.
+fn smallest_first(states: &States, bytes_max: usize) -> States {
+    let size = |state: &TaskState| serde_json::to_vec(state).map_or(0, |json| json.len());
+    let mut sizes: Vec<(usize, &String)> =
+        states.iter().map(|(id, state)| (size(state), id)).collect();
+    sizes.sort_unstable();
+
+    let mut reported = states.clone();
+    let mut total = 0;
+    for (bytes, id) in sizes {
+        total += bytes;
+        if total > bytes_max {
+            reported.insert(id.clone(), Arc::new(TaskState::Running(Value::Null)));
+        }
+    }
+
+    reported
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_results_wait_for_each_other_and_withhold_no_small_one() {
+        let task = |id: &str, bytes: usize| {
+            (
+                id.to_owned(),
+                Arc::new(TaskState::Succeeded("x".repeat(bytes).into())),
+            )
+        };
+        let states = States::from([task("a", 600), task("b", 600), task("c", 1)]);
+
+        let reported = smallest_first(&states, 1_000);
+        assert_eq!(
+            ["a", "b", "c"].map(|id| reported[id].is_finished()),
+            [true, false, true]
+        );
     }
 }
