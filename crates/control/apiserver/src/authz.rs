@@ -21,6 +21,8 @@ use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::visibility::Visibility;
 
+/// The standards service registers this kind. A waiver can suspend a standard of the whole group.
+const WAIVERS: &str = "waivers";
 const ZONE_LABEL: &str = "zone";
 
 /// Why a component's certificate does not permit an action.
@@ -106,12 +108,13 @@ impl AuthzResource {
         if !self.exists {
             self.attributes.scope = target.attributes.scope;
             self.inner_scope = target.inner_scope;
-        } else if app
-            .kinds
-            .get(plural)
-            .is_some_and(|kind| kind.access == AccessClass::TenantAccount)
+        } else if plural == WAIVERS
+            || app
+                .kinds
+                .get(plural)
+                .is_some_and(|kind| kind.access == AccessClass::TenantAccount)
         {
-            // A tenant sees the operations on its quota and charges, but does not decide on them.
+            // A tenant sees the operations on its quota, charges and waivers, but does not decide on them.
             self.attributes.scope = Scope::PLATFORM;
         } else if defines_scope(plural) {
             self.attributes.scope = target.attributes.scope;

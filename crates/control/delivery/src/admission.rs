@@ -43,6 +43,7 @@ impl AdmissionStep for DeliveryAdmission {
                     check_stages(app, new).await?;
                     if old.as_ref().is_none_or(|old| old.spec != new.spec) {
                         check_may_change(request, new)?;
+                        check_status_url(request, old.as_ref(), new)?;
                     }
                 }
 
@@ -101,6 +102,26 @@ async fn require_approval_for(
         request.require(Requirement::UnlessAlone);
     }
     Ok(())
+}
+
+/// The control plane posts to this address from its own network, which tenants must not reach.
+fn check_status_url(
+    request: &AdmissionRequest<'_>,
+    old: Option<&Pipeline>,
+    new: &Pipeline,
+) -> ApiResult<()> {
+    let status_url = |pipeline: &Pipeline| pipeline.spec.source.as_ref()?.status_url.clone();
+    let wanted = status_url(new);
+    if wanted.is_none()
+        || wanted == old.and_then(status_url)
+        || request.caller.is_staff()
+        || request.approved
+    {
+        return Ok(());
+    }
+
+    let detail = "setting spec.source.status_url requires a role for the whole platform; ask an administrator, or omit it";
+    Err(ApiError::new(Code::Forbidden, detail))
 }
 
 /// Whoever chooses the source of a pipeline with privileges can use them, so every change takes an operator certificate.

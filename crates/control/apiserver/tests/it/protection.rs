@@ -382,3 +382,39 @@ async fn deletion_takes_only_the_parts_that_were_shown() {
     let refused = problem(request.send().await.unwrap()).await;
     assert!(refused.detail.contains("parts.Secret.shop"), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenant_neither_waives_a_standard_nor_directs_the_control_plane() {
+    let mut server = TestServer::with_platform().await;
+    make_cloud(&server).await;
+    let console = server.open_console().await;
+    let li = signed_in(
+        &server,
+        console,
+        "li",
+        &["tenant-admin@emei", "approver@emei"],
+    )
+    .await;
+
+    let standards = server
+        .wait_for("/v1/standards", |list| list["items"][0].is_object())
+        .await;
+    let tomorrow = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24);
+    let waiver = json!({"standard": standards["items"][0]["metadata"]["name"], "subjects": ["web"],
+        "reason": "until the next release", "expires_at": tomorrow});
+    let requested = server
+        .try_put("/v1/waivers/web?scope=emei/web", &json!({"spec": waiver}))
+        .await;
+    let request = li.request(Method::POST, &approval(&expect_awaiting(requested).await));
+    assert_eq!(request.send().await.unwrap().status(), 403);
+
+    let stage = json!({"name": "dev", "application": "web", "environment": "dev"});
+    for (status_url, status) in [(Some("http://127.0.0.1:1/statuses"), 403), (None, 201)] {
+        let source = json!({"url": "http://127.0.0.1:1/web", "status_url": status_url});
+        let pipeline = json!({"spec": {"source": source, "stages": [stage]}});
+        let request = li
+            .request(Method::PUT, "/v1/pipelines/web?scope=emei/web")
+            .json(&pipeline);
+        assert_eq!(request.send().await.unwrap().status(), status);
+    }
+}
