@@ -147,6 +147,15 @@ impl<'a> AdmissionRequest<'a> {
         let graph = deletion::DependencyGraph::new(app);
         let mut parts = Diff::new();
         for part in graph.impact(marked).parts {
+            // The platform adds records such as backups at any time, which must not outdate the request.
+            if app
+                .kinds
+                .find(&part.kind)
+                .is_some_and(|kind| !kind.info.writable)
+            {
+                continue;
+            }
+
             let removal = FieldChange {
                 old: Some(part.metadata.uid.as_str().into()),
                 new: None,
