@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use dujiang_api::Epoch;
-use dujiang_api::ownership::Exchange;
+use dujiang_api::ownership::{Exchange, principal_id};
 use dujiang_api::unit::UnitStatus;
 use dujiang_service::files;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
@@ -36,13 +36,15 @@ pub fn needs_swap(dir: &Path, exchange: &Exchange) -> bool {
 /// Carries out an exchange for a replica that is not open. The epoch is persisted last, so an interrupted call is repeated.
 ///
 /// # Errors
-/// If the directory would be left with data of another major version. No data is ever removed.
+/// If the directory would be left with data of another major version, or both have the same. No data is ever removed.
 pub async fn install(
     settings: &Settings,
     status: &UnitStatus,
     exchange: &Exchange,
 ) -> Result<(), PostgresError> {
     let dir = &settings.dir;
+    check_distinct(dir, exchange.peer.as_str())?;
+
     if needs_swap(dir, exchange) {
         let peer = Settings {
             unit: exchange.peer.clone(),
@@ -79,6 +81,22 @@ pub async fn install(
     replica.persist_epoch(exchange.epoch).await
 }
 
+/// Fails if a sibling directory has the same major version. A replica that once left this host could otherwise pass for
+/// the database that the unit receives, and be promoted with outdated data.
+fn check_distinct(dir: &Path, sibling: &str) -> Result<(), PostgresError> {
+    let other = dir.with_file_name(sibling);
+    match major_version(dir) {
+        Some(version) if other != dir && major_version(&other) == Some(version) => {
+            Err(PostgresError::State(format!(
+                "{} and {} both hold data of PostgreSQL {version}; move away the one that an earlier replica has left",
+                dir.display(),
+                other.display()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The major version of a replica's data; `None` if it has none.
 pub(crate) fn major_version(dir: &Path) -> Option<u64> {
     let text = fs::read_to_string(dir.join("pgdata/PG_VERSION")).ok()?;
@@ -101,6 +119,9 @@ fn swap(first: &Path, second: &Path) -> Result<(), PostgresError> {
 
 /// Checks that the replica's directory can be exchanged with a sibling, before any request depends on that.
 pub fn check_support(dir: &Path) -> Result<(), PostgresError> {
+    let unit = dir.file_name().unwrap_or_default().to_string_lossy();
+    check_distinct(dir, &principal_id(&unit))?;
+
     let inner = dir.join("exchange.probe");
     let outer = dir.with_extension("probe");
     for probe in [&inner, &outer] {
@@ -145,6 +166,13 @@ mod tests {
             }
 
             check_support(&dirs[0]).unwrap();
+            let is_ambiguous = own == peer && !own.is_empty();
+            assert_eq!(
+                check_support(&dirs[1]).is_err(),
+                is_ambiguous,
+                "{own}, {peer}"
+            );
+
             assert_eq!(needs_swap(&dirs[0], &exchange), expected, "{own}, {peer}");
             if expected {
                 swap(&dirs[0], &dirs[1]).unwrap();
