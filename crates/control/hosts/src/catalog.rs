@@ -211,14 +211,18 @@ impl Catalog {
                 id.clone(),
                 record.map(|record| Arc::new(share_of(record, Some(host)))),
             );
-            patch.configs.insert(
-                id.clone(),
-                config.map(|config| Arc::new(config.spec.clone())),
-            );
-            patch.secrets.insert(
-                id.clone(),
-                secret.map(|secret| Arc::new(secret.spec.clone())),
-            );
+            if !(runs && self.is_corrupt::<ConfigSpec>(id.as_str())) {
+                patch.configs.insert(
+                    id.clone(),
+                    config.map(|config| Arc::new(config.spec.clone())),
+                );
+            }
+            if !(runs && self.is_corrupt::<SecretSpec>(id.as_str())) {
+                patch.secrets.insert(
+                    id.clone(),
+                    secret.map(|secret| Arc::new(secret.spec.clone())),
+                );
+            }
             patch
                 .scrape_jobs
                 .insert(id.clone(), scrape_job.map(Arc::new));
