@@ -18,7 +18,7 @@ function inflateStatus(count) {
     const touch = ([dc, replica]) => [dc, { ...replica, report: { ...replica.report, position: { timeline: 1, flushed: status.at } } }];
     const wrap = ({ unit, replicas, ...view }, name) => ({
       ...view,
-      unit: { ...unit, metadata: { ...unit.metadata, name }, status: { ...unit.status, epoch: Math.floor(Date.parse(status.at) / 1_000) } },
+      unit: { ...unit, metadata: { ...unit.metadata, name, id: name }, status: { ...unit.status, epoch: Math.floor(Date.parse(status.at) / 1_000) } },
       replicas: Object.fromEntries(Object.entries(replicas).map(touch)),
     });
     status.units = Object.fromEntries(names.map((name, n) => [name, wrap(of(n), name)]));

@@ -31,23 +31,25 @@
 <h1>{t().nav.scorecards}</h1>
 <ErrorMessage problem={scan.problem} />
 {#if scan.value}
-  <Table label={t().nav.scorecards} columns={[text.team, text.score, text.trend, ...categories.map((it) => text.categories[it])]} items={teams}>
-    {#snippet row([team, card])}
-      {@const days = Object.entries(card.trend).slice(-TREND.days)}
-      {@const step = TREND.width / TREND.days}
-      <td>{team}</td>
-      <td>{@render mark(card.total)}</td>
-      <td>
-        <svg width={TREND.width} height={TREND.height} role="img" aria-label="{text.trend}: {days.map(([, it]) => `${percent(it)}%`).join(', ')}">
-          {#each days as [day, score], index (day)}
-            {@const height = Math.max(1, (TREND.height * percent(score)) / 100)}
-            <rect x={index * step} y={TREND.height - height} width={step - 1} {height}><title>{day}: {percent(score)}%</title></rect>
-          {/each}
-        </svg>
-      </td>
-      {#each categories as category (category)}<td>{@render mark(card.categories[category])}</td>{/each}
-    {/snippet}
-  </Table>
+  <div class="marks">
+    <Table label={t().nav.scorecards} columns={[text.team, text.score, text.trend, ...categories.map((it) => text.categories[it])]} items={teams}>
+      {#snippet row([team, card])}
+        {@const days = Object.entries(card.trend).slice(-TREND.days)}
+        {@const step = TREND.width / TREND.days}
+        <td>{team}</td>
+        <td>{@render mark(card.total)}</td>
+        <td>
+          <svg width={TREND.width} height={TREND.height} role="img" aria-label="{text.trend}: {days.map(([, it]) => `${percent(it)}%`).join(', ')}">
+            {#each days as [day, score], index (day)}
+              {@const height = Math.max(1, (TREND.height * percent(score)) / 100)}
+              <rect x={index * step} y={TREND.height - height} width={step - 1} {height}><title>{day}: {percent(score)}%</title></rect>
+            {/each}
+          </svg>
+        </td>
+        {#each categories as category (category)}<td>{@render mark(card.categories[category])}</td>{/each}
+      {/snippet}
+    </Table>
+  </div>
   {#each teams.filter(([, card]) => card.findings.length > 0) as [team, { findings }] (team)}
     <Section title="{text.findings} · {team}">
       <Table label="{text.findings} · {team}" columns={[text.standard, t().fields.state, text.subject, text.finding, text.remedy]} items={findings}>
@@ -66,6 +68,10 @@
 {/if}
 
 <style>
+  .marks :global(th) {
+    white-space: normal;
+  }
+
   rect {
     fill: var(--accent);
   }
