@@ -7,6 +7,7 @@ use dujiang_api::Kind as _;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::controller_operation;
+use dujiang_cache::transaction;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
 use dujiang_release::build::BuildProgress;
@@ -163,8 +164,8 @@ impl Controller for Retention {
     }
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
-        let pipelines = cluster.resources.list::<PipelineSpec>().await?;
-        prune(cluster, &pipelines).await?;
+        let digests = transaction(|| prune(cluster)).await?;
+        artifacts::retain(cluster, digests).await?;
         Ok(Action::RequeueAfter(PRUNE_INTERVAL))
     }
 }
@@ -401,7 +402,9 @@ fn publish_metrics(cluster: &Cluster, pipelines: &[&Pipeline]) {
     }
 }
 
-async fn prune(cluster: &Cluster, pipelines: &[Pipeline]) -> ApiResult<()> {
+/// Deletes the releases that nothing needs, and returns the digests of the others. It conflicts with a new rollout.
+async fn prune(cluster: &Cluster) -> ApiResult<Vec<String>> {
+    let pipelines = cluster.resources.list::<PipelineSpec>().await?;
     let mut needed = releases_in_use(cluster, &dujiang_api::Scope::PLATFORM);
     let mut digests = Vec::new();
     needed.extend(
@@ -412,9 +415,10 @@ async fn prune(cluster: &Cluster, pipelines: &[Pipeline]) -> ApiResult<()> {
     );
     needed.extend(
         cluster
-            .cache()
-            .operations
-            .values()
+            .cache
+            .reader()
+            .unfinished(|operation| rollout_of(&operation.spec).is_some())
+            .into_iter()
             .filter_map(|operation| Some(rollout_of(&operation.spec)?.release)),
     );
 
@@ -436,5 +440,5 @@ async fn prune(cluster: &Cluster, pipelines: &[Pipeline]) -> ApiResult<()> {
         }
     }
 
-    artifacts::retain(cluster, digests).await
+    Ok(digests)
 }

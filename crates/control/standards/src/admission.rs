@@ -77,7 +77,7 @@ async fn admit_resource(
 
     let input = input_of_resource(app, new, request.old.clone()).await?;
     let findings = evaluator
-        .check(rulebook.clone(), vec![input])
+        .check_resource(rulebook.clone(), input)
         .await?
         .findings;
     let mut blocking: Vec<&Finding> = findings
@@ -87,7 +87,7 @@ async fn admit_resource(
 
     if let Some(old) = old.filter(|_| !blocking.is_empty()) {
         let input = input_of_resource(app, old, None).await?;
-        let before = evaluator.check(rulebook, vec![input]).await?.findings;
+        let before = evaluator.check_resource(rulebook, input).await?.findings;
         // An exhausted budget fails both checks alike, which says nothing about the old version.
         let is_exhausted = evaluator.budget.is_exhausted();
         blocking.retain(|finding| {

@@ -10,7 +10,7 @@ use dujiang_apiserver::request;
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_cluster::Cluster;
 use dujiang_service::lock;
-use dujiang_standards::{Budget, Finding, Input, Job, Report, Rulebook, SandboxError};
+use dujiang_standards::{Budget, Content, Finding, Input, Job, Report, Rulebook, SandboxError};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
 /// Subprocesses of all tenants together, which bounds their memory at 2 GiB.
@@ -79,6 +79,10 @@ pub(crate) async fn request_ended() -> ApiError {
     )
 }
 
+/// The reports of one request, by the JSON of everything that their rules could read.
+#[derive(Clone, Default)]
+struct Reports(Arc<Mutex<BTreeMap<String, Report>>>);
+
 /// Runs jobs on behalf of one scope, within one budget.
 pub struct Evaluator<'a> {
     pub(crate) cluster: &'a Cluster,
@@ -114,6 +118,45 @@ impl<'a> Evaluator<'a> {
             }
             Err(error) => Err(ApiError::internal(error)),
         }
+    }
+
+    /// Like [`Self::check`], but a request that is admitted again reuses its report.
+    ///
+    /// Otherwise every attempt would last as long as the rules, and another tenant's faster writes could make each one conflict.
+    pub(crate) async fn check_resource(
+        &self,
+        rulebook: Rulebook,
+        input: Input,
+    ) -> ApiResult<Report> {
+        let Content::Resource {
+            document,
+            old,
+            zone,
+        } = &input.content
+        else {
+            return self.check(rulebook, vec![input]).await;
+        };
+
+        // Rules see neither the UID nor the status, which differ between attempts.
+        let subject = (
+            &document.kind,
+            document.id(),
+            &document.metadata.labels,
+            &document.spec,
+        );
+        let old_spec = old.as_ref().map(|old| &old.spec);
+        let key = serde_json::to_string(&(&rulebook, subject, old_spec, zone, &input.team))
+            .map_err(ApiError::internal)?;
+
+        let Reports(reports) = request::local::<Reports>();
+        let earlier = lock(&reports).get(&key).cloned();
+        if let Some(report) = earlier {
+            return Ok(report);
+        }
+
+        let report = self.check(rulebook, vec![input]).await?;
+        lock(&reports).insert(key, report.clone());
+        Ok(report)
     }
 
     /// Checks inputs. The tenant's rules run after the group's and apart from them, so they cannot suppress a finding.
