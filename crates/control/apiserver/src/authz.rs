@@ -515,9 +515,8 @@ fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), 
             Machine::Control
         }
         Action::MetricsRead => Machine::Telemetry,
-        Action::RoutingRead => Machine::Gateway,
+        Action::RoutingRead | Action::GatewaysReport => Machine::Gateway,
         Action::AgentsReport | Action::CertificatesIssue => Machine::Agent,
-        Action::GatewaysReport => Machine::Gateway,
         Action::HostsJoin => Machine::Joiner,
         _ if peer.role() == Machine::Joiner => {
             return Err(MachineDenial::JoinOnly {

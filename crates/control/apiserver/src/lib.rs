@@ -40,7 +40,7 @@ pub mod visibility;
 
 pub use error::Error;
 pub use extensions::Extensions;
-pub use handlers::issue_application_token;
+pub use handlers::{issue_application_token, restrict_query};
 pub use policies::{PolicyFileError, check_policies};
 pub use server::{Options, Server, UnfencedStore, serve};
 pub use state::{App, ServerState, Trust};

@@ -245,7 +245,7 @@ impl Server {
         let mut closing = self.app.closing.subscribe();
         self.listeners.spawn_on(
             server.serve(listener, async move {
-                drop(closing.wait_for(|closing| *closing).await)
+                drop(closing.wait_for(|closing| *closing).await);
             }),
             runtime,
         );

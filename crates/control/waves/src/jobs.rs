@@ -54,8 +54,8 @@ pub(crate) struct Reporter {
 impl Observer<Break> for Reporter {
     fn found(&mut self, mut found: Break) -> Result<(), Error> {
         if found.difference.is_none() && found.field != "record" {
-            found.source = "(withheld)".to_owned();
-            found.target = "(withheld)".to_owned();
+            "(withheld)".clone_into(&mut found.source);
+            "(withheld)".clone_into(&mut found.target);
         }
 
         // An unexplained break displaces an explained one.

@@ -117,7 +117,7 @@ impl Workflow for MigrateWorkflow {
             let mut wave =
                 require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
             wave.status.import = import;
-            wave.status.operation = operation.name().to_owned();
+            operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
         }
 

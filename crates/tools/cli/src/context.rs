@@ -186,7 +186,7 @@ impl Context {
                 io::stderr(),
                 "{} {text}",
                 Paint::stderr().yellow("warning:")
-            ))
+            ));
         }))
     }
 

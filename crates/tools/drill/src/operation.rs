@@ -103,7 +103,7 @@ async fn request(client: &Client, data: &Path, params: &Drill) -> Result<Operati
                 workflow::roll_back(client, data, operation.name(), INTERRUPTED).await?;
             }
             (Some(other), OperationState::Awaiting) if other == *params => {
-                awaiting = Some(operation)
+                awaiting = Some(operation);
             }
             _ => {}
         }

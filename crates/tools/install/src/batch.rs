@@ -55,7 +55,7 @@ pub async fn validate_batch(
                     errors
                         .iter()
                         .map(|error| format!("{plural}/{name}: {error}")),
-                )
+                );
             })
             .ok()
     };

@@ -51,7 +51,7 @@ impl Controller for GarbageCollector {
             Event::Changed(change) => match (&change.old, &change.new) {
                 // The enclosing scope may have waited for this removal.
                 (Some(old), None) => {
-                    queue.add_all(old.document().and_then(|old| old.scope().key()))
+                    queue.add_all(old.document().and_then(|old| old.scope().key()));
                 }
                 (_, Some(new))
                     if kinds
@@ -59,7 +59,7 @@ impl Controller for GarbageCollector {
                         .any(|kind| kind.info.plural == change.plural())
                         && new.document().is_some_and(is_marked) =>
                 {
-                    queue.add(&change.key)
+                    queue.add(&change.key);
                 }
                 _ => {}
             },

@@ -205,7 +205,7 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
                 ));
             }
             Err(error) if error.is_connect() => {
-                tracing::debug!(error = chain(&error), "gateway unreachable")
+                tracing::debug!(error = chain(&error), "gateway unreachable");
             }
             Err(error) => return Err(unavailable(error)),
         }

@@ -30,6 +30,7 @@ pub use app_tokens::issue as issue_application_token;
 pub(crate) use discovery::DiscoveryCache;
 use dujiang_access::Action;
 pub(crate) use routing::RoutingEvents;
+pub use telemetry_filter::restrict_query;
 use utoipa_axum::routes;
 
 use crate::openapi;

@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
-use dujiang_access::promql;
+use dujiang_access::promql::{self, PromqlError};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::telemetry::{LogSources, OWNER_LABEL, RESOURCE_LABELS};
 use dujiang_api::unit::UnitSpec;
@@ -144,6 +144,17 @@ impl TelemetryFilter {
             expressions.push((selecting.to_owned(), "{}".to_owned()));
         }
 
+        for (name, expression) in expressions {
+            let expression = self
+                .restrict_expression(&expression)
+                .map_err(|error| ApiError::invalid(format!("{name}: {error}")))?;
+            restricted.push((name, expression));
+        }
+
+        Ok(restricted)
+    }
+
+    fn restrict_expression(&self, expression: &str) -> Result<String, PromqlError> {
         let matcher = |metric: &str| {
             if metric.starts_with(UNIT_RULES) {
                 any_of("unit", &self.sources.units)
@@ -151,13 +162,8 @@ impl TelemetryFilter {
                 any_of(OWNER_LABEL, &self.owners)
             }
         };
-        for (name, expression) in expressions {
-            let expression = promql::restrict(&expression, &matcher)
-                .map_err(|error| ApiError::invalid(format!("{name}: {error}")))?;
-            restricted.push((name, expression));
-        }
 
-        Ok(restricted)
+        promql::restrict(expression, &matcher)
     }
 
     async fn filter_alerts(&self, response: Response) -> ApiResult<Response> {
@@ -173,6 +179,11 @@ impl TelemetryFilter {
 
         Ok(Json(items).into_response())
     }
+}
+
+/// Restricts PromQL that the platform evaluates for a resource to the series within `scope`.
+pub fn restrict_query(app: &App, scope: &Scope, expression: &str) -> Result<String, PromqlError> {
+    TelemetryFilter::new(app, std::slice::from_ref(scope)).restrict_expression(expression)
 }
 
 /// A matcher for ids, store keys or UIDs, none of which has a character that is special in a regular expression.

@@ -129,7 +129,7 @@ async fn authorized_kinds(
         let visibility = authz::visibility(app, caller, plural).await;
         match visibility.and_then(|all| all.within(&scope.subtree(kind.info.level))) {
             Ok(visibility) => {
-                drop(kinds.insert(plural.to_owned(), (kind.info.kind.clone(), visibility)))
+                drop(kinds.insert(plural.to_owned(), (kind.info.kind.clone(), visibility)));
             }
             Err(error) if requested.is_some() => return Err(error),
             Err(_) => {}

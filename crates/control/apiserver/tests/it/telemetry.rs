@@ -297,6 +297,10 @@ async fn restricts_queries_to_the_tenant() {
         );
     }
 
+    let environment = "emei/web/dev".parse().unwrap();
+    let check = dujiang_apiserver::restrict_query(server.app(), &environment, "sum(up)").unwrap();
+    assert!(check.contains(uid) && !check.contains(&foreign), "{check}");
+
     let (_, alerts) = send(&li, Method::GET, "/api/v2/alerts", &Value::Null).await;
     assert_eq!(alerts, json!([{"labels": {"unit": own}}]).to_string());
 

@@ -177,8 +177,8 @@ impl Context {
             }
 
             status.state = state;
-            status.member = observed.member.clone();
-            status.acl = observed.acl.clone();
+            status.member.clone_from(&observed.member);
+            status.acl.clone_from(&observed.acl);
 
             // A newer spec has not been applied yet.
             if stored.metadata.generation == object.metadata.generation {

@@ -216,7 +216,7 @@ pub(super) async fn check_health(
             ready,
             &reason,
             ctx.cluster.now(),
-        )
+        );
     })
     .await?;
 

@@ -268,7 +268,7 @@ async fn report(
         Err(error) => {
             operation
                 .status
-                .log("discarded", format!("unknown: {}", error.0.detail), now)
+                .log("discarded", format!("unknown: {}", error.0.detail), now);
         }
     }
 

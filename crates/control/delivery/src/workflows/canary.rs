@@ -14,7 +14,7 @@ use dujiang_api::unit::Phase;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::Context;
-use dujiang_apiserver::{App, admission, proxy};
+use dujiang_apiserver::{App, admission, proxy, restrict_query};
 use dujiang_pki::anonymous_http_client;
 use dujiang_release::analysis::{Decision, Observation, StepAnalysis};
 use dujiang_release::operation::RolloutProgress;
@@ -307,6 +307,10 @@ async fn observe(
                 "$instances",
                 &format!("process=\"{id}\",revision{operator}\"{revision}\""),
             );
+            // An invalid query is missing data, as it is when Prometheus rejects it.
+            let Ok(query) = restrict_query(app, &records.environment(), &query) else {
+                continue;
+            };
             *value = proxy::query(app, &query)
                 .await
                 .filter(|all| all.len() == 1)

@@ -367,7 +367,7 @@ async fn check(
     progress.is_first = records
         .active_application()
         .is_none_or(|application| application.spec.template() == plan.spec.template());
-    progress.application = name.to_owned();
+    name.clone_into(&mut progress.application);
     progress.previous = records
         .running()
         .filter(|running| *running != records.release.id())

@@ -48,7 +48,7 @@ impl Workflow for DrillWorkflow {
         match (params.kind, params.moves) {
             (DrillTarget::Unit, _) => drop(ctx.app.require::<UnitSpec>(&params.object).await?),
             (DrillTarget::DataCenter, None) => {
-                drop(ctx.app.require::<DataCenterSpec>(&params.object).await?)
+                drop(ctx.app.require::<DataCenterSpec>(&params.object).await?);
             }
             (DrillTarget::DataCenter, Some(_)) => {
                 return Err(ApiError::invalid("params.moves: only units can be moved"));

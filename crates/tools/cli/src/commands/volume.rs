@@ -82,7 +82,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 return volume
                     .options
                     .update(client, &volume.name, |spec: &mut VolumeSpec| {
-                        spec.size_gib = *size_gib
+                        spec.size_gib = *size_gib;
                     })
                     .await;
             }
@@ -101,7 +101,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         };
         options
             .update(client, name, |spec: &mut VolumeSpec| {
-                spec.attachment.clone_from(&attachment)
+                spec.attachment.clone_from(&attachment);
             })
             .await
     })

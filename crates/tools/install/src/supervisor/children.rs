@@ -312,7 +312,7 @@ async fn stop_recorded(record: &Path, grace: Duration) {
         }
         Ok(None) => {}
         Err(error) => {
-            tracing::error!(record = %record.display(), %error, "cannot read a process record")
+            tracing::error!(record = %record.display(), %error, "cannot read a process record");
         }
     }
     if let Err(error) = dujiang_service::files::remove_file(record) {

@@ -61,7 +61,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
     let announce = |port| {
         drop(output::line(format_args!(
             "listening on http://127.0.0.1:{port}"
-        )))
+        )));
     };
     sidecar::serve(options, announce).await
 }

@@ -139,7 +139,7 @@ async fn wait(
                 return Ok(report.health.quarantine.clone());
             }
             (Some(None), _) => {
-                progress.update(format_args!("step 2 of 2: catching up ({})", report.note))
+                progress.update(format_args!("step 2 of 2: catching up ({})", report.note));
             }
             (None, _) if view.unit.status.epoch != request.epoch => {
                 return Err(Failure::failed("a move or failover cancelled the rebuild")

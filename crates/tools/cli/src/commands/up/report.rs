@@ -81,7 +81,7 @@ impl Output {
         match message {
             Message::Note(line) => drop(writeln!(io::stderr(), "{line}")),
             Message::NotReady(reason) => {
-                self.note(&format!("not ready yet: {reason}; startup continues"))
+                self.note(&format!("not ready yet: {reason}; startup continues"));
             }
             Message::Ready(summary) if *format == Format::Json => drop(output::json(summary)),
             Message::Ready(summary) => drop(output::line(summary.render(Paint::stdout()))),
