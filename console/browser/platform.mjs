@@ -34,6 +34,31 @@ async function hostCommand(command) {
   await once(host, 'line');
 }
 
+/** These saturate the CPUs for a minute, so they belong to `make test-full`. */
+const stressSteps = {
+  async 'works in many tabs'() {
+    const others = [];
+    while (others.length + 1 < TABS) {
+      const other = await page.context().newPage();
+      others.push(other);
+      await other.goto('/explore');
+      await other.getByRole('region', { name: 'Logs' }).getByRole('listitem').first().waitFor();
+    }
+    // Both requests and events reach the last tab.
+    const last = actions(others.at(-1));
+    await last.navigate('Units');
+    await others
+      .at(-1)
+      .getByRole('row', { name: /unit-3/ })
+      .waitFor();
+    for (const other of others) await other.close();
+  },
+
+  async 'lists a thousand units'() {
+    await checkLargeCluster(page.context());
+  },
+};
+
 const steps = {
   async 'signs in with a one-time password'() {
     await page.goto('/');
@@ -257,24 +282,6 @@ const steps = {
     await page.getByRole('slider').waitFor();
   },
 
-  async 'works in many tabs'() {
-    const others = [];
-    while (others.length + 1 < TABS) {
-      const other = await page.context().newPage();
-      others.push(other);
-      await other.goto('/explore');
-      await other.getByRole('region', { name: 'Logs' }).getByRole('listitem').first().waitFor();
-    }
-    // Both requests and events reach the last tab.
-    const last = actions(others.at(-1));
-    await last.navigate('Units');
-    await others
-      .at(-1)
-      .getByRole('row', { name: /unit-3/ })
-      .waitFor();
-    for (const other of others) await other.close();
-  },
-
   async 'shows the results of the controllers'() {
     await page.getByRole('navigation').getByRole('link', { name: 'Controllers' }).click();
     await page.getByRole('row', { name: /^units/ }).getByText('OK').waitFor();
@@ -308,9 +315,7 @@ const steps = {
     await checkPage('runbook');
   },
 
-  async 'lists a thousand units'() {
-    await checkLargeCluster(page.context());
-  },
+  ...(process.env.CONSOLE_STRESS ? stressSteps : {}),
 
   async 'translates pages to Chinese'() {
     await navigate('Overview');

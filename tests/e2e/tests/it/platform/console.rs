@@ -114,17 +114,17 @@ async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Reques
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn browser_walkthrough() {
-    walk_through("light").await;
+    walk_through(&[("CONSOLE_VIEWS", "light")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full: repeats the walkthrough in two more views"]
+#[ignore = "full: repeats the walkthrough in two more views, with many tabs and a thousand units"]
 async fn browser_walkthrough_in_dark_and_on_phone() {
-    walk_through("dark,phone").await;
+    walk_through(&[("CONSOLE_VIEWS", "dark,phone"), ("CONSOLE_STRESS", "1")]).await;
 }
 
-/// Visits every page, and checks its layout and accessibility in the comma-separated `views`.
-async fn walk_through(views: &str) {
+/// Visits every page, and checks its layout and accessibility. `env` selects the views and steps.
+async fn walk_through(env: &[(&str, &str)]) {
     let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../console");
     assert!(
         console.join("dist/index.html").exists(),
@@ -164,7 +164,7 @@ async fn walk_through(views: &str) {
         .arg(&gateway)
         .current_dir(&console);
     walk.env("NODE_EXTRA_CA_CERTS", dujiang_pki::ca_file(cluster.data()));
-    walk.env("CONSOLE_VIEWS", views);
+    walk.envs(env.iter().copied());
     walk.env(
         "BANK_TOKEN",
         cluster.environment().unwrap().credentials.token(),
