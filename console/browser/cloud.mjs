@@ -56,6 +56,7 @@ export function cloudScenario(page, checkPage) {
     async 'shows the flow matrix and checks a connection'() {
       await navigate('Flow matrix');
       await page.getByRole('row', { name: /^dev-test Only within an environment TCP 443/ }).waitFor();
+      await page.getByRole('searchbox').fill('leshan');
       await page.getByRole('row', { name: /^leshan\/loans\/dev .*Allowed TCP 443/ }).waitFor();
       await page.getByLabel('Source').fill('leshan/loans/dev');
       await page.getByLabel('Destination').fill('leshan/loans/edge');
@@ -142,10 +143,11 @@ export function cloudScenario(page, checkPage) {
 
     async 'requests an environment that needs approval'() {
       await button('Create environment…').click();
+      await dialog.getByLabel('Project').selectOption('leshan/loans');
       await dialog.getByLabel('Name').fill('web');
       await dialog.getByLabel('Zone').selectOption('dmz');
       await button('Create environment').click();
-      await heading('Apply environments/web (leshan/loans').waitFor();
+      await heading('Apply environments/web (leshan/loans/web)').waitFor();
       await page.getByRole('row', { name: 'spec.zone – "dmz"' }).waitFor();
       await checkPage('apply-operation');
       await button('Withdraw').click();

@@ -25,7 +25,7 @@
 
   const { zones = [], environments = [], flowrules = [] } = $derived(query.value ?? ({} as Partial<NonNullable<typeof query.value>>));
   const rules = $derived(activeRules(flowrules, environments, !session.isTenantUser));
-  const names = $derived(environments.filter(({ metadata }) => !metadata.deleted_at).map(({ metadata }) => pathOf(metadata)));
+  const names = $derived(environments.filter(({ metadata }) => !metadata.deleted_at).map(({ metadata }) => pathOf(metadata)).sort());
   const matching = $derived(names.filter((name) => name.includes(filter.trim())));
 
   $effect(() => query.poll(CLOUD_POLL_MS, () => listKinds('zones', 'environments', 'flowrules')));
