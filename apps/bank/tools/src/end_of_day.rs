@@ -200,8 +200,8 @@ pub(crate) fn findings(days: &BTreeMap<UnitId, Day>) -> Findings {
     for (unit, day) in days {
         match day {
             Day::Closed { interest_minor } => {
-                closed = closed + 1;
-                interest = interest + interest_minor.unsigned_abs();
+                closed += 1;
+                interest += interest_minor.unsigned_abs();
             }
             Day::Open(day) => {
                 findings

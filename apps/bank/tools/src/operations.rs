@@ -103,7 +103,7 @@ impl<R: HttpRequest> Journal<R> {
         let mut journal = Self::default();
         let mut error = None;
         scan(path, |line| {
-            error = error.take().or(journal.add(line).err())
+            error = error.take().or(journal.add(line).err());
         })?;
         error.map_or(Ok(journal), |error| {
             Err(Failure::because(

@@ -38,8 +38,8 @@ fn check(rulebook: &Rulebook, path: &str, text: &str) -> Vec<String> {
 /// One standard with this scope and module.
 fn custom(scope: &str, rule: &str) -> Rulebook {
     let standards = built_in().into_values().take(1).map(|mut standard| {
-        standard.scope = scope.to_owned();
-        standard.rule = rule.to_owned();
+        scope.clone_into(&mut standard.scope);
+        rule.clone_into(&mut standard.rule);
         standard.zones = Vec::new();
         ("custom".to_owned(), standard)
     });

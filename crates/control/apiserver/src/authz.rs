@@ -580,19 +580,19 @@ mod tests {
                 | Action::ReadinessRead
                 | Action::EvidenceRead
                 | Action::MetricsRead => {
-                    assert_eq!(callers, ["dc/a/control", "control"], "{action}")
+                    assert_eq!(callers, ["dc/a/control", "control"], "{action}");
                 }
                 Action::RoutingRead => {
-                    assert_eq!(callers, ["dc/a/gateway", "dc/a/control", "control"])
+                    assert_eq!(callers, ["dc/a/gateway", "dc/a/control", "control"]);
                 }
                 Action::HealthRead | Action::DiscoveryRead => {
-                    assert_eq!(callers, all[..all.len() - 1], "{action}")
+                    assert_eq!(callers, all[..all.len() - 1], "{action}");
                 }
                 Action::HostsJoin => assert_eq!(callers, ["dc/a/joiner/t-1"]),
                 Action::AgentsReport => assert_eq!(callers, ["dc/a/agent"]),
                 Action::GatewaysReport => assert_eq!(callers, ["dc/a/gateway"]),
                 Action::CertificatesIssue => {
-                    assert_eq!(allowed(action, ""), ["dc/a/agent", "dc/b/agent"])
+                    assert_eq!(allowed(action, ""), ["dc/a/agent", "dc/b/agent"]);
                 }
                 _ => assert_eq!(callers, [""; 0], "{action}"),
             }

@@ -16,6 +16,9 @@ use dujiang_release::release::{FreezeWindowSpec, ReleaseSpec};
 
 use crate::support::{is_production, pipeline_key, rejected};
 
+/// The transports with which Git uses neither the files nor the SSH keys of the build host.
+const REMOTE_SCHEMES: [&str; 3] = ["https://", "http://", "git://"];
+
 pub(crate) struct DeliveryAdmission;
 
 fn typed<K: Kind>(document: Option<&Document>) -> Option<Object<K>> {
@@ -43,6 +46,7 @@ impl AdmissionStep for DeliveryAdmission {
                     check_stages(app, new).await?;
                     if old.as_ref().is_none_or(|old| old.spec != new.spec) {
                         check_may_change(request, new)?;
+                        check_source_url(request, old.as_ref(), new)?;
                         check_status_url(request, old.as_ref(), new)?;
                     }
                 }
@@ -102,6 +106,30 @@ async fn require_approval_for(
         request.require(Requirement::UnlessAlone);
     }
     Ok(())
+}
+
+/// A path on the build host could name another tenant's repository.
+fn check_source_url(
+    request: &AdmissionRequest<'_>,
+    old: Option<&Pipeline>,
+    new: &Pipeline,
+) -> ApiResult<()> {
+    let Some(source) = &new.spec.source else {
+        return Ok(());
+    };
+
+    let is_remote = REMOTE_SCHEMES
+        .iter()
+        .any(|scheme| source.url.starts_with(scheme));
+    let is_unchanged = old
+        .and_then(|old| old.spec.source.as_ref())
+        .is_some_and(|old| old.url == source.url);
+    if is_remote || is_unchanged || request.caller.is_staff() || request.approved {
+        return Ok(());
+    }
+
+    let detail = "a local path or SSH in spec.source.url requires a role for the whole platform; use an https:// URL";
+    Err(ApiError::new(Code::Forbidden, detail))
 }
 
 /// The control plane posts to this address from its own network, which tenants must not reach.

@@ -59,6 +59,10 @@ async fn build_request(app: &App, pipeline: Pipeline, commit: String) -> ApiResu
     let mut secrets = source::secrets(app, pipeline.id()).await?;
     secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
 
+    // The runner evaluates rules without a sandbox. A tenant's run in this server's, before it signs the release.
+    let mut rulebook = dujiang_standards_service::rulebook(app, pipeline.scope()).await?;
+    rulebook.tenant_standards.clear();
+
     let environment = pipeline
         .spec
         .stages
@@ -68,7 +72,7 @@ async fn build_request(app: &App, pipeline: Pipeline, commit: String) -> ApiResu
         repository,
         commit,
         secrets,
-        rulebook: json!(dujiang_standards_service::rulebook(app, pipeline.scope()).await?),
+        rulebook: json!(rulebook),
         environment,
     })
 }

@@ -10,6 +10,7 @@ mod host_inputs;
 mod privileges;
 mod source;
 mod support;
+mod tenant_code;
 mod workflows;
 
 use std::sync::Arc;
@@ -21,6 +22,10 @@ use dujiang_cluster::controller::Settings;
 /// Adds the service, and the standards service on which it depends, to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     dujiang_release::register(&mut extensions.kinds);
+    // First, so that no other step suggests a remedy that would then be refused.
+    extensions
+        .admission
+        .insert(0, Box::new(tenant_code::TenantCode));
     extensions
         .admission
         .push(Box::new(admission::DeliveryAdmission));

@@ -393,13 +393,18 @@ mod tests {
             ..AuthSpec::default()
         };
         assert_eq!(
-            fetch_from_provider(&auth(provider.url.clone())).await,
-            Ok(provider.issuer.jwks())
+            fetch_from_provider(&auth(provider.url.clone()))
+                .await
+                .unwrap(),
+            provider.issuer.jwks()
         );
 
         let error = fetch_from_provider(&auth(format!("{}/", provider.url)))
             .await
             .unwrap_err();
-        assert!(error.contains("correct spec.auth.issuer"), "{error}");
+        assert!(
+            error.to_string().contains("correct spec.auth.issuer"),
+            "{error}"
+        );
     }
 }

@@ -264,7 +264,7 @@ fn read_page(path: &Path) -> String {
 async fn drills(lab: &Lab, args: &Args, rounds: u32) -> Result<bool, Box<dyn Error>> {
     let testbed = Testbed::set_up(lab, Devices::default(), args.seed).await?;
     let results = drills::run(&testbed, rounds, |message| {
-        println!("{} {message}", Timestamp::now())
+        println!("{} {message}", Timestamp::now());
     })
     .await?;
     let section = drills::section(&results, &origin());

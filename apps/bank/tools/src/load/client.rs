@@ -196,7 +196,7 @@ impl Client {
             }
 
             tokio::time::sleep(backoff).await;
-            attempt = attempt + 1;
+            attempt += 1;
             backoff = BACKOFF_MAX.min(backoff * 2);
         }
     }

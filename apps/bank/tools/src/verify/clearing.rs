@@ -41,9 +41,9 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
 
         let resolutions = resolutions.entry(payment.unwrap_or_default()).or_default();
         if settles {
-            resolutions.settled += 1
+            resolutions.settled += 1;
         } else {
-            resolutions.returned += 1
+            resolutions.returned += 1;
         }
     }
 

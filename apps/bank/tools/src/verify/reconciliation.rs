@@ -127,7 +127,7 @@ fn check_payment(
     match (operation.outcome(), matches) {
         // The recall was accepted, but the payee's unit no longer had the funds.
         (Outcome::Acknowledged(receipt), []) if is_rejected_recall(all, &receipt) => {
-            report.acknowledged += 1
+            report.acknowledged += 1;
         }
         (Outcome::Acknowledged(receipt), []) => {
             let posting = receipt.posting.unwrap_or_default();

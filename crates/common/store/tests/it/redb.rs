@@ -454,7 +454,7 @@ async fn walk(steps: Vec<Step>) {
                         }
                     }
                     (Err(Error::Compacted { oldest }), None) => {
-                        assert_eq!(oldest.0, model.compacted)
+                        assert_eq!(oldest.0, model.compacted);
                     }
                     (outcome, expected) => panic!("{outcome:?} instead of {expected:?}"),
                 }

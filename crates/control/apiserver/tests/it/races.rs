@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use dujiang_api::Code;
+use dujiang_api::Scope;
+use dujiang_api::unit::UnitSpec;
 use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{self, AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::ApiResult;
@@ -143,7 +145,9 @@ async fn controller_is_guarded_like_a_client() {
     let server = start().await;
     let input = unit("0-99", 5401, "synchronous");
     let writer = admission::Creator::new(server.app());
-    let create = || writer.create("units", "held", &input);
+    let spec: UnitSpec = serde_json::from_value(input["spec"].clone()).unwrap();
+    let scope = Scope::built_in();
+    let create = || writer.create(&scope, "held", &spec);
     assert!(create().await.unwrap_err().0.detail.contains("transaction"));
 
     let winner = put(&server, "units/winner", &unit("50-60", 5402, "synchronous"));

@@ -290,7 +290,7 @@ fn unreachable_pool_takes_nothing_new_but_allows_stopping() {
     let mut cloud = Cloud::new();
     cloud.put("Machine", WEB, machine("small"));
     cloud.edit("Pool", "dev-test", |pool| {
-        pool.status["conditions"][0]["status"] = json!("Unknown")
+        pool.status["conditions"][0]["status"] = json!("Unknown");
     });
     cloud.assert_rejects(
         "Machine",
@@ -327,7 +327,7 @@ fn moved_machine_holds_capacity_once() {
     cloud.put("Machine", WEB, machine("large"));
     for member in ["one", "two"] {
         cloud.edit("Machine", WEB, |machine| {
-            machine.status["member"] = json!(member)
+            machine.status["member"] = json!(member);
         });
         assert_eq!(cloud.inventory.allocated("dev-test").cpu, 4);
     }

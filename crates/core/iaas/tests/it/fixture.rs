@@ -67,7 +67,7 @@ impl Cloud {
                     "conditions": [{"type": "Ready", "status": "True", "reason": "", "since": now}]});
             });
             cloud.edit("Image", "linux", |image| {
-                image.status["pools"][zone] = json!("fingerprint")
+                image.status["pools"][zone] = json!("fingerprint");
             });
         }
 
@@ -156,7 +156,7 @@ impl Cloud {
     pub(crate) fn mark_deleted(&mut self, kind: &str, path: &str) {
         let now = self.now;
         self.edit(kind, path, |document| {
-            document.metadata.deleted_at = Some(now)
+            document.metadata.deleted_at = Some(now);
         });
     }
 

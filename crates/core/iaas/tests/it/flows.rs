@@ -95,7 +95,7 @@ fn rule_is_one_way_and_ends_with_its_source() {
     );
 
     cloud.edit("Environment", "emei/web/dev", |environment| {
-        environment.metadata.uid = "recreated".to_owned()
+        environment.metadata.uid = "recreated".to_owned();
     });
     assert!(!passes(&cloud, from, to, 80));
 }

@@ -118,7 +118,7 @@ async fn reports_wrong_ownership() {
             Some(Uid::from_raw(uid)),
             Some(Gid::from_raw(gid)),
         )
-        .unwrap()
+        .unwrap();
     };
 
     let original = fs::metadata(a.data()).unwrap();

@@ -157,10 +157,10 @@ fn run_scenario() {
         match scenario {
             Scenario::Serve { replica, ttl_ms } => serve(&replica, ttl_ms).await,
             Scenario::Rewind { replica, from } => {
-                replica.open().await.replica.rewind(&from).await.unwrap()
+                replica.open().await.replica.rewind(&from).await.unwrap();
             }
             Scenario::Clone { replica, from } => {
-                replica.open().await.replica.copy_from(&from).await.unwrap()
+                replica.open().await.replica.copy_from(&from).await.unwrap();
             }
             Scenario::TestPromotion { replica } => {
                 let never = std::future::pending();

@@ -48,7 +48,7 @@ async fn reports_sync_override_without_losing_payments() {
         receivers
             .iter()
             .try_for_each(|pid| kill(*pid, signal))
-            .unwrap()
+            .unwrap();
     };
 
     // With healthy standbys the override is reverted and nothing remains unknown.

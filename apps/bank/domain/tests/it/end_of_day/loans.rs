@@ -418,7 +418,7 @@ fn rejects_prepayment_during_adjustment() {
         match (result, until) {
             (Ok(_), None) => {}
             (Err(ProcessingError::DueDateAdjusted { until }), Some(expected)) => {
-                assert_eq!(until, expected)
+                assert_eq!(until, expected);
             }
             (result, _) => panic!("{on}: {result:?}"),
         }

@@ -5,6 +5,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::browser::{Browser, signed_in};
+use crate::drills::set_access;
 use crate::server::{TestServer, data_center};
 use crate::tenants::{id, make_cloud, put, send};
 
@@ -211,4 +212,77 @@ async fn references_and_errors_stay_within_the_tenant() {
         status == 409 && !text.contains("payroll") && !text.contains("emeishan"),
         "{text}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenant_chooses_no_local_source_and_in_production_no_code() {
+    const REFUSAL: &str = "programs share their hosts' network";
+
+    let (mut server, li, _) = start().await;
+    let key = |plural: &str| format!("{plural}/web?scope=emei/web/dev");
+    let stage = json!({"name": "dev", "environment": "dev", "application": "web"});
+    let pipeline = |url: &str| json!({"source": {"url": url}, "stages": [stage]});
+    for url in ["/srv/web", "../web", "file:///srv/web", "git.example:web"] {
+        let (status, body) = put(&li, &key("pipelines"), pipeline(url)).await;
+        assert_eq!(status, 403, "{url}: {body}");
+    }
+
+    // Staff can, and the privilege makes the pipeline runnable whether or not the test runs as root.
+    let mut local = pipeline("/srv/web");
+    local["allow_unisolated"] = json!(true);
+    server
+        .put(
+            &format!("/v1/{}", key("pipelines")),
+            &json!({"spec": local}),
+        )
+        .await;
+
+    set_access(&mut server, &json!({"production": true})).await;
+    let li = li.on_server(server.open_console().await);
+    let changed = |field: &str, value: Value| {
+        let mut spec = application("emei");
+        spec[field] = value;
+        spec
+    };
+
+    for (plural, spec, is_allowed) in [
+        ("applications", changed("image", json!("web:2")), false),
+        ("applications", changed("args", json!(["-c"])), false),
+        ("applications", changed("instances", json!(2)), true),
+        ("applications", changed("suspended", json!(true)), true),
+        ("applications", changed("suspended", json!(false)), false),
+        ("configs", json!({"values": {"tenant": "other"}}), true),
+        ("pipelines", pipeline("https://git.example/web"), false),
+        (
+            "pipelinesecrets",
+            json!({"secrets": {"key": "other"}}),
+            false,
+        ),
+    ] {
+        let (status, body) = put(&li, &key(plural), spec.clone()).await;
+        let expected = if is_allowed {
+            (200, false)
+        } else {
+            (403, true)
+        };
+        assert_eq!(
+            (status, body.to_string().contains(REFUSAL)),
+            expected,
+            "{spec}: {body}"
+        );
+    }
+
+    let run = json!({"type": "pipeline-run", "params": {"pipeline": "web"}});
+    for (method, path) in [
+        (Method::POST, "operations"),
+        (Method::PUT, "pipelines/web/content"),
+    ] {
+        let (status, text) = send(&li, method, &format!("/v1/{path}?scope=emei/web"), &run).await;
+        assert!(status == 403 && text.contains(REFUSAL), "{path}: {text}");
+    }
+
+    let by_staff = json!({"spec": changed("image", json!("web:2"))});
+    server
+        .put(&format!("/v1/{}", key("applications")), &by_staff)
+        .await;
 }

@@ -282,6 +282,7 @@ fn test_promotion_requires_streaming_standby() {
     assert!(
         may_test_promote(&moving, &dc("b"), Some(&healthy))
             .unwrap_err()
+            .to_string()
             .contains("holding")
     );
 }
