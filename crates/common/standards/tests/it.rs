@@ -111,9 +111,9 @@ fn missing_field_or_broken_rule_is_never_a_pass() {
             rule("some route in input.spec.routes\nroute.limits.timeout_s > 9"),
             "lacks spec.routes.*.limits.timeout_s",
         ),
-        (rule("count(input.spec.port) > 0"), "count"),
-        (rule("1 / input.spec.port > 0"), "divide by zero"),
-        (rule("input.spec.port > 0.1"), "not allowed"),
+        (rule("count(input.spec.instances) > 0"), "count"),
+        (rule("input.spec.instances / 0 > 0"), "divide by zero"),
+        (rule("input.spec.instances > 0.1"), "not allowed"),
         (
             rule("count(numbers.range(1, 999999999)) > 0"),
             "not allowed",

@@ -192,7 +192,7 @@ async fn recovers_from_etcd_outage() {
                 Some(next) if next.data["mesh"]["d"] == "127.0.14.1:7200" => return,
                 Some(_) => {}
                 None => {
-                    tables = Reader::open(server.request(Method::GET, "/v1/routing/watch")).await
+                    tables = Reader::open(server.request(Method::GET, "/v1/routing/watch")).await;
                 }
             }
         }

@@ -60,7 +60,7 @@ impl Systems {
             match import.status.state {
                 ImportState::Live => served.push(import.quantity.unwrap()),
                 ImportState::Discarded | ImportState::Returned => {
-                    assert_eq!(import.quantity, None, "{self:?}")
+                    assert_eq!(import.quantity, None, "{self:?}");
                 }
                 _ => panic!("an import is still open: {self:?}"),
             }

@@ -74,16 +74,13 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         }
         Action::TokensWrite
         | Action::UsersWrite
+        | Action::MembersWrite
         | Action::AccessTokensWrite
         | Action::AppTokensIssue
         | Action::MachinesExec
         | Action::StoreBackup => role == Role::Administrator,
-        Action::MembersRead => matches!(
-            role,
-            Role::Administrator | Role::TenantAdmin | Role::Auditor
-        ),
-        Action::MembersWrite => matches!(role, Role::Administrator | Role::TenantAdmin),
-        Action::TokensRead
+        Action::MembersRead
+        | Action::TokensRead
         | Action::UsersRead
         | Action::AccessTokensRead
         | Action::AuditRead

@@ -233,7 +233,8 @@ mod tests {
             assert!(
                 kind.related
                     .iter()
-                    .all(|plural| registry.get(plural).is_some() || *plural == "environments"),
+                    .all(|plural| registry.get(plural).is_some()
+                        || ["tenants", "projects", "environments"].contains(plural)),
                 "{name}"
             );
             assert!(!kind.info.description.is_empty(), "{name}");

@@ -210,7 +210,7 @@ impl DatabaseCase {
             "delete-copy" => assert!(self.database(|database| database.copies.is_empty())),
             "restore" => assert_eq!(self.database(|database| database.copies.len()), 1),
             "verify-backup" => {
-                assert!(self.database(|database| database.backups[0].verified_at.is_some()))
+                assert!(self.database(|database| database.backups[0].verified_at.is_some()));
             }
             "migrate" => assert_eq!(self.database(|database| database.schema.applied.len()), 2),
             "rotate-credentials" => assert_eq!(self.unit().status.password_generation, 1),

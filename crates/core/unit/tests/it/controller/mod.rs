@@ -299,7 +299,7 @@ impl Harness {
     fn assert_waits(&mut self, expected: &str) {
         match self.decide() {
             Decision::Keep { reason } => {
-                assert!(reason.contains(expected), "unexpected reason {reason:?}")
+                assert!(reason.contains(expected), "unexpected reason {reason:?}");
             }
             Decision::Change(change) => panic!("changed: {}", change.status.reason),
         }

@@ -137,7 +137,7 @@ fn reports_failed_and_unknown_checks() {
                     .hosts
                     .get_mut(&dc("b"))
                     .unwrap()
-                    .disk_free_bytes = 1 << 20
+                    .disk_free_bytes = 1 << 20;
             },
             &[(Aspect::Capacity, "1 MiB of disk free")],
         ),
