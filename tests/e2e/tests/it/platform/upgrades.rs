@@ -150,11 +150,11 @@ async fn upgrades_major_version_and_rolls_back() {
     let partitioned = "CREATE TABLE daily (day date PRIMARY KEY) PARTITION BY LIST (day);
         CREATE FUNCTION add_partition() RETURNS trigger LANGUAGE plpgsql SET search_path = public AS $$ BEGIN
             EXECUTE format('CREATE TABLE IF NOT EXISTS %I PARTITION OF daily FOR VALUES IN (%L)',
-                'daily_' || to_char(UNIT.day, 'YYYYMMDD'), UNIT.day);
-            RETURN UNIT;
+                'daily_' || to_char(NEW.day, 'YYYYMMDD'), NEW.day);
+            RETURN NEW;
         END $$;
         CREATE TRIGGER add_partition BEFORE UPDATE ON business_day
-            FOR EACH ROW WHEN (OLD.day <> UNIT.day) EXECUTE FUNCTION add_partition();
+            FOR EACH ROW WHEN (OLD.day <> NEW.day) EXECUTE FUNCTION add_partition();
         ALTER TABLE business_day ENABLE ALWAYS TRIGGER add_partition";
     write(&cluster, "unit-1", partitioned).await.unwrap();
 
