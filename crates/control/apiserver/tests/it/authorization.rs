@@ -112,7 +112,13 @@ async fn permissions_match_documentation() {
                     .await
                 };
 
-                let actual = match (of("units").await, of("applications").await) {
+                let units = of("units").await;
+                let applications = if path.contains("{kind}") {
+                    of("applications").await
+                } else {
+                    units
+                };
+                let actual = match (units, applications) {
                     (true, true) => "yes",
                     (false, false) => "-",
                     (false, true) => "applications",

@@ -352,7 +352,8 @@ async fn every_kind_can_be_deleted() {
     let app = server.app();
     make_cloud(&server).await;
     populate(&server).await;
-    let standard = server.get("/v1/standards/app-owner").await;
+    let mut standard = server.get("/v1/standards/app-owner").await;
+    standard["spec"]["enforcement"] = json!("audit");
     server
         .put(
             "/v1/users/li",
