@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest';
-import type { Backup, BackupStatus, DatabaseReport } from '../src/api/generated';
+import type { BackupSet, BackupStatus, DatabaseReport } from '../src/api/generated';
 import { layOutTimeline, summarizeDatabase } from '../src/model/backup';
 
 const at = (seconds: number) => new Date(seconds * 1_000).toISOString();
-const backup = (start: number, verified?: number) => ({ started_at: at(start), finished_at: at(start + 10), verified_at: verified && at(verified) }) as Backup;
+const backup = (start: number, verified?: number) => ({ started_at: at(start), finished_at: at(start + 10), verified_at: verified && at(verified) }) as BackupSet;
 const status = { series: { backups: [backup(0, 70), backup(50)] }, windows: [{ from: at(10), until: at(90) }] } as BackupStatus;
 const report = (version: string, pending_restart: string[] = []): DatabaseReport => ({ revision: 1, version, pending_restart, copies: [] });
 
