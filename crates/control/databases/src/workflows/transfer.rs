@@ -611,7 +611,7 @@ impl Attempt<'_> {
         )
     }
 
-    /// Prepares one more of the reporting replicas for the exchange. A standby's restartpoint needs its primary's checkpoint.
+    /// Prepares the reporting replicas for the exchange, in turn. A standby's restartpoint needs its primary's checkpoint.
     async fn prepare(&mut self) -> ApiResult<Progress> {
         let app = &self.ctx.app;
         let mut replicas = Vec::new();
@@ -624,20 +624,19 @@ impl Attempt<'_> {
             replicas.extend(reports.into_keys().map(|dc| (unit, dc)));
         }
 
-        let Some((unit, dc)) = replicas.get(self.transfer.prepared) else {
-            return Ok(Progress::Done);
-        };
-
-        let label = format!("prepare {}", unit.id());
-        let command = Command::PrepareExchange;
-        let state = agents::poll::<()>(app, self.operation, &label, (*unit, dc), command).await?;
-        match state {
-            Poll::Done(()) => self.transfer.prepared += 1,
-            Poll::Running => {}
-            Poll::Unreachable(cause) => return Ok(wait(self.operation, cause, app.now())),
+        while let Some((unit, dc)) = replicas.get(self.transfer.prepared) {
+            let label = format!("prepare {}", unit.id());
+            let command = Command::PrepareExchange;
+            let state =
+                agents::poll::<()>(app, self.operation, &label, (*unit, dc), command).await?;
+            match state {
+                Poll::Done(()) => self.transfer.prepared += 1,
+                Poll::Running => return Ok(Progress::Waiting),
+                Poll::Unreachable(cause) => return Ok(wait(self.operation, cause, app.now())),
+            }
         }
 
-        Ok(Progress::Waiting)
+        Ok(Progress::Done)
     }
 
     fn hold(&mut self) -> ApiResult<Progress> {
