@@ -56,6 +56,7 @@ fn parse<'a>(import: &str, record: Record<'a>) -> Parsed<ImportedHold<'a>> {
         "currency",
         "last_day",
         "state",
+        "released",
     ]])?;
     Ok(ImportedHold {
         id: id(import, record)?,
@@ -166,6 +167,13 @@ pub(super) async fn lookup(
         .collect();
     let stored = stored(tx, &ids).await?;
     let describe = |row: &Row| {
+        // A reconciliation skips an omitted `state`, but expects an omitted number to be zero.
+        let released_minor: i64 = if row.try_get("is_open")? {
+            0
+        } else {
+            row.try_get("amount_minor")?
+        };
+
         Ok(fields([
             ("customer", row.try_get("customer")?),
             ("account", row.try_get("legacy_number")?),
@@ -174,6 +182,7 @@ pub(super) async fn lookup(
                 "amount",
                 decimal(row.try_get("amount_minor")?, currency_of(row)?),
             ),
+            ("released", decimal(released_minor, currency_of(row)?)),
             ("currency", row.try_get("currency")?),
             ("last_day", row.try_get::<_, Date>("last_day")?.to_string()),
             (

@@ -58,6 +58,7 @@ pub(crate) fn describe() -> Vec<RecordType> {
         account("loan", refers("account", &["customer", "linked_account"])),
         RecordType {
             amounts: names(&["amount"]),
+            numbers: names(&["released"]),
             groupings: vec![names(&["currency"])],
             references: refers("account", &["customer", "account"]),
             ..new("hold", &["account", "reference"], "customer")

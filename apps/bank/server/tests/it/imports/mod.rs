@@ -231,6 +231,30 @@ async fn faulty_mapping_loses_no_freeze() {
 }
 
 #[tokio::test]
+async fn ended_hold_does_not_reconcile_as_one_in_force() {
+    let migration = Migration::new().await;
+    let target = migration.start("one").await;
+    assert_eq!(
+        rejections(&migration.extract(UNCHANGED), &target).await,
+        NONE
+    );
+
+    let ended = migration.extract((
+        "reference: freeze",
+        r#"state: ended, released: "${FREEZE-AMT}", reference: freeze"#,
+    ));
+    assert_eq!(rejections(&ended, &target).await, NONE);
+    assert_eq!(breaks(&ended, &target).await, NONE);
+
+    let in_force = migration.extract(UNCHANGED);
+    assert_eq!(
+        breaks(&in_force, &target).await,
+        ["hold released: 0, 900.00"; 2]
+    );
+    migration.assert_cannot_go_live("one").await;
+}
+
+#[tokio::test]
 async fn legacy_account_is_opened_once() {
     let mut migration = Migration::new().await;
     let extract = migration.extract(UNCHANGED);
