@@ -70,6 +70,7 @@ impl Suite<'_> {
                 .any(|other| other.label == backup.label)
         );
         assert!(self.view().await.backups().unwrap().backed_up_at() >= Some(backup.finished_at));
+        assert!(!self.view().await.backups().unwrap().windows.is_empty());
 
         self.succeed(OperationSpec::new(&RestoreDatabase {
             database: database(),

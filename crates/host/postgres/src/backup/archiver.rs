@@ -5,6 +5,7 @@
 //! repository before archiving continues.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use dujiang_api::{Lsn, Position};
 use dujiang_database::report::BackupStatus;
@@ -26,6 +27,8 @@ use crate::wal::{self, History, SEGMENT_BYTES};
 const SLOT: &str = "_archive";
 /// The slot advances at least this often while a backlog is archived.
 const SEGMENTS_PER_ADVANCE: u64 = 64;
+/// pgBackRest records times in whole seconds.
+const ROUNDING_MAX: Duration = Duration::from_secs(1);
 
 /// The writer of one series. It is valid for one epoch of a primary.
 #[derive(Debug)]
@@ -220,6 +223,11 @@ impl Archiver {
                 .run_with(env, &["expire"], LONG_TIMEOUT, Priority::Rebuild)
                 .await?;
         }
+
+        // A recovery window opens at the backup's end, which is rounded up, and needs an archived commit after that.
+        let rounding = Duration::try_from(Timestamp::now().duration_until(backup.finished_at))
+            .unwrap_or_default();
+        tokio::time::sleep(rounding.min(ROUNDING_MAX)).await;
 
         self.archive(true).await.map(|_| backup)
     }
