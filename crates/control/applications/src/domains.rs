@@ -73,10 +73,15 @@ fn check_claims(resources: &Reader, new: &Document, field: &str) -> ApiResult<()
 
     let scope = new.scope();
     let zone = zone_of(resources, scope);
+    let loopback = scope
+        .segments()
+        .fold("localhost".to_owned(), |suffix, label| {
+            format!("{label}.{suffix}")
+        });
     let available = domains
         .iter()
         .filter_map(|domain| domain.suffix_for(scope, zone))
-        .chain(["localhost".to_owned()]);
+        .chain([loopback]);
     let message = format!(
         "{hostname} is not delegated to {scope} in the zone {zone}; use a name below {}, or ask an administrator for a Domain",
         join(available)

@@ -57,7 +57,18 @@ pub fn is_delegated(
         Some(domain) => domain
             .suffix_for(environment, zone)
             .is_some_and(|suffix| is_within(hostname, &suffix)),
-        None => environment.is_built_in() || is_within(hostname, LOOPBACK_DOMAIN),
+        None if is_within(hostname, LOOPBACK_DOMAIN) => may_use_loopback(hostname, environment),
+        None => environment.is_built_in(),
+    }
+}
+
+/// The names below `ENVIRONMENT.PROJECT.TENANT.localhost` belong to that environment, even before it exists. Shorter
+/// ones are open to all.
+fn may_use_loopback(hostname: &str, environment: &Scope) -> bool {
+    let labels: Vec<&str> = hostname.rsplit('.').collect();
+    match labels[..] {
+        [_, tenant, project, name, _, ..] => environment.segments().eq([tenant, project, name]),
+        _ => true,
     }
 }
 
@@ -155,6 +166,10 @@ mod tests {
             ("a.emei.apps.example", "emei/web/dev", "dev-test", true),
             ("a.other.apps.example", "emei/web/dev", "dev-test", false),
             ("web.localhost", "emei/web/dev", "dev-test", true),
+            ("api.web.localhost", "emei/web/dev", "dev-test", true),
+            ("a.dev.web.emei.localhost", "emei/web/dev", "dev-test", true),
+            ("a.dev.web.emei.localhost", "other/web/dev", "dmz", false),
+            ("a.b.edge.web.emei.localhost", "emei/web/dev", "dmz", false),
             ("pay.example", "union/core/dev", "dev-test", false),
             ("pay.example", "union/core/production", "internal", true),
             ("emei.example", "union/core/production", "internal", false),
