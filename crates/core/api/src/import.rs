@@ -48,6 +48,8 @@ pub struct RecordType {
     pub amounts: Vec<String>,
     /// Further fields that are compared as numbers.
     pub numbers: Vec<String>,
+    /// What each optional field means if a record omits it. An amount or number that is not listed means zero.
+    pub defaults: Fields,
     /// The lists of fields by which amounts are totaled.
     pub groupings: Vec<Vec<String>>,
     /// By the name of an earlier type, the fields that hold the key of one of its records.

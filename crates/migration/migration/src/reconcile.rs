@@ -208,7 +208,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// Compares every field that the mapping supplies. At a takeover, a number that it omits must be zero.
+    /// Compares every field that the mapping supplies. At a takeover, one that it omits must have its default.
     fn compare(
         &mut self,
         (index, kind): (usize, &RecordType),
@@ -233,12 +233,19 @@ impl Comparison<'_> {
         self.stored_sums.add(kind, target);
 
         let is_takeover = self.scope == Scope::Takeover;
-        let omitted = kind
+        let zeros = kind
             .amounts
             .iter()
             .chain(&kind.numbers)
-            .filter(|name| is_takeover && !source.contains_key(*name) && target.contains_key(*name))
+            .filter(|name| target.contains_key(*name) && !kind.defaults.contains_key(*name))
             .map(|name| (name, "0"));
+        let omitted = kind
+            .defaults
+            .iter()
+            .map(|(name, value)| (name, value.as_str()))
+            .chain(zeros)
+            .filter(|(name, _)| is_takeover && !source.contains_key(*name));
+
         for (name, expected) in source
             .iter()
             .map(|(name, value)| (name, value.as_str()))

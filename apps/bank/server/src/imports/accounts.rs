@@ -17,6 +17,9 @@ use crate::catalog::products::Catalog;
 use crate::common::business_day::open_day;
 use crate::ledger::account::BANK_MANAGED;
 
+/// The state of a record that omits it.
+pub(super) const DEFAULT_STATE: &str = "active";
+
 const COMMON: &[&str] = &[
     "number",
     "customer",
@@ -128,7 +131,7 @@ fn parse<'a>(
         accrued: record.minor("accrued_interest")?,
         ..Position::default()
     };
-    let state = record.text_or("state", "active")?;
+    let state = record.text_or("state", DEFAULT_STATE)?;
 
     if !matches!(state, "active" | "dormant" | "closed")
         || state == "closed" && position != Position::default()

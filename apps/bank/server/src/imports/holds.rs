@@ -13,6 +13,9 @@ use super::record::{Parsed, Record, Records, accepted, column, decimal, digest, 
 use crate::common::clock::now_in_china;
 use crate::common::rows::currency_of;
 
+/// The state of a record that omits it.
+pub(super) const DEFAULT_STATE: &str = "open";
+
 const ACCOUNTS: &str = "
     SELECT account, currency FROM accounts WHERE account = ANY($1) AND state <> 'closed' AND blocks & 3 = 0
     ORDER BY account FOR NO KEY UPDATE";
@@ -69,7 +72,7 @@ fn parse<'a>(import: &str, record: Record<'a>) -> Parsed<ImportedHold<'a>> {
         last_day: Some(record.parse::<Date>("last_day", "a date")?)
             .filter(|day| day.year() > 1800)
             .ok_or(RecordError::HoldTooEarly)?,
-        is_open: match record.text_or("state", "open")? {
+        is_open: match record.text_or("state", DEFAULT_STATE)? {
             "open" => true,
             "ended" => false,
             _ => return Err(RecordError::InvalidHoldState),
@@ -167,7 +170,7 @@ pub(super) async fn lookup(
         .collect();
     let stored = stored(tx, &ids).await?;
     let describe = |row: &Row| {
-        // A reconciliation skips an omitted `state`, but expects an omitted number to be zero.
+        // An ended hold still counts in the control total, so the extract must state what it has released.
         let released_minor: i64 = if row.try_get("is_open")? {
             0
         } else {

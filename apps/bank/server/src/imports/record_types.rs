@@ -42,6 +42,7 @@ pub(crate) fn describe() -> Vec<RecordType> {
     let account = |name: &str, references| RecordType {
         amounts: names(&["balance", "accrued_interest"]),
         numbers: names(&["overdraft_limit", "rate", "months", "instalments"]),
+        defaults: fields([("state", accounts::DEFAULT_STATE.to_owned())]),
         groupings: groupings.map(names).into(),
         references,
         reserves: BTreeMap::from([("number".to_owned(), own_number.clone())]),
@@ -59,6 +60,7 @@ pub(crate) fn describe() -> Vec<RecordType> {
         RecordType {
             amounts: names(&["amount"]),
             numbers: names(&["released"]),
+            defaults: fields([("state", holds::DEFAULT_STATE.to_owned())]),
             groupings: vec![names(&["currency"])],
             references: refers("account", &["customer", "account"]),
             ..new("hold", &["account", "reference"], "customer")

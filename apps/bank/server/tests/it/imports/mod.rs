@@ -231,12 +231,19 @@ async fn faulty_mapping_loses_no_freeze() {
 }
 
 #[tokio::test]
-async fn ended_hold_does_not_reconcile_as_one_in_force() {
+async fn omitted_state_is_compared_with_its_default() {
     let migration = Migration::new().await;
     let target = migration.start("one").await;
     assert_eq!(
         rejections(&migration.extract(UNCHANGED), &target).await,
         NONE
+    );
+
+    let dormant = migration.extract(("product: personal", "state: dormant, product: personal"));
+    assert_eq!(rejections(&dormant, &target).await, NONE);
+    assert_eq!(
+        breaks(&migration.extract(UNCHANGED), &target).await,
+        ["account state: active, dormant"; 3]
     );
 
     let ended = migration.extract((
@@ -249,7 +256,7 @@ async fn ended_hold_does_not_reconcile_as_one_in_force() {
     let in_force = migration.extract(UNCHANGED);
     assert_eq!(
         breaks(&in_force, &target).await,
-        ["hold released: 0, 900.00"; 2]
+        ["hold state: open, ended", "hold released: 0, 900.00"].repeat(2)
     );
     migration.assert_cannot_go_live("one").await;
 }
