@@ -171,6 +171,14 @@ pub async fn witness(
     Ok(())
 }
 
+/// Whether requests are held for an exchange of one of the host's units.
+fn is_exchanging(resources: &ResourceCache) -> bool {
+    resources
+        .units
+        .values()
+        .any(|unit| unit.status.is_exchanging())
+}
+
 struct Agent {
     shared: Arc<Shared>,
     resources: watch::Receiver<ResourceCache>,
@@ -207,12 +215,8 @@ impl Agent {
             }
             self.shared.set_instances(self.instances.report());
 
-            let is_exchanging = resources
-                .units
-                .values()
-                .any(|unit| unit.status.is_exchanging());
             tokio::select! {
-                () = Self::task_ended(&self.tasks), if is_exchanging => {}
+                () = Self::task_ended(&self.tasks), if is_exchanging(&resources) => {}
                 changed = timeout(RECONCILE_INTERVAL, self.resources.changed()) => {
                     if let Ok(Err(_)) = changed {
                         return;
@@ -254,7 +258,8 @@ impl Agent {
                     .is_some_and(|version| !self.alternatives.contains_key(version))
         };
 
-        if self.tasks.values().any(JoinHandle::is_finished)
+        // The search runs every installed server, which would prolong an exchange.
+        if self.tasks.values().any(JoinHandle::is_finished) && !is_exchanging(resources)
             || resources.units_on(host).any(lacks_version)
         {
             self.alternatives = self.installation.alternatives().await;

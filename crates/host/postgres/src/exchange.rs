@@ -15,7 +15,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use crate::error::{PostgresError, file_error};
 use crate::replica::Replica;
 use crate::settings::Settings;
-use crate::state::State;
+use crate::state::{self, State, StateFile};
 
 /// The exchange that the replica in `dir` has yet to carry out. An unreadable state has seen no epoch.
 pub fn pending<'a>(dir: &Path, status: &'a UnitStatus) -> Option<&'a Exchange> {
@@ -52,9 +52,8 @@ pub async fn install(
             ..settings.clone()
         };
 
-        // The servers of an earlier agent may still run. Opening also creates a missing directory.
-        Replica::open(settings.clone()).await?.stop_now().await?;
-        Replica::open(peer.clone()).await?.stop_now().await?;
+        stop(settings).await?;
+        stop(&peer).await?;
         swap(dir, &peer.dir)?;
         tracing::info!(unit = %settings.unit, peer = %peer.unit, "exchanged the directories");
     }
@@ -68,8 +67,9 @@ pub async fn install(
     }
 
     // The new epoch would hide an activation that the replica has also missed. That is installed first, when it opens.
-    let replica = Replica::open(settings.clone()).await?;
-    let epoch_seen = replica.state().epoch_seen;
+    fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+    let state_file = StateFile::read(dir.join(state::FILE))?;
+    let epoch_seen = state_file.get().epoch_seen;
     if status
         .activation
         .as_ref()
@@ -78,7 +78,21 @@ pub async fn install(
         return Ok(());
     }
 
-    replica.persist_epoch(exchange.epoch).await
+    state_file.update(|state| state.epoch_seen = epoch_seen.max(exchange.epoch))
+}
+
+/// Ends what an earlier agent has left running in a replica's directory, and creates that if it is missing.
+async fn stop(settings: &Settings) -> Result<(), PostgresError> {
+    // Opening a replica searches all processes, while requests are held. A clean shutdown of intact data leaves none.
+    let dir = &settings.dir;
+    let is_shut_down = major_version(dir).is_some()
+        && !dir.join("pgdata/postmaster.pid").exists()
+        && State::load(dir).is_ok_and(|state| !state.broken);
+    if is_shut_down {
+        return Ok(());
+    }
+
+    Replica::open(settings.clone()).await?.stop_now().await
 }
 
 /// Fails if a sibling directory has the same major version. A replica that once left this host could otherwise pass for

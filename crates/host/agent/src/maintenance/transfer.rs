@@ -83,15 +83,18 @@ impl Maintenance {
         let status = &unit.status;
         let before = enforced.as_ref().map(|unit| &unit.status);
         let before = before.filter(|before| before.epoch == status.epoch);
+
+        // After an exchange, the database may still have revoked passwords, so they change before its fence opens. A failure
+        // must not keep the fence from closing or opening.
+        let mut rotated = Ok(());
+        if status.password_generation != before.map_or(0, |before| before.password_generation) {
+            rotated = self.replica.set_passwords(status.password_generation).await;
+        }
+
         self.replica
             .apply_slots(&unit, self.split_hooks().as_ref())
             .await?;
-
-        if status.password_generation != before.map_or(0, |before| before.password_generation) {
-            self.replica
-                .set_passwords(status.password_generation)
-                .await?;
-        }
+        rotated?;
 
         if status.ownership.is_some()
             && status.link().is_none()
