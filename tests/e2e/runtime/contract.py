@@ -268,7 +268,7 @@ class Contract(RuntimeTestCase):
 
         partner, trial = subscribe("partner", 1000), subscribe("trial", 1)
         wait_for("the API keys", lambda: request(trial).json())
-        self.assertEqual(request(partner).json()["headers"]["dujiang-caller"], "partner")
+        self.assertEqual(request(partner).json()["headers"]["dujiang-caller"], cluster.id_of("subscription", "partner"))
         self.assertEqual(client.request("/v1/rates/cny").problem(), (401, "api.key_invalid"))
         self.assertEqual(request("guess").problem(), (401, "api.key_invalid"))
         self.assertEqual(request(partner, "/v1/rates-admin").problem(), FORBIDDEN)
