@@ -10,6 +10,7 @@ use dujiang_api::error::chain;
 use dujiang_api::operation::{Operation, Verdict};
 use dujiang_api::platform::{ANY_HOST, Application};
 use dujiang_api::rollout::{Rollout, RolloutSpec};
+use dujiang_api::scope::name_of;
 use dujiang_api::unit::Phase;
 use dujiang_api::{Condition, ConditionStatus};
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -442,7 +443,7 @@ fn pause_if(is_gate: bool, operation: &mut Operation, now: Timestamp) {
             "paused",
             format!(
                 "waiting for `dujiang rollout promote {}`",
-                operation.spec.target.name
+                name_of(&operation.spec.target.name)
             ),
             now,
         );
