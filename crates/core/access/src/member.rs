@@ -1,7 +1,7 @@
 //! Members: the user accounts that a tenant owns and manages, named `NAME@TENANT`.
 //!
 //! A tenant's administrators can set a member's password, so a member must never be worth more than they are. Its roles
-//! are therefore confined to the tenant, whoever grants them. The separate namespace keeps a tenant from detecting,
+//! are therefore confined to the tenant, regardless of the grantor. The separate namespace keeps a tenant from detecting,
 //! reserving or impersonating the name of any other user.
 
 use std::collections::BTreeSet;

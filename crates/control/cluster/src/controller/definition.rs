@@ -16,7 +16,7 @@ pub const SINGLETON: &str = "*";
 const DEFAULT_CONCURRENCY: usize = 8;
 const DEFAULT_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// A level-triggered control loop. It is created anew for each term, so its fields never outlive the leadership.
+/// A level-triggered control loop. It is recreated for each term, so its fields never outlive the leadership.
 #[async_trait]
 pub trait Controller: Send + Sync + 'static {
     /// Queues the keys that an event concerns. All controllers share the task that calls this, so it must be cheap.
