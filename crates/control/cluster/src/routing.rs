@@ -1,43 +1,25 @@
 //! Derives the routing table from the cached resources.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
 use dujiang_api::host::{Host, instance_addresses, serving_addresses};
 use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
-use dujiang_api::unit::{Phase, Unit};
-use dujiang_api::{AppId, HostId};
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::{AppId, HostId, Kind as _, UnitId};
 use dujiang_cache::ResourceCache;
 use dujiang_routing::table::{ApplicationRoute, CanaryRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
 
-/// Builds the table, with the cache's revision as its version. It reads only what [`may_differ`] compares.
+/// Builds the table, with the cache's revision as its version. [`Outdated::between`] must cover all that it reads.
 pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
     let units = cache
         .units
-        .iter()
-        .filter(|(_, unit)| !unit.spec.slots.is_empty())
-        .map(|(name, unit)| {
-            let status = &unit.status;
-            UnitRoute {
-                unit: name.clone(),
-                application: unit.spec.application.clone(),
-                epoch: status.epoch,
-                // A unit whose home has no host yet is not serving, so the substitute is never used.
-                home: status
-                    .host_in(&status.home)
-                    .cloned()
-                    .unwrap_or_else(|| HostId::from(&status.home)),
-                mode: if status.holds() {
-                    Mode::Hold
-                } else {
-                    Mode::Forward
-                },
-                slots: unit.spec.slots.clone(),
-                database: database_route(cache, unit),
-            }
-        });
-
+        .keys()
+        .filter_map(|name| unit_route(cache, name));
     let applications = cache
         .applications
         .iter()
@@ -60,6 +42,33 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
         backends: cache.backends.values().cloned().collect(),
         dns: dns_table(cache),
     }
+}
+
+/// `None` if the unit does not exist or has no slots.
+fn unit_route(cache: &ResourceCache, name: &UnitId) -> Option<UnitRoute> {
+    let unit = cache
+        .units
+        .get(name)
+        .filter(|unit| !unit.spec.slots.is_empty())?;
+    let status = &unit.status;
+
+    Some(UnitRoute {
+        unit: name.clone(),
+        application: unit.spec.application.clone(),
+        epoch: status.epoch,
+        // A unit whose home has no host yet is not serving, so the substitute is never used.
+        home: status
+            .host_in(&status.home)
+            .cloned()
+            .unwrap_or_else(|| HostId::from(&status.home)),
+        mode: if status.holds() {
+            Mode::Hold
+        } else {
+            Mode::Forward
+        },
+        slots: unit.spec.slots.clone(),
+        database: database_route(cache, unit),
+    })
 }
 
 /// Sidecars keep the primary while gateways drain, because the requests in flight still need it.
@@ -225,41 +234,126 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
     })
 }
 
-/// Whether two snapshots can have different tables. Most writes change no route, and must not pay for building one.
-pub(crate) fn may_differ(old: &ResourceCache, new: &ResourceCache) -> bool {
-    let keeps_routes = |id: &AppId| {
-        let (Some(before), Some(after)) = (old.applications.get(id), new.applications.get(id))
-        else {
+/// The routes that can differ between two snapshots.
+#[derive(Default)]
+struct Outdated {
+    applications: BTreeSet<AppId>,
+    units: BTreeSet<UnitId>,
+}
+
+impl Outdated {
+    /// `None` if any part of the table can differ.
+    fn between(old: &ResourceCache, new: &ResourceCache) -> Option<Self> {
+        let keeps_shared_inputs = new.datacenters.is_same(&old.datacenters)
+            && new.hosts.is_same(&old.hosts)
+            && new.apis.is_same(&old.apis)
+            && new.subscriptions.is_same(&old.subscriptions)
+            && new.backends.is_same(&old.backends)
+            && new.revoked_hosts == old.revoked_hosts;
+        if !keeps_shared_inputs {
+            return None;
+        }
+
+        let mut outdated = Self::default();
+        for id in new.units.changed_keys(&old.units) {
+            outdated.units.insert(id.clone());
+        }
+
+        for id in new.applications.changed_keys(&old.applications) {
+            outdated.applications.insert(id.clone());
+
+            let units = new.referring::<UnitSpec>(&ApplicationSpec::key(id.as_str()));
+            outdated
+                .units
+                .extend(units.filter_map(|unit| UnitId::new(unit.id()).ok()));
+
+            for application in [old, new]
+                .iter()
+                .filter_map(|cache| cache.applications.get(id))
+            {
+                // Its revision is the serial of the DNS zone.
+                if application.spec.dns.is_some() {
+                    return None;
+                }
+
+                // The routes of its services have grants for it.
+                for service in &application.spec.services {
+                    let callee = application.scope().id_of(service.as_str());
+                    outdated.applications.extend(AppId::new(callee).ok());
+                }
+            }
+        }
+
+        Some(outdated)
+    }
+}
+
+/// Turns the table of `old` into that of `new`, and returns whether its version has risen, as in [`next_table`].
+///
+/// A write of an application or a unit rebuilds only its own routes. The table is copied only if a watcher still holds it.
+pub(crate) fn update_table(
+    table: &mut Arc<RoutingTable>,
+    old: &ResourceCache,
+    new: &ResourceCache,
+) -> bool {
+    let Some(outdated) = Outdated::between(old, new) else {
+        let Some(next) = next_table(table, new) else {
             return false;
         };
-
-        // Its revision is the serial of its DNS zone, and its services are grants in the routes of others.
-        before.spec.dns.is_none()
-            && after.spec.dns.is_none()
-            && before.spec.services == after.spec.services
-            && application_route(old, before) == application_route(new, after)
+        *table = Arc::new(next);
+        return true;
     };
 
-    let is_same = new.datacenters.is_same(&old.datacenters)
-        && new.hosts.is_same(&old.hosts)
-        && new.units.is_same(&old.units)
-        && new.apis.is_same(&old.apis)
-        && new.subscriptions.is_same(&old.subscriptions)
-        && new.backends.is_same(&old.backends)
-        && new.revoked_hosts == old.revoked_hosts
-        && new
+    let mut is_changed = false;
+    for id in outdated.applications {
+        let route = new
             .applications
-            .changed_keys(&old.applications)
-            .into_iter()
-            .all(keeps_routes);
-    !is_same
+            .get(&id)
+            .map(|application| application_route(new, application));
+        if route.as_ref() == table.applications.get(&id) {
+            continue;
+        }
+
+        let routes = &mut Arc::make_mut(table).applications;
+        match route {
+            Some(route) => routes.insert(id, route),
+            None => routes.remove(&id),
+        };
+        is_changed = true;
+    }
+
+    for id in outdated.units {
+        let route = unit_route(new, &id);
+        let position = match table.units.binary_search_by(|route| route.unit.cmp(&id)) {
+            Ok(index) => index..index + 1,
+            Err(index) => index..index,
+        };
+
+        if table.units[position.clone()] != *route.as_slice() {
+            Arc::make_mut(table).units.splice(position, route);
+            is_changed = true;
+        }
+        is_changed |= new
+            .units
+            .get(&id)
+            .is_some_and(|unit| is_held_after(unit, table));
+    }
+
+    if is_changed {
+        Arc::make_mut(table).version = new.revision;
+    }
+    is_changed
+}
+
+fn is_held_after(unit: &Unit, table: &RoutingTable) -> bool {
+    unit.status.holds() && unit.metadata.revision > table.version
 }
 
 /// The table to publish after a change, if a new one is needed.
 ///
 /// The version rises only when the content changes, or when a held unit is newer than the table: a move waits
 /// for every gateway to reach the unit's revision.
-pub(crate) fn next_table(current: &RoutingTable, cache: &ResourceCache) -> Option<RoutingTable> {
+fn next_table(current: &RoutingTable, cache: &ResourceCache) -> Option<RoutingTable> {
     let next = routing_table(cache);
     let same = RoutingTable {
         version: current.version,
@@ -268,7 +362,7 @@ pub(crate) fn next_table(current: &RoutingTable, cache: &ResourceCache) -> Optio
     let held_newer = cache
         .units
         .values()
-        .any(|unit| unit.status.holds() && unit.metadata.revision > current.version);
+        .any(|unit| is_held_after(unit, current));
 
     (!same || held_newer).then_some(next)
 }
@@ -278,7 +372,7 @@ mod tests {
     use super::*;
     use crate::fixture;
     use dujiang_api::unit::Phase;
-    use dujiang_api::{Epoch, Revision, UnitId};
+    use dujiang_api::{Epoch, Revision};
 
     #[test]
     fn forwards_only_while_serving() {
@@ -349,6 +443,39 @@ mod tests {
             .values_mut()
             .for_each(|unit| unit.status.phase = Phase::Serving);
         assert_eq!(next_table(&table, &cache).unwrap().version, cache.revision);
+    }
+
+    #[test]
+    fn updates_equal_rebuilds() {
+        let first = UnitId::new("unit-1").unwrap();
+        let second = UnitId::new("unit-0").unwrap();
+        let shop = AppId::new("shop").unwrap();
+        let mut cache = fixture::cache();
+        let mut table = Arc::new(routing_table(&cache));
+
+        let mut check = |change: &dyn Fn(&mut ResourceCache)| {
+            let old = cache.clone();
+            cache.revision.0 += 1;
+            change(&mut cache);
+
+            let expected = next_table(&table, &cache);
+            let is_changed = update_table(&mut table, &old, &cache);
+            assert_eq!(is_changed.then_some(&*table), expected.as_ref());
+        };
+
+        check(&|cache| cache.units.get_mut(&first).unwrap().status.reason.push('.'));
+        check(&|cache| cache.units.get_mut(&first).unwrap().metadata.revision = cache.revision);
+        check(&|cache| cache.units.get_mut(&first).unwrap().status.phase = Phase::Serving);
+        check(&|cache| {
+            let copy = cache.units[&first].clone();
+            cache.units.insert(second.clone(), copy);
+        });
+        check(&|cache| cache.units.get_mut(&first).unwrap().spec.slots.clear());
+        check(&|cache| cache.applications.get_mut(&shop).unwrap().spec.instances = 1);
+        check(&|cache| {
+            cache.units.remove(&second);
+            cache.applications.remove(&shop);
+        });
     }
 
     #[test]

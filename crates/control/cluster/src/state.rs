@@ -26,7 +26,7 @@ use crate::events::Events;
 use crate::leader::{Leader, ms_between};
 use crate::metrics::Metrics;
 use crate::observed::Observed;
-use crate::routing::{may_differ, next_table, routing_table};
+use crate::routing::{routing_table, update_table};
 
 /// Wraps the fenced store, for example to audit its writes.
 type Layer<'a> = &'a (dyn Fn(Arc<dyn Store>) -> Arc<dyn Store> + Sync);
@@ -100,9 +100,8 @@ impl Cluster {
     /// Keeps the cache and the routing table current. Returns only after a lasting store failure.
     pub async fn follow_store(self: Arc<Self>) -> dujiang_store::Error {
         let update_routes = |old: &ResourceCache, new: &ResourceCache| {
-            if may_differ(old, new) {
-                self.update_routes(new);
-            }
+            self.table
+                .send_if_modified(|table| update_table(table, old, new));
         };
         self.cache.follow(&update_routes).await
     }
@@ -280,13 +279,5 @@ impl Cluster {
             .keys()
             .map(|unit| (unit.clone(), create()))
             .collect();
-    }
-
-    /// Updates the routing table for a snapshot that is about to be published.
-    fn update_routes(&self, cache: &ResourceCache) {
-        let current = Arc::clone(&self.table.borrow());
-        if let Some(next) = next_table(&current, cache) {
-            self.table.send_replace(Arc::new(next));
-        }
     }
 }
