@@ -25,6 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const HOLD_S: u8 = 10;
 const IS_REPLICATED: &str =
     "SELECT coalesce(bool_and(flush_lsn >= $1::text::pg_lsn), false) FROM pg_stat_replication";
+const IS_CLOSING: &str = "SELECT closing IS NOT NULL FROM business_day";
 /// NULL until the day is closed. A day's interest is booked on the following day.
 const INTEREST: &str = "
     SELECT (SELECT (SELECT coalesce(sum(amount_minor), 0)::bigint FROM postings
@@ -68,6 +69,8 @@ impl CutOff {
             if !primary.is_initialized().await? {
                 continue;
             }
+            wait_for_previous_day(primary).await?;
+
             let day = primary
                 .value("the open day", "SELECT day FROM business_day", &[])
                 .await?;
@@ -190,6 +193,20 @@ impl CutOff {
         }
         Ok(())
     }
+}
+
+/// A cancelled drill leaves a day that closes once its hold expires. Until then, the next cut-off would be rejected.
+async fn wait_for_previous_day(primary: &Primary) -> Result<(), Failure> {
+    let deadline = Instant::now() + Duration::from_secs(HOLD_S.into()) * 2;
+    while Instant::now() < deadline
+        && primary
+            .value::<bool>("the previous day", IS_CLOSING, &[])
+            .await?
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+
+    Ok(())
 }
 
 /// A day that stays open is a violation; a rejected cut-off is only noted.
