@@ -74,5 +74,7 @@ pub fn replica_report(
         error: None,
         drift: Vec::new(),
         unverified: None,
+        declined_move: None,
+        unlogged_tables: Vec::new(),
     }
 }

@@ -403,6 +403,8 @@ fn with_guesses(
                 error: None,
                 drift: Vec::new(),
                 unverified: None,
+                declined_move: None,
+                unlogged_tables: Vec::new(),
             };
             guesses.insert(dc.clone(), Observation { report, age_ms: 0 });
         }

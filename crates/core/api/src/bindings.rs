@@ -10,6 +10,11 @@ use crate::protocol::{Certificate, Secret};
 use crate::workload::JobSpec;
 use crate::{AppId, DcId, Epoch, HostId, Revision, SlotRange, UnitId};
 
+/// The `application_name` of the agent's session while it drains a primary. Sidecars admit no client while it exists.
+pub const DRAIN_SESSION_NAME: &str = "dujiang-drain";
+/// The `application_name` of a sidecar's own sessions, which never abort a move.
+pub const SIDECAR_SESSION_NAME: &str = "dujiang-sidecar";
+
 /// The file with the [`Bindings`], which only the sidecar can read.
 pub const BINDINGS_FILE: &str = "bindings.json";
 /// The program's configuration, a JSON object of strings. It is replaced atomically when it changes.

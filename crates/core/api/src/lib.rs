@@ -13,6 +13,7 @@ pub mod config;
 pub mod controller;
 pub mod cutover;
 pub mod database_access;
+pub mod database_options;
 pub mod deletion;
 pub mod diff;
 pub mod discovery;

@@ -46,6 +46,10 @@ const PARAMETERS: &[(&str, Domain)] = &[
     ("default_statistics_target", Domain::Integer(1, 10_000)),
     ("effective_cache_size", Domain::Memory(MB, 4_096 * GB)),
     ("effective_io_concurrency", Domain::Integer(0, 1_000)),
+    (
+        "idle_in_transaction_session_timeout",
+        Domain::Duration(0, DAY),
+    ),
     ("jit", Domain::Boolean),
     ("lock_timeout", Domain::Duration(0, DAY)),
     ("log_lock_waits", Domain::Boolean),

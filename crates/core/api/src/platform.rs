@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::app_report::ReportsSpec;
 use crate::auth::AuthSpec;
+use crate::database_options::DatabaseOptions;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
 use crate::instances::{ApplicationStatus, InstanceTemplate, ReleaseRef};
@@ -178,6 +179,9 @@ pub struct ApplicationSpec {
     /// Creates a unit with the application's name and a replica in each of its data centers, unless it has one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub database: bool,
+    /// The locale, extensions and roles of the databases of all its units.
+    #[serde(default, skip_serializing_if = "DatabaseOptions::is_empty")]
+    pub database_options: DatabaseOptions,
     /// A cache at `REDIS_URL`. Not with the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheSpec>,

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::canary::CanarySample;
 use crate::health::ReplicaHealth;
 use crate::unit::{SyncSet, UnverifiedInterval};
-use crate::{AppId, DcId, Epoch, Lsn, Position, Revision, UnitId};
+use crate::{AppId, DcId, Epoch, Lsn, OperationId, Position, Revision, UnitId};
 
 /// One agent's view of one unit's replica in its data center.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -44,6 +44,12 @@ pub struct ReplicaReport {
     /// Set from an override of synchronous replication until the sync set has confirmed a later commit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unverified: Option<UnverifiedInterval>,
+    /// The last move for which the primary stayed up, because a transaction did not finish in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declined_move: Option<OperationId>,
+    /// Up to ten unlogged tables and sequences of a primary, which any promotion resets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlogged_tables: Vec<String>,
 }
 
 impl ReplicaReport {

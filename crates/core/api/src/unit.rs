@@ -153,7 +153,8 @@ pub enum Phase {
         /// The target data center.
         to: DcId,
     },
-    /// The primary closes its sessions and stops; its last position becomes known.
+    /// The primary closes its sessions and stops; its last position becomes known. If a transaction through a sidecar
+    /// stays open, the unit returns to `Serving`.
     Sealing {
         /// The target data center.
         to: DcId,

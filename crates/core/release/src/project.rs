@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::ids::check_name;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::RouteRule;
@@ -59,8 +60,8 @@ pub struct Project {
     pub hostnames: Vec<String>,
     #[serde(default)]
     routes: Vec<RouteRule>,
-    #[serde(default)]
-    pub database: bool,
+    #[serde(default, deserialize_with = "DatabaseOptions::deserialize_shorthand")]
+    pub database: Option<DatabaseOptions>,
     pub cache: Option<CacheSpec>,
     #[serde(default)]
     pub services: Vec<AppId>,
@@ -213,8 +214,13 @@ impl Project {
         ];
         parts.extend((!sdk).then(|| {
             json!({"autoscale": autoscale, "hostnames": hostnames, "routes": routes,
-                "database": database, "cache": cache, "jobs": jobs})
+                "database": database.is_some(), "cache": cache, "jobs": jobs})
         }));
+        parts.extend(
+            database
+                .as_ref()
+                .map(|options| json!({"database_options": options})),
+        );
         parts.extend(self.instances.map(|count| json!({"instances": count})));
         parts.extend(
             self.hosts_per_data_center
@@ -265,6 +271,7 @@ mod tests {
                 "pipeline: {steps: [{name: a, run: 'true', timeout_s: 18446744073709551615}]}",
                 "6 hours",
             ),
+            ("database: {extension: [citext]}", "unknown field"),
             ("pipelines: {}", "unknown field"),
         ] {
             let (_, error) = Project::parse(&format!("name: a\ncommand: [a]\n{text}")).unwrap_err();

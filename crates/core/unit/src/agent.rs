@@ -602,6 +602,8 @@ pub fn report(view: &AgentView, reason: &str) -> ReplicaReport {
         error: None,
         drift: Vec::new(),
         unverified: None,
+        declined_move: None,
+        unlogged_tables: Vec::new(),
     }
 }
 

@@ -17,10 +17,8 @@ const PROMISE_MARGIN_MS: u64 = Timing::FAST.margin_ms;
 /// True if `dc` may be granted a lease for `epoch`. `unit` must be the committed record, and the caller must
 /// record the grant before responding.
 pub fn may_grant(unit: &Unit, dc: &DcId, epoch: Epoch) -> bool {
-    let runs = matches!(
-        unit.status.phase,
-        Phase::Initializing | Phase::Serving | Phase::Holding { .. } | Phase::Promoting { .. }
-    );
+    // A home that is being sealed still serves the transactions that are open.
+    let runs = unit.status.phase != Phase::Electing;
     runs && unit.status.home == *dc && unit.status.epoch == epoch
 }
 

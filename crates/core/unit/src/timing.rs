@@ -23,7 +23,7 @@ pub struct Timing {
     /// Time without a completed write probe after which a primary's lease is no longer renewed. Longer than a
     /// lease, because disks stall for seconds far more often than they fail silently.
     pub probe_ms_max: u64,
-    /// Time for gateways to hold and drain a unit's requests before a move is aborted.
+    /// Time for gateways to hold and drain a unit's requests before a move is aborted, and then again for open transactions.
     pub drain_ms_max: u64,
     /// Time for the primary's clean shutdown before a move falls back to an election.
     pub seal_ms_max: u64,

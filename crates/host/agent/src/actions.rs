@@ -3,24 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::OperationId;
 use dujiang_postgres::{PostgresError, Replica, Upstream, WalCompatibility};
 use dujiang_unit::agent::{Action, PROMOTE, Process};
 use tokio::time::{Instant, sleep};
 
-/// Time for transactions through sidecars to finish before a seal.
-const SIDECAR_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The part of a seal's time that its shutdown never gets, so that a failure is reported by the controller's deadline.
+const SEAL_RESERVE: Duration = Duration::from_secs(2);
 /// Time for a standby to replay its local WAL before a follow attempt fails.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(5);
 const POSITION_POLL: Duration = Duration::from_millis(20);
 
 /// Result of a successful action.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ActionOutcome {
     Done,
     /// The sync set is applied but has too few members to acknowledge commits.
     Unconfirmed,
     /// Whether the replica can stream from the upstream.
     Followed(WalCompatibility),
+    /// The primary was not sealed for this move, because a transaction is still open.
+    Declined(OperationId),
 }
 
 /// The action's name, for logs and notes.
@@ -80,12 +83,13 @@ pub(crate) fn may_observe(action: &Action) -> bool {
     matches!(action, Action::SetSync { .. } | Action::Open)
 }
 
-/// Executes an action. `until_ms` is the deadline of the current lease.
+/// Executes an action. `until_ms` is the deadline of the current lease, and `planned_move` the move that a seal may decline.
 pub(crate) async fn execute(
     replica: Arc<Replica>,
     action: Action,
     upstream: Option<Upstream>,
     until_ms: u64,
+    planned_move: Option<OperationId>,
 ) -> Result<ActionOutcome, PostgresError> {
     let source = || {
         upstream
@@ -131,17 +135,29 @@ pub(crate) async fn execute(
             });
         }
         Action::Open => replica.open_admission().await?,
-        Action::Seal => {
-            replica.wait_for_sidecars(SIDECAR_DRAIN_TIMEOUT).await;
-            // A failure must be reported by the controller's deadline.
-            let deadline = Duration::from_millis(replica.timing().seal_ms_max);
-            replica
-                .stop_gracefully(deadline.saturating_sub(SIDECAR_DRAIN_TIMEOUT))
-                .await?;
-        }
+        Action::Seal => return seal(&replica, planned_move).await,
         Action::StopNow => replica.stop_now().await?,
     }
 
+    Ok(ActionOutcome::Done)
+}
+
+async fn seal(
+    replica: &Replica,
+    planned_move: Option<OperationId>,
+) -> Result<ActionOutcome, PostgresError> {
+    let started = Instant::now();
+
+    // New clients stay out for as long as this value lives.
+    let drained = replica.drain_sidecars().await;
+    if let Some(operation) = planned_move.filter(|_| drained.is_none()) {
+        return Ok(ActionOutcome::Declined(operation));
+    }
+
+    let limit = Duration::from_millis(replica.timing().seal_ms_max);
+    replica
+        .stop_gracefully(limit.saturating_sub(started.elapsed().max(SEAL_RESERVE)))
+        .await?;
     Ok(ActionOutcome::Done)
 }
 

@@ -362,6 +362,10 @@ impl Agent {
             env: self.shared.options.env(),
             tuning: Tuning::of(&unit.spec),
             parameters: unit.spec.parameters.clone(),
+            options: applications
+                .get(&unit.spec.application)
+                .map(|application| application.spec.database_options.clone())
+                .unwrap_or_default(),
         }
     }
 

@@ -7,7 +7,7 @@ use dujiang_api::health::ReplicaHealth;
 use dujiang_api::protocol::{PromiseReply, PromiseRequest};
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::rpo::ReplicaStats;
-use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
+use dujiang_api::{DcId, Epoch, HostId, OperationId, Revision, UnitId};
 use dujiang_postgres::{Replica, Settings, State};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
@@ -36,6 +36,8 @@ pub(crate) struct ReplicaHandle {
     observation: Mutex<Observation>,
     promises: Mutex<Promises>,
     restart: Mutex<RestartState>,
+    /// The last move for which the primary was not sealed.
+    declined_move: Mutex<Option<OperationId>>,
     /// The current lease; on a primary, only what the guard has accepted.
     lease: Mutex<Option<HeldLease>>,
     /// Wakes the task of a standby that has received the lease for its promotion.
@@ -86,6 +88,7 @@ impl ReplicaHandle {
             observation: observed,
             promises,
             restart: Mutex::default(),
+            declined_move: Mutex::default(),
             lease: Mutex::default(),
             granted: Notify::new(),
             replica,
@@ -113,6 +116,15 @@ impl ReplicaHandle {
     /// Locks the replica's restart state.
     pub(crate) fn restart(&self) -> MutexGuard<'_, RestartState> {
         lock(&self.restart)
+    }
+
+    /// Records that the primary will not be sealed for a move, which the controller then aborts.
+    pub(crate) fn decline(&self, operation: OperationId) {
+        *lock(&self.declined_move) = Some(operation);
+    }
+
+    pub(crate) fn has_declined(&self, operation: &OperationId) -> bool {
+        lock(&self.declined_move).as_ref() == Some(operation)
     }
 
     /// Replaces the latest observation.
@@ -159,6 +171,7 @@ impl ReplicaHandle {
             None => (unknown(reason), None),
         });
         report.error.clone_from(&lock(&self.observation).error);
+        report.declined_move.clone_from(&lock(&self.declined_move));
 
         if let Some(replica) = self.replica() {
             report.drift = replica.drift();
@@ -166,6 +179,7 @@ impl ReplicaHandle {
                 .drift
                 .retain(|drift| Timestamp::now().duration_since(drift.at) < DRIFT_REPORTED);
             report.unverified = replica.unverified();
+            report.unlogged_tables = replica.unlogged_tables();
         }
 
         (report, renewal)
@@ -286,5 +300,7 @@ fn unknown(reason: &str) -> ReplicaReport {
         error: None,
         drift: Vec::new(),
         unverified: None,
+        declined_move: None,
+        unlogged_tables: Vec::new(),
     }
 }

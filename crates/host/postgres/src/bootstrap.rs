@@ -71,10 +71,9 @@ impl Replica {
             "--auth=scram-sha-256",
             "--pwfile",
             &password.display().to_string(),
-            "--no-locale",
-            "--encoding=UTF8",
             "--no-instructions",
         ];
+        let args = [&args[..], &self.settings.options.initdb_args()[..]].concat();
 
         self.run_tool("initdb", &args, String::new(), INIT_TIMEOUT)
             .await?;

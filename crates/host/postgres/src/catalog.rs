@@ -7,11 +7,14 @@ use dujiang_api::Epoch;
 use dujiang_api::unit::SyncSet;
 use jiff::Timestamp;
 
-use crate::config::{CLIENTS_MAX, READ_ONLY_CONNECTIONS, sync_names};
+use crate::config::{READ_ONLY_CONNECTIONS, sync_names};
 use crate::drift::{FENCE, protected};
 use crate::error::PostgresError;
+use crate::options::extensions_sql;
 use crate::replica::Replica;
-use crate::settings::{ROLE_AGENT, ROLE_DBA, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION};
+use crate::settings::{
+    ROLE_AGENT, ROLE_DBA, ROLE_DECLARED, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION,
+};
 use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
 
 /// The function behind [`Session::application_rows`]. Its owner cannot log in and has the application's privileges.
@@ -26,7 +29,7 @@ const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nsp
     ARRAY(SELECT (proname, proargtypes, prosrc, provolatile, prosecdef, proconfig, proowner, proacl)::text
         FROM pg_proc WHERE pronamespace = n.oid
         AND proname IN ('enter', 'before_commit', 'after_commit', 'is_replicated', 'read_unprivileged',
-            'reject_reader_ddl', 'revoke_public_writes') ORDER BY oid),
+            'reject_reader_ddl', 'revoke_public_writes', 'custom_settings', 'serialized_settings', 'integer_at') ORDER BY oid),
     ARRAY(SELECT (relname, relkind, relpersistence, relowner, relacl, relhasrules, relhastriggers, relrowsecurity,
             relchecks, attname, atttypid, attacl)::text
         FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 WHERE relnamespace = n.oid
@@ -51,7 +54,7 @@ impl Replica {
             "CREATE ROLE {ROLE_REPLICATION} IN ROLE pg_read_all_data; CREATE ROLE {ROLE_READ_ONLY} IN ROLE pg_read_all_stats;
              CREATE ROLE {app}; CREATE ROLE {ROLE_MAINTENANCE} IN ROLE {app}; CREATE ROLE {ROLE_DBA} IN ROLE {app}; {}
              ALTER ROLE {ROLE_DBA} SET log_statement = 'all'; ALTER ROLE {ROLE_DBA} SET role = {app};
-             CREATE ROLE dujiang_reader BYPASSRLS IN ROLE {app};
+             CREATE ROLE dujiang_reader BYPASSRLS IN ROLE {app}; CREATE ROLE {ROLE_DECLARED};
              GRANT pg_monitor, pg_checkpoint TO {ROLE_REPLICATION};
              GRANT EXECUTE ON FUNCTION pg_backup_start, pg_backup_stop, pg_switch_wal, pg_create_restore_point
              TO {ROLE_REPLICATION};
@@ -59,6 +62,7 @@ impl Replica {
              pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {ROLE_REPLICATION};\n\n\
              CREATE DATABASE {app};\n\n\
              REVOKE ALL ON DATABASE {app} FROM PUBLIC; GRANT ALL ON DATABASE {app} TO {app};
+             GRANT TEMPORARY ON DATABASE {app} TO {ROLE_DECLARED};
              GRANT CONNECT ON DATABASE {app} TO {ROLE_READ_ONLY}, {ROLE_REPLICATION};\n\n",
             self.roles().map(|role| self.role_sql(role)).join(" "),
         )
@@ -139,7 +143,10 @@ impl Replica {
             ROLE_READ_ONLY => {
                 format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {READ_ONLY_CONNECTIONS}")
             }
-            _ => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {CLIENTS_MAX}"),
+            _ => format!(
+                "NOSUPERUSER NOREPLICATION CONNECTION LIMIT {}",
+                self.settings.connections_max()
+            ),
         };
 
         let object = format!("ROLE {}", identifier(role));
@@ -166,9 +173,14 @@ impl Replica {
                 include_str!("outbox.sql")
             )
         });
+        let declared = format!(
+            "{} SET ROLE {app}; {} RESET ROLE;\n\n",
+            self.create_roles_sql(&self.settings.options.roles),
+            extensions_sql(&self.settings.options)
+        );
 
         format!(
-            "ALTER SCHEMA public OWNER TO {app}; GRANT USAGE ON SCHEMA public TO {ROLE_READ_ONLY};\n{}\n{}\n{fence}\n\n{}",
+            "ALTER SCHEMA public OWNER TO {app}; GRANT USAGE ON SCHEMA public TO {ROLE_READ_ONLY};\n{}\n{}\n{fence}\n\n{}{declared}",
             self.read_only_privileges_sql(),
             objects_sql(),
             outbox.unwrap_or_default()
@@ -335,6 +347,7 @@ impl Replica {
 fn objects_sql() -> String {
     [
         include_str!("fence.sql"),
+        include_str!("custom_settings.sql"),
         include_str!("read_only.sql"),
         READ_UNPRIVILEGED,
         &store_digest_sql("SCHEMA dujiang", SCHEMA_DIGEST),

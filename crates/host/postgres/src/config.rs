@@ -20,8 +20,6 @@ use crate::state::{State, Upstream};
 
 /// A standby name that blocks all commits, because no data center can have it.
 const NO_STANDBY: &str = "-none-";
-/// Connection limit of the application's role.
-pub(crate) const CLIENTS_MAX: u32 = 92;
 /// Additional connections reserved for the agent.
 const RESERVED: u32 = 8;
 /// Connections that the application's limit leaves for the replication, maintenance and DBA roles.
@@ -352,6 +350,14 @@ fn parameters(
         ListenMode::Network => (settings.address.ip().to_string(), "", ""),
         ListenMode::Socket => (String::new(), ".", " test-promotion"),
     };
+
+    // A client that dies inside a transaction must not keep its locks. But an ordinary program may rest in a transaction, or
+    // pause while it reads a result, which the TCP timeout cannot tell from its death.
+    let (tcp_timeout, idle_timeout) = if settings.has_sidecars {
+        ("30s", "0")
+    } else {
+        ("5s", "10s")
+    };
     vec![
         ("listen_addresses", listen),
         ("port", settings.address.port().to_string()),
@@ -364,7 +370,11 @@ fn parameters(
         ),
         (
             "max_connections",
-            (CLIENTS_MAX + REPLICATION_CONNECTIONS + READ_ONLY_CONNECTIONS + RESERVED).to_string(),
+            (settings.connections_max()
+                + REPLICATION_CONNECTIONS
+                + READ_ONLY_CONNECTIONS
+                + RESERVED)
+                .to_string(),
         ),
         ("superuser_reserved_connections", RESERVED.to_string()),
         // Twice the default, because the agent enforces the nominal size of the lock table (`enforce.rs`).
@@ -384,9 +394,11 @@ fn parameters(
         ("tcp_keepalives_idle", "5".to_owned()),
         ("tcp_keepalives_interval", "1".to_owned()),
         ("tcp_keepalives_count", "3".to_owned()),
-        ("tcp_user_timeout", "5s".to_owned()),
-        // A client that dies inside a transaction must not hold its locks.
-        ("idle_in_transaction_session_timeout", "10s".to_owned()),
+        ("tcp_user_timeout", tcp_timeout.to_owned()),
+        (
+            "idle_in_transaction_session_timeout",
+            idle_timeout.to_owned(),
+        ),
         ("shared_buffers", format!("{}MB", tuning.shared_buffers_mb)),
         ("fsync", "on".to_owned()),
         ("full_page_writes", "on".to_owned()),
@@ -454,6 +466,11 @@ fn parameters(
         ("log_parameter_max_length", "0".to_owned()),
         ("log_timezone", "UTC".to_owned()),
         ("timezone", "UTC".to_owned()),
+        // What `initdb` would write.
+        (
+            "default_text_search_config",
+            "pg_catalog.english".to_owned(),
+        ),
         ("lc_messages", "C".to_owned()),
     ]
 }

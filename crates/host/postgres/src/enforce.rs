@@ -2,6 +2,7 @@
 
 use dujiang_api::report::Drift;
 use dujiang_api::unit::UnverifiedInterval;
+use dujiang_service::lock;
 use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -25,6 +26,11 @@ const BLOCKERS: &str = "SELECT pid FROM (
     ) AS locks JOIN pg_stat_get_activity(NULL) USING (pid), CAST(current_setting('max_locks_per_transaction') AS int) AS share
     WHERE (blocks OR held > share AND with_smaller > share * current_setting('max_connections')::int)";
 
+/// The relations that are not replicated, tables first.
+const UNLOGGED_TABLES: &str =
+    "SELECT oid::regclass FROM pg_class WHERE relpersistence = 'u' AND relkind IN ('r', 'S')
+    ORDER BY relkind = 'S', relname LIMIT 10";
+
 impl Replica {
     /// Detects, records and reverts overrides in the configuration files and, on a primary, in the catalogs.
     ///
@@ -46,6 +52,7 @@ impl Replica {
         if self.state().sync_set.is_some() {
             self.enforce_catalogs().await?;
         } else if let Ok(session) = self.session().await {
+            lock(&self.unlogged_tables).clear();
             self.terminate_interfering_readers(&session).await?;
         }
 
@@ -83,6 +90,12 @@ impl Replica {
             self.terminate_blockers(&session).await?;
             self.terminate_interfering_readers(&session).await?;
             self.repair_fence(&session).await?;
+
+            let rows = session
+                .prepared_rows("list the unlogged tables", UNLOGGED_TABLES)
+                .await?;
+            *lock(&self.unlogged_tables) = rows.iter().filter_map(|row| field(row, 0)).collect();
+
             self.repair_roles(&session).await
         };
 
@@ -124,6 +137,11 @@ impl Replica {
     /// The overrides detected since the agent started, ordered by setting.
     pub fn drift(&self) -> Vec<Drift> {
         self.files.drift().entries.values().cloned().collect()
+    }
+
+    /// Up to ten unlogged tables and sequences of a primary, as of the last [`Self::enforce_configuration`].
+    pub fn unlogged_tables(&self) -> Vec<String> {
+        lock(&self.unlogged_tables).clone()
     }
 
     /// The interval whose commits are not yet proven to be replicated. A successful [`Replica::set_sync`] ends it.

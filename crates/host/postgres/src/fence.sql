@@ -4,7 +4,7 @@
 
 CREATE SCHEMA dujiang;
 GRANT USAGE ON SCHEMA dujiang TO PUBLIC;
--- Logical replication omits large objects, and even a read-only role could create one.
+-- Even a read-only role could create a large object.
 REVOKE ALL ON FUNCTION pg_catalog.lo_creat, pg_catalog.lo_create, pg_catalog.lo_from_bytea FROM PUBLIC;
 
 -- The epoch of this database's last promotion. The agent inserts the only row at initialization.
@@ -47,6 +47,9 @@ CREATE TABLE dujiang.probe (
     written_at timestamptz NOT NULL DEFAULT now()
 );
 INSERT INTO dujiang.probe DEFAULT VALUES;
+
+-- pg_dump reads every table.
+GRANT SELECT ON dujiang.markers, dujiang.sync_sets, dujiang.probe TO PUBLIC;
 
 -- Statement statistics, if this PostgreSQL build includes the extension.
 DO $$ BEGIN

@@ -5,7 +5,9 @@ use nix::unistd::Pid;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::settings::{ROLE_DBA, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION};
+use crate::settings::{
+    ROLE_DBA, ROLE_DECLARED, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION,
+};
 use crate::sql::{Session, field, identifier};
 
 /// A pattern for the built-in functions that any role may execute by default, and that affect other sessions.
@@ -37,11 +39,12 @@ impl Replica {
             "{by_default} USAGE ON SCHEMAS TO {ROLE_READ_ONLY};
              {by_default} SELECT ON TABLES TO {ROLE_READ_ONLY};
              {by_default} SELECT ON SEQUENCES TO {ROLE_READ_ONLY};
+             GRANT EXECUTE ON FUNCTION lo_creat, lo_create, lo_from_bytea TO {app}, {ROLE_DECLARED};
              DO $$ DECLARE functions text; BEGIN
                 SELECT string_agg(oid::regprocedure::text, ', ') INTO functions FROM pg_proc
                 WHERE pronamespace = 'pg_catalog'::regnamespace AND proname ~ '{SIDE_EFFECTS}';
                 EXECUTE format('REVOKE EXECUTE ON FUNCTION %s FROM PUBLIC', functions);
-                EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO {app}, {ROLE_REPLICATION}', functions);
+                EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO {app}, {ROLE_DECLARED}, {ROLE_REPLICATION}', functions);
              END $$;"
         )
     }

@@ -40,6 +40,8 @@ pub struct Replica {
     pub(crate) run: Mutex<Option<GuardedServer>>,
     /// When a lease last expired.
     pub(crate) lease_lost: Mutex<Option<SystemTime>>,
+    /// What the last configuration check has found.
+    pub(crate) unlogged_tables: Mutex<Vec<String>>,
     /// Cached shutdown checkpoint of the stopped server.
     pub(crate) sealed: Mutex<SealCache>,
     /// Shared by observations and actions.
@@ -74,6 +76,7 @@ impl Replica {
             timing: Mutex::default(),
             run: Mutex::new(None),
             lease_lost: Mutex::new(None),
+            unlogged_tables: Mutex::default(),
             sealed: Mutex::new(SealCache::Unread),
             session: tokio::sync::Mutex::new(None),
             probe: tokio::sync::Mutex::new(None),

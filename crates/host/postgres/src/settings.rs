@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, UnitId};
 use dujiang_pki::{Identity, Keyring};
@@ -24,6 +25,15 @@ pub(crate) const ROLE_DBA: &str = dujiang_pki::DBA_DATABASE_ROLE;
 
 /// The role that runs the application's SQL on behalf of an agent, and applies logical replication.
 pub(crate) const ROLE_MAINTENANCE: &str = dujiang_pki::MAINTENANCE_DATABASE_ROLE;
+
+/// The group of the roles that the application declares. It has the privileges that the platform takes from `PUBLIC`.
+pub(crate) const ROLE_DECLARED: &str = "dujiang_declared";
+
+/// The SDK connects only from the unit's home, with one small pool per instance.
+const SDK_CONNECTIONS_MAX: u32 = 92;
+/// Ordinary programs connect from every data center. This fits four instances in each of three, twice during a rollout,
+/// with the common pool of ten and the sidecar's own two sessions.
+const SIDECAR_CONNECTIONS_MAX: u32 = 300;
 
 /// The static configuration of a replica.
 #[derive(Debug, Clone)]
@@ -64,6 +74,19 @@ pub struct Settings {
     pub tuning: Tuning,
     /// The unit's own PostgreSQL parameters when the replica is opened.
     pub parameters: BTreeMap<String, String>,
+    /// The locale, extensions and roles with which a new database is created.
+    pub options: DatabaseOptions,
+}
+
+impl Settings {
+    /// The connection limit of the application's role. It never changes, because a standby must allow as many as its primary.
+    pub(crate) fn connections_max(&self) -> u32 {
+        if self.has_sidecars {
+            SIDECAR_CONNECTIONS_MAX
+        } else {
+            SDK_CONNECTIONS_MAX
+        }
+    }
 }
 
 /// Where a server accepts connections.

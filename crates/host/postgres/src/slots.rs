@@ -12,8 +12,6 @@ use crate::error::PostgresError;
 use crate::replica::Replica;
 use crate::sql::{Session, flag, literal};
 
-/// How long transactions through sidecars may take to finish once requests have drained.
-const SIDECAR_TIMEOUT: Duration = Duration::from_secs(2);
 /// A terminated session ends at once, unless it is blocked on I/O.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(2);
@@ -79,8 +77,10 @@ impl Replica {
     /// Ends every session that could write, and proves that the closed fence is replicated. No commit of the application
     /// can follow.
     pub async fn seal(&self) -> Result<(), PostgresError> {
-        if self.settings.has_sidecars {
-            self.wait_for_sidecars(SIDECAR_TIMEOUT).await;
+        if self.drain_sidecars().await.is_none() {
+            return Err(PostgresError::State(
+                "a transaction did not finish in time; `dujiang db sessions` shows it".to_owned(),
+            ));
         }
 
         let session = self.new_session().await?;
@@ -119,6 +119,16 @@ impl Replica {
                 ));
             }
             sleep(POLL).await;
+        }
+
+        // Creating one is no schema change, so it was possible until now.
+        if session
+            .exists("find a large object", "SELECT FROM pg_largeobject_metadata")
+            .await?
+        {
+            return Err(PostgresError::State(
+                "the database has large objects, which logical replication does not copy; store them as bytea".to_owned(),
+            ));
         }
 
         Ok(())

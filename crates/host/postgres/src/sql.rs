@@ -37,7 +37,7 @@ const OPTIONS: &str = "-c synchronous_commit=local -c search_path=pg_catalog,pg_
     -c default_transaction_read_only=off -c default_transaction_isolation=read\\ committed \
     -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c local_preload_libraries= \
     -c standard_conforming_strings=on -c DateStyle=ISO -c TimeZone=UTC -c jit=off -c exit_on_error=off \
-    -c client_connection_check_interval=500";
+    -c idle_in_transaction_session_timeout=10s -c client_connection_check_interval=500";
 
 /// A database connection, closed when dropped.
 #[derive(Debug)]

@@ -5,10 +5,9 @@ use std::time::Duration;
 use dujiang_api::rpo::ReplicaStats;
 use tokio::time::timeout;
 
-use crate::config;
 use crate::error::PostgresError;
 use crate::replica::{Replica, StatsSession};
-use crate::sql::{NO_EXCLUSION, Session, field, identifier, literal};
+use crate::sql::{NO_EXCLUSION, Session, field, identifier};
 
 /// Statistics are reported as unknown instead of waiting, for example for a migration's locks.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,33 +46,6 @@ impl Replica {
                 ReplicaStats::default()
             }
             Err(_) => ReplicaStats::default(),
-        }
-    }
-
-    /// Waits up to `limit` until the sidecars have disconnected, which they do between transactions when a unit is
-    /// being sealed. Errors only end the wait.
-    pub async fn wait_for_sidecars(&self, limit: Duration) {
-        let sessions = format!(
-            "{CLIENTS} AND usename = {}",
-            literal(self.settings.application.as_str())
-        );
-        let disconnected = async {
-            let session = self.new_session().await?;
-            while field::<u64>(
-                &session
-                    .row("count the sidecars' sessions", &sessions)
-                    .await?,
-                0,
-            ) > Some(0)
-            {
-                tokio::time::sleep(crate::lifecycle::POLL).await;
-            }
-
-            Ok::<_, PostgresError>(())
-        };
-
-        if self.settings.has_sidecars && !matches!(timeout(limit, disconnected).await, Ok(Ok(()))) {
-            tracing::warn!(unit = %self.settings.unit, "the move ends transactions that are still open");
         }
     }
 
@@ -122,7 +94,7 @@ impl Replica {
         let stats = ReplicaStats {
             transactions,
             connections: clients,
-            connections_max: Some(config::CLIENTS_MAX),
+            connections_max: Some(self.settings.connections_max()),
         };
         Ok((stats, connection))
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::migration::Migration;
 use dujiang_release::project::Project;
 use dujiang_service::files;
@@ -72,8 +73,8 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         };
         let password = uuid::Uuid::new_v4().to_string();
         files::remove_dir(dir).and_then(|()| fs::create_dir(dir))?;
-        if project.database {
-            this.start_database(dir, &password, migrations)?;
+        if let Some(options) = &project.database {
+            this.start_database(dir, &password, options, migrations)?;
         }
 
         if project.cache.is_some() {
@@ -137,6 +138,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         &mut self,
         dir: &Path,
         password: &str,
+        options: &DatabaseOptions,
         migrations: &[Migration],
     ) -> Result<(), RunError> {
         let port = free_port()?;
@@ -158,6 +160,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             &[
                 &["-c", r#""$0" "$@" > /dev/null"#, &program("initdb")],
                 &args[..],
+                &options.initdb_args()[..],
             ]
             .concat(),
         )?;
@@ -181,6 +184,32 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             &["-c", &format!("until {ready}; do sleep 0.05; done")],
         )?;
         self.env.insert("PGPASSWORD", password.to_owned());
+
+        // `app` is the superuser of this server, and can switch to any role.
+        let roles = options
+            .roles
+            .iter()
+            .filter(|name| *name != "app")
+            .map(|name| format!("CREATE ROLE \"{name}\""));
+        let extensions = options
+            .extensions
+            .iter()
+            .map(|name| format!("CREATE EXTENSION \"{name}\""));
+        for sql in roles.chain(extensions) {
+            self.run(
+                &program("psql"),
+                &[
+                    "-qX",
+                    "-h127.0.0.1",
+                    "-p",
+                    &port,
+                    "-Uapp",
+                    "-c",
+                    &sql,
+                    "postgres",
+                ],
+            )?;
+        }
 
         for migration in migrations {
             let file = write(dir, &format!("{}.sql", migration.version), &migration.sql)?;

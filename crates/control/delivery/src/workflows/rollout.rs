@@ -349,12 +349,18 @@ async fn check(
     let (plan, findings) = Plan::checked(app, records, mode).await?;
     match records.active_application() {
         None => ctx.txn = put(app, name, &plan.spec).await?,
-        Some(existing) if plan.spec.database && !existing.spec.database => {
+        // Migrations need the database with its extensions and roles.
+        Some(existing)
+            if plan.spec.database
+                && (!existing.spec.database
+                    || plan.spec.database_options != existing.spec.database_options) =>
+        {
             ctx.txn = put(
                 app,
                 name,
                 &ApplicationSpec {
                     database: true,
+                    database_options: plan.spec.database_options.clone(),
                     ..existing.spec.clone()
                 },
             )

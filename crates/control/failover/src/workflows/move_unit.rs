@@ -28,9 +28,9 @@ impl Workflow for MoveWorkflow {
         let Move { unit: id, to } = params;
         let unit = ctx.app.require::<UnitSpec>(id.as_str()).await?;
         check_exclusive(ctx, id, Move::TYPE, &[])?;
-        if let Some(rejection) =
-            move_rejection(&ObservedState::of(&ctx.app, &unit).view(&unit, None), to)
-        {
+        let observed = ObservedState::of(&ctx.app, &unit);
+        let view = observed.view(&unit, None);
+        if let Some(rejection) = move_rejection(&view, to) {
             return Err(rejected(rejection));
         }
 
@@ -38,7 +38,18 @@ impl Workflow for MoveWorkflow {
         let preapproved =
             caller.has_certificate() && drills.iter().any(|other| is_move_drill(other, id));
         let needs_approval = ctx.app.policies.spec().approve_moves && !preapproved;
-        let summary = format!("move {id} from {} to {to}", unit.status.home);
+
+        let home = &unit.status.home;
+        let warning = view
+            .reports
+            .get(home)
+            .map(|seen| seen.report.unlogged_tables.join(", "))
+            .filter(|tables| !tables.is_empty())
+            .map(|tables| format!("; this empties the unlogged tables {tables} (keep one with ALTER TABLE ... SET LOGGED)"));
+        let summary = format!(
+            "move {id} from {home} to {to}{}",
+            warning.unwrap_or_default()
+        );
         Ok(Admission::harmless(summary).approval(needs_approval.then_some(APPROVAL_TTL)))
     }
 

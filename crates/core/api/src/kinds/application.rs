@@ -119,14 +119,7 @@ impl Kind for ApplicationSpec {
             format!("must have at most {NAME_LEN_MAX} characters"),
         );
 
-        let is_taken = others
-            .get::<UnitSpec>(new.id())
-            .is_some_and(|unit| unit.spec.application.as_str() != new.id());
-        errors.require(
-            !(spec.database && is_taken),
-            "spec.database",
-            format!("another application has a unit named {name}"),
-        );
+        validate_database(new, old, others, errors);
         errors.length(
             "spec.owner",
             spec.owner.as_ref().map_or(1, String::len),
@@ -355,6 +348,30 @@ fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut
             format!("{} has no Kubernetes cluster", dc.name()),
         );
     }
+}
+
+fn validate_database(
+    new: &Application,
+    old: Option<&Application>,
+    others: &ResourceSet,
+    errors: &mut FieldErrors,
+) {
+    let is_taken = others
+        .get::<UnitSpec>(new.id())
+        .is_some_and(|unit| unit.spec.application.as_str() != new.id());
+    errors.require(
+        !(new.spec.database && is_taken),
+        "spec.database",
+        format!("another application has a unit named {}", new.name()),
+    );
+
+    let options = &new.spec.database_options;
+    options.validate("spec.database_options", errors);
+    errors.require(
+        old.is_none_or(|old| old.spec.database_options.locale == options.locale) || others.find::<UnitSpec>(new.id()).is_empty(),
+        "spec.database_options.locale",
+        "cannot change, because the database's indexes are sorted by it; use COLLATE on a column instead",
+    );
 }
 
 fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &mut FieldErrors) {

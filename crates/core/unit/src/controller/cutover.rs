@@ -61,7 +61,8 @@ fn seal(view: &View) -> Decision {
         .decide()
 }
 
-fn abort(view: &View, cause: &str) -> Decision {
+/// Releases the requests to the source, which has kept running.
+pub(super) fn abort(view: &View, cause: &str) -> Decision {
     let mut status = view.unit.status.clone();
     if status.phase == Phase::Serving {
         handover::cancel(&mut status);

@@ -6,6 +6,7 @@ use dujiang_api::unit::{Phase, UnitStatus};
 use dujiang_api::{DcId, OperationId};
 
 use super::change::{Change, Decision, Effect, change, keep};
+use super::cutover::abort;
 use super::failover::fail_over;
 use super::health::unfit_target;
 use super::promotion::{Proof, promote};
@@ -132,7 +133,8 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
     })))
 }
 
-/// Sealing → promoting once the target has replayed past the shutdown checkpoint; → electing if the seal failed.
+/// Sealing → promoting once the target has replayed past the shutdown checkpoint; → electing if the seal failed;
+/// → serving if the home has declined it.
 pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
     let home = &view.unit.status.home;
     let current_report = |dc| {
@@ -141,6 +143,18 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
             .map(|seen| &seen.report)
             .filter(|report| report.revision >= view.unit.metadata.revision)
     };
+    let declined = view
+        .fresh(home)
+        .and_then(|report| report.declined_move.as_ref());
+    if declined.is_some() && declined == view.unit.status.operation.as_ref() {
+        let cause = format!(
+            "a transaction was still open after {} ms; `dujiang db sessions {}` shows it",
+            view.timing.drain_ms_max,
+            view.unit.name()
+        );
+        return abort(view, &cause);
+    }
+
     let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > view.timing.seal_ms_max;
     let sealed = match current_report(home).map(|report| &report.state) {
         Some(ReplicaState::Stopped { sealed: Some(at) }) => *at,

@@ -2,6 +2,7 @@
 
 mod commands;
 mod jobs;
+mod options;
 mod state;
 mod tasks;
 mod transfer;

@@ -23,7 +23,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Maintenance {
     /// The unit, if this replica is its serving primary.
-    fn serving_unit(&self, resources: &ResourceCache) -> Option<Arc<Unit>> {
+    pub(super) fn serving_unit(&self, resources: &ResourceCache) -> Option<Arc<Unit>> {
         self.unit(resources).filter(|unit| {
             let status = &unit.status;
             matches!(status.phase, Phase::Serving | Phase::Holding { .. })

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::DcId;
+use dujiang_api::unit::Phase;
 use dujiang_postgres::{Upstream, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::{self, Action, Process};
@@ -33,7 +34,22 @@ impl ReplicaTask {
         }
 
         let unit = self.unit();
-        agent::next(&self.view(unit.as_deref()))
+        let step = agent::next(&self.view(unit.as_deref()));
+
+        // Another attempt could stop the primary just as the controller returns the unit to it.
+        let operation = unit
+            .as_ref()
+            .and_then(|unit| unit.status.operation.as_ref());
+        if step.action == Some(Action::Seal)
+            && operation.is_some_and(|operation| self.handle.has_declined(operation))
+        {
+            return agent::Step {
+                action: None,
+                reason: "an open transaction prevents the move".to_owned(),
+            };
+        }
+
+        step
     }
 
     /// Starts the next action unless one is in progress.
@@ -139,11 +155,17 @@ impl ReplicaTask {
             *set = member_names::to_hosts(set, &unit.status);
         }
 
+        let planned_move = unit
+            .filter(|unit| {
+                matches!(unit.status.phase, Phase::Sealing { .. }) && self.exit().is_none()
+            })
+            .and_then(|unit| unit.status.operation.clone());
         let task = tokio::spawn(actions::execute(
             self.replica.clone(),
             renamed,
             upstream,
             until_ms,
+            planned_move,
         ));
         self.running = Some(RunningAction { action, task });
     }
@@ -251,6 +273,10 @@ impl ReplicaTask {
                 match (running.action, outcome) {
                     (_, ActionOutcome::Followed(compatibility)) => {
                         self.set_compatibility(compatibility);
+                    }
+                    (_, ActionOutcome::Declined(operation)) => {
+                        self.handle.decline(operation);
+                        self.context.report_now.notify_one();
                     }
                     (Action::SetSync { set }, ActionOutcome::Done) => self.confirmed = Some(set),
                     (Action::Clone { .. } | Action::Rebuild { .. } | Action::Rewind { .. }, _) => {

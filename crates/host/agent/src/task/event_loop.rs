@@ -328,6 +328,8 @@ mod tests {
             error: None,
             drift: Vec::new(),
             unverified: None,
+            declined_move: None,
+            unlogged_tables: Vec::new(),
         }
     }
 

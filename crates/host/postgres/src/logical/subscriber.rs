@@ -18,6 +18,7 @@ use super::stream::{NAME, SETUP_TIMEOUT, marker_sql, relations_sql, write_marker
 use crate::config::conninfo;
 use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
+use crate::options::{compare_locales, owners_sql};
 use crate::replica::Replica;
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
@@ -71,12 +72,15 @@ impl Replica {
             ));
         }
 
+        compare_locales(&remote, &local).await?;
+        let roles = self.copy_roles_sql(&remote).await?;
+        let owners = owners_sql(&remote).await?;
         let schema = self.dump_schema(publisher, &local, &remote).await?;
         self.end_replication().await?;
 
         let app = identifier(self.settings.application.as_str());
         let clear = format!(
-            "DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers; {}",
+            "{roles} DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers; {}",
             self.read_only_privileges_sql()
         );
         local
@@ -88,6 +92,10 @@ impl Replica {
             .await?
             .rows_within(SCHEMA_TIMEOUT, "create the schema", &create)
             .await?;
+        local
+            .rows_within(SCHEMA_TIMEOUT, "assign the objects to their roles", &owners)
+            .await?;
+
         self.subscribe(&local, publisher, true).await?;
         local
             .rows(

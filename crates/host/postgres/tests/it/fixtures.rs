@@ -25,7 +25,8 @@ pub(crate) const TTL_MS: u64 = 6_000;
 /// For tests that are not about leases.
 pub(crate) const TTL_LONG_MS: u64 = 50_000;
 /// Sources of the template database; a change invalidates the cache.
-const TEMPLATE_SOURCES: [&str; 6] = [
+const TEMPLATE_SOURCES: [&str; 7] = [
+    include_str!("../../src/custom_settings.sql"),
     include_str!("../../src/read_only.rs"),
     include_str!("../../src/read_only.sql"),
     include_str!("../../src/fence.sql"),

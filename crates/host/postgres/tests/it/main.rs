@@ -4,6 +4,7 @@
 
 mod agent_crash;
 mod authentication;
+mod compatibility;
 mod damage;
 mod drift;
 mod failure_modes;

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::unit::SyncSet;
 use dujiang_api::{AppId, DcId, Epoch, Lsn, Position, UnitId};
 use dujiang_pki::Keyring;
@@ -82,6 +83,7 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
             slot_keep_mb: 64,
         },
         parameters: BTreeMap::new(),
+        options: DatabaseOptions::default(),
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dujiang_api::bindings::SIDECAR_SESSION_NAME;
 use tokio::sync::Mutex;
 
 use super::protocol::sqlstate;
@@ -17,13 +18,37 @@ use crate::context::Context;
 /// Longest wait for the sync set; longer than its reconfiguration after the loss of a standby.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
 /// Overrides the defaults that the application can set for its role.
-pub(super) const OPTIONS: &[u8] =
-    b"application_name\0dujiang-barrier\0synchronous_commit\0on\0search_path\0pg_catalog\0client_encoding\0UTF8\0\
-    default_transaction_read_only\0off\0statement_timeout\x000\0idle_session_timeout\x000\0";
+const SETTINGS: [[&str; 2]; 9] = [
+    ["application_name", SIDECAR_SESSION_NAME],
+    ["client_encoding", "UTF8"],
+    ["default_transaction_isolation", "read committed"],
+    ["default_transaction_read_only", "off"],
+    ["idle_session_timeout", "0"],
+    ["role", "none"],
+    ["search_path", "pg_catalog"],
+    ["statement_timeout", "0"],
+    ["synchronous_commit", "on"],
+];
 const IS_REPLICATED: &str = "SELECT dujiang.is_replicated()";
 /// WAL is replicated in order, so a replicated commit proves all earlier ones.
 const REPLICATED_COMMIT: &str = "BEGIN; SELECT pg_logical_emit_message(true, 'dujiang', ''); SELECT dujiang.before_commit(); \
     COMMIT; SELECT dujiang.after_commit()";
+
+/// Opens a session for the sidecar's own statements.
+pub(super) async fn open_own_session(
+    context: &Context,
+    primary: &Primary,
+) -> Result<ServerSession, Fatal> {
+    let options = SETTINGS.as_flattened().join("\0") + "\0";
+    Box::pin(ServerSession::open(context, primary, options.as_bytes())).await
+}
+
+async fn replicate(session: &mut ServerSession) -> Result<(), Fatal> {
+    if session.query(IS_REPLICATED).await? != [["t"]] {
+        session.query(REPLICATED_COMMIT).await?;
+    }
+    Ok(())
+}
 
 pub(super) struct Barrier {
     context: Arc<Context>,
@@ -50,6 +75,16 @@ impl Barrier {
         }
     }
 
+    /// Opens the barrier's session ahead of the first commit, whose outcome would be unknown if the connection limit were
+    /// reached by then, or the fence closed. Cancel-safe.
+    pub(super) async fn connect(&self) -> Result<(), Fatal> {
+        let mut state = self.state.lock().await;
+        if state.session.is_none() {
+            state.session = Some(open_own_session(&self.context, &self.primary).await?);
+        }
+        Ok(())
+    }
+
     /// Returns once every commit that precedes this call is replicated. Cancel-safe.
     pub(super) async fn wait(&self) -> Result<(), Fatal> {
         let needed = self.begun.load(Ordering::SeqCst) + 1;
@@ -61,16 +96,20 @@ impl Barrier {
 
             let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
             // A session is kept only after a success, because it is otherwise in an unknown state.
-            let mut session = match state.session.take() {
-                Some(session) => session,
-                None => ServerSession::open(&self.context, &self.primary, OPTIONS).await?,
-            };
-            if session.query(IS_REPLICATED).await? != [["t"]] {
-                session.query(REPLICATED_COMMIT).await?;
+            let mut kept = state.session.take();
+            if let Some(session) = &mut kept
+                && replicate(session).await.is_err()
+            {
+                // The application can terminate any session of its role.
+                kept = None;
+            }
+            if kept.is_none() {
+                let session = open_own_session(&self.context, &self.primary).await?;
+                replicate(kept.insert(session)).await?;
             }
 
             *state = ProofState {
-                session: Some(session),
+                session: kept,
                 proven: number,
             };
             Ok(())

@@ -21,7 +21,7 @@ use super::protocol::{
 };
 use super::relay::{ClientSession, End, relay};
 use super::server::{Primary, ServerSession};
-use super::session_state::ObservedState;
+use super::session_state::{ObservedState, not_restored};
 use super::wire::{
     CANCEL_REQUEST, Fatal, GSS_REQUEST, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid,
     strings,
@@ -30,12 +30,20 @@ use crate::context::{Context, RETRY_DELAY, Routes, accept};
 
 /// PostgreSQL's limit for startup packets.
 const STARTUP_BYTES_MAX: usize = 10_000;
-/// Time for a client's startup, for saving a session, and for a last error message.
+/// Time for a client's startup, and for a last error message.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a primary; longer than a failover.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for an unknown unit, which may just have been created.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The errors that a new client gets at once: invalid startup parameters, and the connection limit.
+const REFUSALS: [&str; 5] = [
+    sqlstate::DATA_EXCEPTION_CLASS,
+    sqlstate::SYNTAX_OR_ACCESS_CLASS,
+    sqlstate::FEATURE_NOT_SUPPORTED,
+    sqlstate::CANT_CHANGE_RUNTIME_PARAM,
+    sqlstate::TOO_MANY_CONNECTIONS,
+];
 
 struct Endpoint {
     context: Arc<Context>,
@@ -56,7 +64,9 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
 /// A client's startup parameters.
 #[derive(Debug, Default)]
 struct Startup {
+    user: String,
     database: String,
+    is_replication: bool,
     /// Those for the server, each as `NAME\0VALUE\0`.
     options: Vec<u8>,
 }
@@ -68,13 +78,40 @@ impl Startup {
         while let (Some(name @ [_, ..]), Some(value)) = (fields.next(), fields.next()) {
             match name {
                 b"database" => startup.database = String::from_utf8_lossy(value).into_owned(),
-                b"user" | b"replication" => {}
+                b"user" => startup.user = String::from_utf8_lossy(value).into_owned(),
+                b"replication" => {
+                    startup.is_replication = !matches!(value, b"false" | b"off" | b"no" | b"0")
+                }
                 _ if name.starts_with(b"_pq_.") => {}
                 _ => startup.options.extend([name, b"\0", value, b"\0"].concat()),
             }
         }
 
+        if startup.database.is_empty() {
+            startup.database.clone_from(&startup.user);
+        }
         startup
+    }
+
+    /// Refuses a client that would otherwise get another kind of session than it has asked for.
+    fn check(&self, role: &str) -> Result<(), Fatal> {
+        if self.user != role {
+            return Err(Fatal::new(
+                sqlstate::INVALID_AUTHORIZATION_SPECIFICATION,
+                format!(
+                    "role {:?} does not exist or cannot log in; connect as {role:?}",
+                    self.user
+                ),
+            ));
+        }
+        if self.is_replication {
+            return Err(Fatal::new(
+                sqlstate::FEATURE_NOT_SUPPORTED,
+                "replication connections are not supported",
+            ));
+        }
+
+        Ok(())
     }
 }
 
@@ -142,10 +179,13 @@ impl Endpoint {
         };
         let mut routes = self.context.routes.subscribe();
 
-        let (mut primary, mut server, registration) = loop {
-            let (primary, server) = self.connect(&startup).await?;
-            match self.cancel_targets.register(backend(&primary, &server)) {
-                Some(registration) => break (primary, server, registration),
+        let (mut barrier, mut server, registration) = loop {
+            let (barrier, server) = Box::pin(self.connect(&startup, &REFUSALS)).await?;
+            match self
+                .cancel_targets
+                .register(backend(&barrier.primary, &server))
+            {
+                Some(registration) => break (barrier, server, registration),
                 None => server.close().await,
             }
         };
@@ -167,7 +207,7 @@ impl Endpoint {
             let end = relay(
                 client,
                 &mut server,
-                &self.barrier(primary),
+                &barrier,
                 &self.cancel_targets,
                 &mut routes,
             )
@@ -177,34 +217,41 @@ impl Endpoint {
                 return Ok(());
             }
 
+            // The old primary stops only once the barrier's session has ended too.
+            drop(barrier);
             registration.set_backend(None);
-            (primary, server) = tokio::select! {
+
+            let mut state = std::mem::take(&mut client.state);
+            (barrier, server) = tokio::select! {
                 biased;
                 error = cancelled_while_held(client, &registration) => return Err(error),
-                moved = Box::pin(self.follow_move(&client.state, server, &startup)) => moved?,
+                moved = Box::pin(self.follow_move(&mut state, server, &startup)) => moved?,
             };
-            registration.set_backend(Some(backend(&primary, &server)));
+            client.state = state;
+            registration.set_backend(Some(backend(&barrier.primary, &server)));
         }
     }
 
     /// Replaces an idle session by one with the same state on the unit's next primary.
     async fn follow_move(
         &self,
-        state: &ObservedState,
+        state: &mut ObservedState,
         mut old: ServerSession,
         startup: &Startup,
-    ) -> Result<(Primary, ServerSession), Fatal> {
-        let saved = timeout(EXCHANGE_TIMEOUT, state.save(&mut old))
+    ) -> Result<(Arc<Barrier>, ServerSession), Fatal> {
+        let saved = timeout(HOLD_TIMEOUT, state.save(&mut old))
             .await
-            .map_err(io::Error::from)??;
+            .map_err(|_| not_restored("the old primary did not respond"))??;
         old.close().await;
 
-        let (primary, mut new) = self.connect(startup).await?;
-        timeout(EXCHANGE_TIMEOUT, saved.restore(&mut new))
+        // The client was admitted once, so it waits even for a free connection.
+        let (barrier, mut new) = self.connect(startup, &[]).await?;
+        timeout(HOLD_TIMEOUT, state.restore(&saved, &mut new))
             .await
-            .map_err(io::Error::from)??;
+            .map_err(|_| not_restored("the new primary did not respond"))?
+            .map_err(|error| not_restored(&error.message))?;
 
-        Ok((primary, new))
+        Ok((barrier, new))
     }
 
     /// Reads the startup packet and checks the password. Returns `None` after a cancel request.
@@ -259,7 +306,9 @@ impl Endpoint {
             ));
         }
 
-        Ok(Some(Startup::parse(&packet[4..])))
+        let startup = Startup::parse(&packet[4..]);
+        startup.check(&self.context.name)?;
+        Ok(Some(startup))
     }
 
     /// The unit with this name, or the only unit if the name is the application's.
@@ -293,10 +342,14 @@ impl Endpoint {
     }
 
     /// Opens a session on the unit's primary, waiting while it moves. An upgrade can replace the only unit meanwhile.
+    /// It retries after every error whose code starts with none of the `refusals`.
     async fn connect(
         &self,
-        Startup { database, options }: &Startup,
-    ) -> Result<(Primary, ServerSession), Fatal> {
+        Startup {
+            database, options, ..
+        }: &Startup,
+        refusals: &[&str],
+    ) -> Result<(Arc<Barrier>, ServerSession), Fatal> {
         let deadline = Instant::now() + HOLD_TIMEOUT;
         let mut routes = self.context.routes.subscribe();
         let mut cause = Fatal::new(
@@ -310,10 +363,10 @@ impl Endpoint {
             let primary = Primary::of(&routes.borrow(), &unit);
             if let Some(primary) = primary {
                 tokio::select! {
-                    session = ServerSession::open(&self.context, &primary, options) => match session {
-                        Ok(session) => return Ok((primary, session)),
-                        // Invalid startup parameters, or too many connections.
-                        Err(error) if ["22", "42", "53", "DJ002"].iter().any(|class| error.sqlstate.starts_with(class)) => return Err(error),
+                    result = self.open(primary, options) => match result {
+                        Ok((_, session)) if session.is_late => session.close().await,
+                        Ok(opened) => return Ok(opened),
+                        Err(error) if refusals.iter().any(|code| error.sqlstate.starts_with(*code)) => return Err(error),
                         Err(error) => cause = error,
                     },
                     _ = routes.changed() => continue,
@@ -326,12 +379,34 @@ impl Endpoint {
         Err(cause)
     }
 
+    async fn open(
+        &self,
+        primary: Primary,
+        options: &[u8],
+    ) -> Result<(Arc<Barrier>, ServerSession), Fatal> {
+        let barrier = self.barrier(primary);
+        let (session, ()) = tokio::try_join!(
+            Box::pin(ServerSession::open(
+                &self.context,
+                &barrier.primary,
+                options
+            )),
+            barrier.connect()
+        )?;
+
+        Ok((barrier, session))
+    }
+
     fn barrier(&self, primary: Primary) -> Arc<Barrier> {
         let mut barriers = lock(&self.barriers);
         let key = (primary.unit.clone(), primary.epoch);
         barriers.retain(|_, barrier| barrier.strong_count() > 0);
 
-        let barrier = barriers.get(&key).and_then(Weak::upgrade);
+        // A split changes the slots within an epoch.
+        let barrier = barriers
+            .get(&key)
+            .and_then(Weak::upgrade)
+            .filter(|barrier| barrier.primary == primary);
         let barrier =
             barrier.unwrap_or_else(|| Arc::new(Barrier::new(self.context.clone(), primary)));
         barriers.insert(key, Arc::downgrade(&barrier));

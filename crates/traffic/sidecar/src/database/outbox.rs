@@ -19,7 +19,7 @@ use postgres_protocol::escape::escape_literal;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::barrier::OPTIONS;
+use super::barrier::open_own_session;
 use super::protocol::sqlstate;
 use super::server::{Primary, ServerSession};
 use super::wire::Fatal;
@@ -118,7 +118,7 @@ impl Worker<'_> {
     async fn round(&self, session: Option<ServerSession>) -> Result<(ServerSession, bool), Fatal> {
         let mut session = match session {
             Some(session) => session,
-            None => ServerSession::open(self.context, self.primary, OPTIONS).await?,
+            None => open_own_session(self.context, self.primary).await?,
         };
         for job in self.context.bindings()?.jobs {
             self.schedule(&mut session, &job).await?;

@@ -11,7 +11,7 @@ use super::barrier::Barrier;
 use super::cancellation::CancelTargets;
 use super::protocol::{backend, frontend, sqlstate};
 use super::server::{Primary, ServerSession};
-use super::session_state::ObservedState;
+use super::session_state::{ObservedState, not_restored};
 use super::tracker::Tracker;
 use super::wire::{Fatal, Message, fill};
 use crate::context::Routes;
@@ -52,21 +52,8 @@ pub(super) async fn relay(
     let (mut from_server, mut to_server) = tokio::io::split(&mut server.stream);
     let (mut from_client, mut to_client) = client.stream.split();
     loop {
-        let mut responses = BytesMut::new();
-        let mut implies_commit = false;
-        while let Some(message) = Message::take(&mut server.buffer)? {
-            if message.kind() == backend::ERROR_RESPONSE && is_fatal(message.body()) {
-                let cause = Fatal::decode(message.body());
-                return Err(if tracker.is_quiet() && !implies_commit {
-                    cause
-                } else {
-                    unknown_outcome(&cause.message)
-                });
-            }
-
-            implies_commit |= tracker.on_response(message.kind(), message.body());
-            responses.extend_from_slice(&message.0);
-        }
+        let (responses, implies_commit) =
+            take_responses(&mut server.buffer, &mut tracker, &client.state)?;
         if implies_commit {
             tokio::select! {
                 proof = barrier.wait() => proof.map_err(|error| unknown_outcome(&error.message))?,
@@ -137,6 +124,41 @@ pub(super) async fn relay(
             Ok(()) = routes.changed() => {}
         }
     }
+}
+
+/// Removes the complete messages from the server's buffer. Returns them, and whether one implies a commit.
+fn take_responses(
+    buffer: &mut BytesMut,
+    tracker: &mut Tracker,
+    state: &ObservedState,
+) -> Result<(BytesMut, bool), Fatal> {
+    let mut responses = BytesMut::new();
+    let mut implies_commit = false;
+    while let Some(message) = Message::take(buffer)? {
+        if message.kind() == backend::ERROR_RESPONSE {
+            let cause = Fatal::decode(message.body());
+            if is_fatal(message.body()) {
+                return Err(if tracker.is_quiet() && !implies_commit {
+                    cause
+                } else {
+                    unknown_outcome(&cause.message)
+                });
+            }
+
+            // Closing must not hide a commit, in which case the client gets the server's own error.
+            if state.is_caused_by_move(message.body())
+                && !implies_commit
+                && !tracker.has_queued_requests()
+            {
+                return Err(not_restored(&cause.message));
+            }
+        }
+
+        implies_commit |= tracker.on_response(message.kind(), message.body());
+        responses.extend_from_slice(&message.0);
+    }
+
+    Ok((responses, implies_commit))
 }
 
 const FAILED_OVER: &str = "the database has failed over";

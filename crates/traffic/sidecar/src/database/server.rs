@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dujiang_api::bindings::DatabaseRoute;
+use dujiang_api::bindings::{DRAIN_SESSION_NAME, DatabaseRoute};
 use dujiang_api::ownership::multirange;
 use dujiang_api::{Epoch, UnitId};
-use dujiang_pki::Connector;
+use dujiang_pki::{AGENT_DATABASE_ROLE, Connector};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend::{sasl_initial_response, sasl_response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -49,6 +49,8 @@ pub(super) struct ServerSession {
     pub(super) parameters: Vec<u8>,
     /// The process ID and secret for cancel requests.
     pub(super) key: Bytes,
+    /// Whether the agent was already draining the primary, and may therefore not wait for this session.
+    pub(super) is_late: bool,
 }
 
 impl ServerSession {
@@ -85,19 +87,28 @@ impl ServerSession {
                 )
                 .await?;
 
-            let slots = multirange(&primary.location.slots);
-            session
-                .query(format!(
-                    "SELECT dujiang.enter({}, '{slots}')",
-                    primary.epoch
-                ))
-                .await?;
+            session.enter(primary).await?;
 
             Ok(session)
         };
         tokio::time::timeout(CONNECT_TIMEOUT, open)
             .await
             .map_err(io::Error::from)?
+    }
+
+    async fn enter(&mut self, primary: &Primary) -> Result<(), Fatal> {
+        // The fence insists on `synchronous_commit`. The client may still choose any value, because the barrier proves its commits.
+        let sql = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = on; SELECT dujiang.enter({}, '{}');
+             SELECT EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
+                WHERE application_name = '{DRAIN_SESSION_NAME}' AND usesysid = pg_catalog.to_regrole('{AGENT_DATABASE_ROLE}')); COMMIT",
+            primary.epoch,
+            multirange(&primary.location.slots)
+        );
+
+        let rows = self.query(sql).await?;
+        self.is_late = rows.last().is_some_and(|row| *row == ["t"]);
+        Ok(())
     }
 
     async fn connect(context: &Context, primary: &Primary) -> io::Result<Self> {
@@ -120,6 +131,7 @@ impl ServerSession {
             buffer: BytesMut::new(),
             parameters: Vec::new(),
             key: Bytes::new(),
+            is_late: false,
         })
     }
 
@@ -169,7 +181,7 @@ impl ServerSession {
 
     /// Sends messages that end with one `Query` or `Sync`. A warning counts as an error, because it is how PostgreSQL
     /// reports a commit that was not replicated.
-    pub(super) async fn exchange(&mut self, messages: &[u8]) -> Result<Vec<Vec<Bytes>>, Fatal> {
+    async fn exchange(&mut self, messages: &[u8]) -> Result<Vec<Vec<Bytes>>, Fatal> {
         self.send(messages).await?;
         let mut rows = Vec::new();
         loop {

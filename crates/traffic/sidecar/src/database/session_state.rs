@@ -1,6 +1,4 @@
-//! Saves a session's settings and prepared statements, and restores them on another primary.
-
-use std::collections::BTreeSet;
+//! Reads a session's settings and prepared statements from its server, and restores them on another primary.
 
 use bytes::{BufMut as _, Bytes};
 
@@ -8,142 +6,133 @@ use super::protocol::{backend, frontend, sqlstate};
 use super::server::ServerSession;
 use super::wire::{Fatal, Message, frame, strings};
 
-/// Bounds the memory of a session that sets ever new parameters.
-const CUSTOM_SETTINGS_MAX: usize = 256;
-/// Returns a kind and three columns for each part of the state. The kind `x` names a part that cannot be restored. The
-/// source of a `PREPARE` is its entire query string, which must not contain other statements.
-const INSPECT: &str = "
-    SELECT 's', pg_catalog.format('%L, %L', name, setting), '', '' FROM pg_catalog.pg_settings
-        WHERE source = 'session' AND name NOT LIKE 'transaction%';
-    SELECT CASE WHEN NOT from_sql THEN 'p' WHEN statement ~ ';\\s*\\S' THEN 'x' ELSE 'q' END,
-        CASE WHEN from_sql THEN 'a statement prepared in a batch' ELSE name END,
-        statement, pg_catalog.array_to_string(parameter_types::pg_catalog.oid[], ',') FROM pg_catalog.pg_prepared_statements;
-    SELECT 'x', 'a temporary table', '', '' FROM pg_catalog.pg_class WHERE relnamespace = pg_catalog.pg_my_temp_schema();
-    SELECT 'x', 'an advisory lock', '', '' FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid();
-    SELECT 'x', 'a LISTEN registration', '', '' FROM pg_catalog.pg_listening_channels();
-    SELECT 'x', 'a cursor', '', '' FROM pg_catalog.pg_cursors WHERE is_holdable";
+/// Exchanges per round trip. Their responses fit into the socket's buffer, so the server keeps reading.
+const PIPELINE_DEPTH: usize = 64;
 
-/// The part of a session's state that the server cannot list, as observed in the client's messages.
+/// The little that the server cannot tell about a session.
 #[derive(Debug, Default)]
 pub(super) struct ObservedState {
-    /// Possible names of custom parameters, such as `app.user_id`, which `pg_settings` omits.
-    custom_settings: BTreeSet<String>,
-    /// Whether a parameter may have been set under a name that is not known.
-    has_unknown_setting: bool,
     /// The `Parse` message of the unnamed statement.
     unnamed_statement: Option<Bytes>,
+    /// Whether a move has ended the values of `currval`, which cannot be set without changing the sequence.
+    has_moved: bool,
+    /// Whether a move has left out a prepared statement, because it was invalid at that time.
+    has_omitted_statement: bool,
 }
 
-/// The messages that restore a session, one exchange each.
-#[derive(Debug, Default)]
-pub(super) struct SavedSession(Vec<Vec<u8>>);
+/// Messages that end with one `Query` or `Sync`.
+#[derive(Debug)]
+struct Exchange {
+    messages: Vec<u8>,
+    is_required: bool,
+}
+
+/// The exchanges that restore a session.
+#[derive(Debug)]
+pub(super) struct SavedSession(Vec<Exchange>);
+
+/// The error for a session whose state did not survive a move. Connection pools reconnect after its code.
+pub(super) fn not_restored(cause: &str) -> Fatal {
+    Fatal::new(
+        sqlstate::ADMIN_SHUTDOWN,
+        format!("the session cannot follow a move of the database: {cause}; reconnect"),
+    )
+}
 
 impl ObservedState {
     pub(super) fn on_request(&mut self, message: &Message) {
-        let mut fields = strings(message.body());
-        match message.kind() {
-            frontend::QUERY => self.unnamed_statement = None,
-            frontend::PARSE if fields.next() == Some(b"") => {
+        match (message.kind(), message.body().first()) {
+            (frontend::QUERY, _) => self.unnamed_statement = None,
+            (frontend::PARSE, Some(0)) => {
                 self.unnamed_statement = Some(Bytes::copy_from_slice(&message.0));
             }
-            frontend::PARSE => {}
-            _ => return,
-        }
-
-        self.scan(fields.next().unwrap_or_default());
-    }
-
-    /// Finds `SET [SESSION] name` and `set_config('name', ...)`. A false match is harmless.
-    fn scan(&mut self, sql: &[u8]) {
-        let is_separator =
-            |byte: &u8| !(byte.is_ascii_alphanumeric() || b"_.$\"".contains(byte) || *byte > 127);
-        let mut words = sql
-            .split(is_separator)
-            .filter(|word| !word.is_empty() && !word.eq_ignore_ascii_case(b"session"));
-        while let Some(word) = words.next() {
-            let is_call = word
-                .rsplit(|byte| *byte == b'.')
-                .next()
-                .is_some_and(|name| name.eq_ignore_ascii_case(b"set_config"));
-            if !is_call && !word.eq_ignore_ascii_case(b"set") {
-                continue;
-            }
-
-            let name = String::from_utf8_lossy(words.next().unwrap_or_default()).replace('"', "");
-            if is_call && name.starts_with('$') || self.custom_settings.len() >= CUSTOM_SETTINGS_MAX
-            {
-                self.has_unknown_setting = true;
-            } else if name.contains('.') {
-                self.custom_settings.insert(name);
-            }
+            _ => {}
         }
     }
 
-    /// Reads the state of an idle session. Fails with a retryable error if it cannot be restored.
+    /// Whether the body of an `ErrorResponse` shows that the client has asked for something that a move left behind.
+    ///
+    /// Nearly every session has such state and never uses it, so it is closed only then.
+    pub(super) fn is_caused_by_move(&self, error: &[u8]) -> bool {
+        let has_routine = |names: [&[u8]; 2]| strings(error).any(|field| names.contains(&field));
+
+        match Fatal::decode(error).sqlstate.as_str() {
+            sqlstate::OBJECT_NOT_IN_PREREQUISITE_STATE => {
+                self.has_moved && has_routine([b"Rcurrval_oid".as_slice(), b"Rlastval".as_slice()])
+            }
+            sqlstate::INVALID_SQL_STATEMENT_NAME => self.has_omitted_statement,
+            _ => false,
+        }
+    }
+
+    /// Reads the state of an idle session. Fails if a part of it cannot be restored.
     pub(super) async fn save(&self, session: &mut ServerSession) -> Result<SavedSession, Fatal> {
-        // admin_shutdown, after which connection pools reconnect.
-        let lost = |what: &str| {
-            Fatal::new(
-                sqlstate::ADMIN_SHUTDOWN,
-                format!("the database has moved, and {what} cannot be restored; reconnect"),
-            )
-        };
-        if self.has_unknown_setting {
-            return Err(lost("a parameter set by set_config"));
-        }
+        let rows = session
+            .query(include_str!("session_state.sql"))
+            .await
+            .map_err(|error| not_restored(&error.message))?;
 
-        let names = self
-            .custom_settings
-            .iter()
-            .map(String::as_str)
-            .collect::<Vec<_>>()
-            .join(",");
-        let custom = format!(
-            "SELECT 's', pg_catalog.format('%L, %L', name, value), '', '' FROM pg_catalog.string_to_table('{names}', ',') AS name,
-                pg_catalog.current_setting(name, true) AS value WHERE value IS NOT NULL"
-        );
-
-        let mut settings = Vec::new();
-        let mut statements = Vec::new();
-        for row in session.query(format!("{custom}; {INSPECT}")).await? {
-            let [kind, name, sql, types] = &row[..] else {
-                continue;
+        let mut exchanges = Vec::new();
+        for row in &rows {
+            let columns: Vec<&[u8]> = row.iter().map(|column| &column[..]).collect();
+            let (messages, is_required) = match columns[..] {
+                [b"required", sql] => (query(sql), true),
+                [b"query", sql, ..] => (query(sql), false),
+                [b"parse", sql, name, types] => (with_sync(&parse(name, sql, types)), false),
+                [b"lost", cause] => return Err(not_restored(&String::from_utf8_lossy(cause))),
+                _ => return Err(not_restored("the server described it in an unknown form")),
             };
-            match &kind[..] {
-                b"s" => settings
-                    .extend([b"SELECT pg_catalog.set_config(", &name[..], b", false);"].concat()),
-                b"q" => statements.push(query(sql)),
-                b"p" => statements.push(with_sync(&parse(name, sql, types))),
-                _ => return Err(lost(&String::from_utf8_lossy(name))),
-            }
+            exchanges.push(Exchange {
+                messages,
+                is_required,
+            });
         }
 
-        statements.insert(0, query(&settings));
-        statements.extend(self.unnamed_statement.as_deref().map(with_sync));
-        Ok(SavedSession(statements))
+        exchanges.extend(self.unnamed_statement.as_deref().map(|message| Exchange {
+            messages: with_sync(message),
+            is_required: false,
+        }));
+        Ok(SavedSession(exchanges))
     }
-}
 
-impl SavedSession {
-    /// Restores the settings, which must succeed, and the statements. One that has become invalid is left out, so that
-    /// using it fails as it would have before.
-    pub(super) async fn restore(&self, session: &mut ServerSession) -> Result<(), Fatal> {
-        let Some((settings, statements)) = self.0.split_first() else {
-            return Ok(());
-        };
+    /// Gives a new session the saved state.
+    pub(super) async fn restore(
+        &mut self,
+        saved: &SavedSession,
+        session: &mut ServerSession,
+    ) -> Result<(), Fatal> {
+        self.has_moved = true;
 
-        session.exchange(settings).await?;
-        for statement in statements {
-            if session.exchange(statement).await.is_err() {
-                while Message::read(&mut session.stream, &mut session.buffer)
-                    .await?
-                    .kind()
-                    != backend::READY_FOR_QUERY
-                {}
+        for pipeline in saved.0.chunks(PIPELINE_DEPTH) {
+            let mut messages = Vec::new();
+            for exchange in pipeline {
+                messages.extend_from_slice(&exchange.messages);
+            }
+            session.send(&messages).await?;
+
+            for exchange in pipeline {
+                match read_error(session).await? {
+                    Some(error) if exchange.is_required => return Err(error),
+                    Some(_) => self.has_omitted_statement = true,
+                    None => {}
+                }
             }
         }
 
         Ok(())
+    }
+}
+
+/// Reads the responses to one exchange, and returns the server's error, if any.
+async fn read_error(session: &mut ServerSession) -> Result<Option<Fatal>, Fatal> {
+    let mut error = None;
+    loop {
+        let message = Message::read(&mut session.stream, &mut session.buffer).await?;
+        match message.kind() {
+            backend::ERROR_RESPONSE => error = Some(Fatal::decode(message.body())),
+            backend::READY_FOR_QUERY => return Ok(error),
+            _ => {}
+        }
     }
 }
 
@@ -170,41 +159,28 @@ fn parse(name: &[u8], sql: &[u8], types: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
-    fn finds_custom_parameters() {
-        for (sql, names, has_unknown) in [
-            (
-                "set session \"app\".\"user\" = 1; SET work_mem TO '1MB'",
-                &["app.user"][..],
-                false,
-            ),
-            (
-                "SELECT pg_catalog.SET_CONFIG('app.tenant', $1, false)",
-                &["app.tenant"],
-                false,
-            ),
-            ("SELECT set_config($1, $2, false)", &[], true),
-            ("UPDATE t SET a = $1 OFFSET 1", &[], false),
-        ] {
-            let mut state = ObservedState::default();
-            state.scan(sql.as_bytes());
-            assert!(
-                state.custom_settings.iter().eq(names) && state.has_unknown_setting == has_unknown,
-                "{sql}: {state:?}"
-            );
-        }
-    }
+    fn attributes_only_missing_state_to_a_move() {
+        let moved = ObservedState {
+            has_moved: true,
+            ..ObservedState::default()
+        };
 
-    proptest! {
-        #[test]
-        fn names_are_safe_in_a_literal(sql in "(set |set_config|[a-z.'\\\\,;é\" ]{1,6})*") {
-            let mut state = ObservedState::default();
-            state.scan(sql.as_bytes());
-            prop_assert!(state.custom_settings.iter().all(|name| !name.contains(['\'', '\\', ','])));
+        for (error, expected) in [
+            ("C55000\0Rcurrval_oid\0\0", true),
+            ("C55000\0Rlastval\0\0", true),
+            ("C42501\0Rcurrval_oid\0\0", false),
+            ("C55000\0Rexec_stmt_raise\0\0", false),
+            ("C26000\0RFetchPreparedStatement\0\0", false),
+        ] {
+            assert_eq!(
+                moved.is_caused_by_move(error.as_bytes()),
+                expected,
+                "{error}"
+            );
+            assert!(!ObservedState::default().is_caused_by_move(error.as_bytes()));
         }
     }
 }

@@ -26,6 +26,11 @@ impl Tracker {
         self.awaiting.is_empty() && !self.is_unsynced
     }
 
+    /// Whether the server has further requests after the current one, which it runs even if that fails.
+    pub(super) fn has_queued_requests(&self) -> bool {
+        self.awaiting.len() + usize::from(self.is_unsynced) > 1
+    }
+
     /// Whether the session can be closed without ending a transaction.
     pub(super) fn is_idle(&self) -> bool {
         self.is_quiet() && !self.in_transaction

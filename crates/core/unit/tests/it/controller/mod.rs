@@ -131,6 +131,8 @@ fn report(
         error: None,
         drift: Vec::new(),
         unverified: None,
+        declined_move: None,
+        unlogged_tables: Vec::new(),
     }
 }
 

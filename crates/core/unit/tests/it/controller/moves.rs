@@ -79,6 +79,37 @@ fn aborts_move_on_drain_timeout() {
 }
 
 #[test]
+fn aborts_only_the_move_that_the_home_has_declined() {
+    let mut harness = Harness::serving();
+    harness.request_move("b");
+    harness.assert_enters(&Phase::Holding { to: dc("b") });
+    harness.gateway("a", 11, 0);
+    harness.gateway("b", 11, 0);
+    harness.assert_enters(&Phase::Sealing { to: dc("b") });
+    assert!(dujiang_unit::lease::may_grant(
+        &harness.unit,
+        &dc("a"),
+        Epoch(1)
+    ));
+
+    let declining = |declined_move| ReplicaReport {
+        declined_move,
+        ..primary(1, &set(&["b", "c"], 1), &["b", "c"])
+    };
+    harness.receive(
+        "a",
+        declining(dujiang_api::OperationId::new("earlier").ok()),
+    );
+    harness.assert_waits("being sealed");
+
+    let current = harness.unit.status.operation.clone();
+    harness.receive("a", declining(current));
+    let change = harness.assert_enters(&Phase::Serving);
+    assert_eq!(change.operations[0].state, OperationState::Failed);
+    assert_eq!(change.status.epoch, Epoch(1));
+}
+
+#[test]
 fn rejects_move_to_disconnected_replica() {
     let mut harness = Harness::serving();
     harness.request_move("b");

@@ -1,0 +1,152 @@
+//! What an application declares about its databases: locale, extensions and roles (ADR 0085).
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::ToSchema;
+
+use crate::validation::{FieldErrors, join};
+
+/// The extensions that PostgreSQL 15 to 18 let an ordinary role install (manual, "Additional Supplied Modules").
+const TRUSTED_EXTENSIONS: [&str; 20] = [
+    "btree_gin",
+    "btree_gist",
+    "citext",
+    "cube",
+    "dict_int",
+    "fuzzystrmatch",
+    "hstore",
+    "intarray",
+    "isn",
+    "lo",
+    "ltree",
+    "pg_trgm",
+    "pgcrypto",
+    "seg",
+    "tablefunc",
+    "tcn",
+    "tsm_system_rows",
+    "tsm_system_time",
+    "unaccent",
+    "uuid-ossp",
+];
+const RESERVED_ROLES: [&str; 2] = ["none", "public"];
+const RESERVED_ROLE_PREFIXES: [&str; 2] = ["dujiang", "pg_"];
+const ROLES_MAX: usize = 32;
+/// PostgreSQL truncates longer identifiers.
+const NAME_BYTES_MAX: usize = 63;
+
+/// The options of every database of an application.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DatabaseOptions {
+    /// The ICU locale by which text is sorted, such as `zh-CN`. Default: by code point. Cannot change once a database exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
+    /// Trusted extensions to install in schema `public`. Removing an entry does not drop the extension.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub extensions: BTreeSet<String>,
+    /// Roles without login, to which the application can grant privileges and switch. Removing an entry does not drop the role.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub roles: BTreeSet<String>,
+}
+
+impl DatabaseOptions {
+    /// Whether nothing is declared.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The options of `initdb` that select the encoding and the locale. None of them needs a locale package on the host.
+    pub fn initdb_args(&self) -> Vec<&str> {
+        let mut args = vec!["--encoding=UTF8", "--locale=C", "--lc-ctype=C.UTF-8"];
+        if let Some(locale) = &self.locale {
+            args.extend(["--locale-provider=icu", "--icu-locale", locale.as_str()]);
+        }
+        args
+    }
+
+    /// Reports each invalid value under `field`.
+    pub fn validate(&self, field: &str, errors: &mut FieldErrors) {
+        errors.require(
+            self.locale.as_deref().is_none_or(is_language_tag),
+            &format!("{field}.locale"),
+            "must be a language tag, such as zh-CN or en-US; omit it to sort by code point",
+        );
+
+        for name in &self.extensions {
+            errors.require(
+                TRUSTED_EXTENSIONS.contains(&name.as_str()),
+                &format!("{field}.extensions"),
+                format!(
+                    "{name:?} is not one of the trusted extensions: {}",
+                    join(TRUSTED_EXTENSIONS)
+                ),
+            );
+        }
+
+        let roles = format!("{field}.roles");
+        errors.length(&roles, self.roles.len(), 0..=ROLES_MAX);
+        for name in self.roles.iter().take(ROLES_MAX) {
+            errors.require(
+                is_role_name(name),
+                &roles,
+                format!("{name:?} is reserved, or is not a name of at most {NAME_BYTES_MAX} characters from a-z, 0-9 and '_'"),
+            );
+        }
+    }
+
+    /// Deserializes the `database` field of a project file: `false`, `true` for the defaults, or the options.
+    pub fn deserialize_shorthand<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Self>, D::Error> {
+        deserializer.deserialize_any(Shorthand)
+    }
+}
+
+/// Unlike an untagged enum, a visitor keeps the error that names an unknown field.
+struct Shorthand;
+
+impl<'de> Visitor<'de> for Shorthand {
+    type Value = Option<DatabaseOptions>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("true, false, or a map with locale, extensions and roles")
+    }
+
+    fn visit_bool<E: Error>(self, is_wanted: bool) -> Result<Self::Value, E> {
+        Ok(is_wanted.then(DatabaseOptions::default))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
+        DatabaseOptions::deserialize(MapAccessDeserializer::new(map)).map(Some)
+    }
+}
+
+/// The general form of RFC 5646: a language, and subtags of up to eight letters or digits.
+fn is_language_tag(tag: &str) -> bool {
+    let mut subtags = tag.split('-');
+    let language = subtags.next().unwrap_or_default();
+
+    tag.len() <= NAME_BYTES_MAX
+        && (2..=3).contains(&language.len())
+        && language.bytes().all(|byte| byte.is_ascii_lowercase())
+        && subtags.all(|subtag| {
+            (1..=8).contains(&subtag.len())
+                && subtag.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        })
+}
+
+fn is_role_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+        && !RESERVED_ROLES.contains(&name)
+        && !RESERVED_ROLE_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(*prefix))
+}

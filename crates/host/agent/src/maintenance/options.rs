@@ -1,0 +1,45 @@
+//! Applies the roles and extensions that the application declares to the unit's primary.
+
+use std::time::Duration;
+
+use dujiang_api::Epoch;
+use dujiang_api::database_options::DatabaseOptions;
+use tokio::time::sleep;
+
+use super::state::Maintenance;
+use crate::cache::ResourceCache;
+
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+impl Maintenance {
+    /// What to apply. The epoch is part of it, because a failover or a restore may have undone the last change.
+    fn wanted_options(&self, resources: &ResourceCache) -> Option<(Epoch, DatabaseOptions)> {
+        let unit = self.serving_unit(resources)?;
+        let application = resources.applications.get(&unit.spec.application)?;
+        let options = &application.spec.database_options;
+
+        // The schema must not change during logical replication.
+        let may_change = unit.status.link().is_none() && !unit.spec.slots.is_empty();
+        (may_change && !options.is_empty()).then(|| (unit.status.epoch, options.clone()))
+    }
+
+    /// Runs until the agent's cache closes.
+    pub(super) async fn apply_options_while_primary(&self) {
+        let mut resources = self.resources.clone();
+        loop {
+            let wanted = self.wanted_options(&resources.borrow_and_update());
+            if let Some((_, options)) = &wanted
+                && let Err(error) = Box::pin(self.replica.apply_options(options)).await
+            {
+                tracing::error!(unit = %self.name(), error = error.chain(), "cannot apply the application's database options");
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+
+            let changed = resources.wait_for(|cache| self.wanted_options(cache) != wanted);
+            if changed.await.is_err() {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! What ordinary programs rely on: declared options, readable session state, and a drain that ends no transaction.
+
+use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::platform::TimingProfile;
+use dujiang_postgres::Settings;
+use tokio_postgres::Client;
+
+use crate::drift::{run, sqlstate, wait_until};
+use crate::fixtures::{TTL_LONG_MS, node_with, primary, promote};
+use crate::support::{set, settings, temp_dir};
+
+async fn assert_holds(client: &Client, condition: &str) {
+    let row = client
+        .query_one(&format!("SELECT {condition}"), &[])
+        .await
+        .unwrap();
+    assert!(row.get::<_, bool>(0), "{condition}");
+}
+
+#[tokio::test]
+async fn declarations_grant_no_existing_privilege() {
+    let dir = temp_dir();
+    let (node, _lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
+    node.replica.open_admission().await.unwrap();
+    let app = node.connect().await.unwrap();
+
+    // Admission would reject all names but the first.
+    let roles = [
+        "clerk",
+        "dujiang",
+        "pg_read_server_files",
+        "a'$$\" SUPERUSER",
+    ];
+    let mut options = DatabaseOptions {
+        locale: None,
+        extensions: ["pg_trgm".to_owned()].into(),
+        roles: roles.map(str::to_owned).into(),
+    };
+    node.replica.apply_options(&options).await.unwrap();
+    options.extensions.insert("file_fdw".to_owned());
+    let error = node
+        .replica
+        .apply_options(&options)
+        .await
+        .unwrap_err()
+        .chain();
+    assert!(error.contains("permission denied"), "{error}");
+
+    for sql in [
+        "SET ROLE dujiang",
+        "SET ROLE pg_read_server_files",
+        "ALTER ROLE clerk LOGIN",
+        "SELECT dujiang.serialized_settings()",
+    ] {
+        assert_eq!(sqlstate(&app, sql).await, Err("42501".to_owned()), "{sql}");
+    }
+
+    run(&app, &["SET ROLE clerk", "SELECT pg_advisory_lock(1)"]).await;
+    assert_holds(
+        &app,
+        "similarity('张三', '张三') = 1 AND upper('é') = 'É' AND 'Z' < 'a'",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn move_finds_hidden_settings_unlogged_tables_and_open_transactions() {
+    let dir = temp_dir();
+    let node = Box::pin(node_with(Settings {
+        has_sidecars: true,
+        ..settings(dir.path(), "a")
+    }))
+    .await;
+    let _lease = promote(&node, 1, &set(0, &[]), TTL_LONG_MS).await;
+    node.replica.open_admission().await.unwrap();
+
+    let app = node.connect().await.unwrap();
+    let statements = [
+        "SELECT set_config('app.' || 'member', 'a', false)",
+        "DO $$ BEGIN EXECUTE reverse('1 = b.a TES'); END $$",
+        "CREATE UNLOGGED TABLE scratch ()",
+    ];
+    run(&app, &statements).await;
+    assert_holds(
+        &app,
+        "ARRAY(SELECT dujiang.custom_settings() ORDER BY 1) = '{a.b,app.member}'",
+    )
+    .await;
+
+    node.replica.enforce_configuration().await.unwrap();
+    assert_eq!(node.replica.unlogged_tables(), ["public.scratch"]);
+
+    node.replica.set_timing(TimingProfile::Fast);
+    run(&app, &["BEGIN"]).await;
+    assert!(node.replica.drain_sidecars().await.is_none());
+    run(&app, &["COMMIT"]).await;
+
+    let admin = node.connect_as("dujiang").await.unwrap();
+    let is_announced =
+        "EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'dujiang-drain')";
+    wait_until(&admin, &format!("NOT {is_announced}")).await;
+
+    drop(app);
+    let _drained = node.replica.drain_sidecars().await.unwrap();
+    assert_holds(&admin, is_announced).await;
+}
