@@ -112,11 +112,7 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
             lifetime_s,
         }),
         data_centers: loader.data_centers(&file),
-        declared_hosts: if file.hosts.is_empty() {
-            BTreeMap::new()
-        } else {
-            loader.list("hosts", &file.hosts, &Value::Null)
-        },
+        declared_hosts: loader.list("hosts", &file.hosts, &Value::Null),
         applications: loader.list("applications", &file.applications, &Value::Null),
         units: loader.list("units", &file.units, &unit_defaults),
         resources: [repositories, loader.resources(&file.resources, false)].concat(),
@@ -146,6 +142,10 @@ struct Loader {
 
 impl Loader {
     fn data_centers(&mut self, file: &ManifestFile) -> BTreeMap<DcId, DataCenterSpec> {
+        if file.regions.is_empty() {
+            self.checker.add("regions", "must not be empty");
+        }
+
         let mut specs = BTreeMap::new();
         for (index, region) in file.regions.iter().enumerate() {
             self.checker.define(
@@ -180,6 +180,9 @@ impl Loader {
                 self.launchers.extend(name.zip(launcher));
             }
 
+            if entries.is_empty() {
+                self.checker.add(path.as_str(), "must not be empty");
+            }
             specs.append(&mut self.list(
                 &path,
                 &entries,
@@ -202,10 +205,6 @@ impl Loader {
         I: DeserializeOwned + Ord,
         K: Kind,
     {
-        if entries.is_empty() {
-            self.checker.add(path, "must not be empty");
-        }
-
         let registry = kinds::registry();
         let load = |(index, entry)| {
             let document = self.entry(

@@ -49,7 +49,9 @@ pub(super) struct ManifestFile {
     #[serde(default)]
     pub(super) hosts: Vec<Entry>,
     pub(super) witness: Option<Witness>,
+    #[serde(default)]
     pub(super) applications: Vec<Entry>,
+    #[serde(default)]
     pub(super) units: Vec<Entry>,
     /// Resources of other kinds, each with its `kind`.
     #[serde(default)]

@@ -323,7 +323,21 @@ fn etcd_needs_three_members() {
 
     let one = "{platform: p, control: {store: etcd}, applications: [], units: [], regions: [{name: r, data_centers: [{name: a}]}]}";
     assert_error(one, "control.store", "needs 3 members and would have 1");
-    assert_error(one, "units", "must not be empty");
+}
+
+#[test]
+fn needs_a_data_center_but_no_application() {
+    let source = example();
+    let (infrastructure, _) = source.split_once("\napplications:").unwrap();
+    assert!(parse(infrastructure).applications.is_empty());
+
+    let empty = "{platform: p, control: {listen: '127.0.1.1:7000'}, regions: [{name: r, data_centers: []}]}";
+    assert_error(empty, "regions[0].data_centers", "must not be empty");
+    assert_error(
+        &empty.replace("{name: r, data_centers: []}", ""),
+        "regions",
+        "must not be empty",
+    );
 }
 
 #[test]
