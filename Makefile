@@ -54,6 +54,7 @@ test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing an
 	@scripts/install-deps test
 	@scripts/install-deps databases
 	@scripts/install-deps delivery
+	@scripts/install-deps spring
 	@[ "$$(id -u)" -ne 0 ] || { scripts/install-deps incus && scripts/install-deps kubernetes; }
 	@scripts/test full $(ARGS)
 	$(if $(ARGS),,@TARGET=$(TARGET) scripts/guide)
