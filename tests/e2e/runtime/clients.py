@@ -119,13 +119,14 @@ class Client:
 class Load(threading.Thread):
     """Calls `send(dc)` for one data center after another during a `with` block, which fails if any call does."""
 
-    def __init__(self, send):
+    def __init__(self, send, interval=LOAD_INTERVAL):
         super().__init__(daemon=True)
+        self.interval = interval
         self.send, self.count, self.failures, self.stopping = send, 0, [], threading.Event()
 
     def run(self):
         for dc in itertools.cycle(DATA_CENTERS):
-            if self.stopping.wait(LOAD_INTERVAL):
+            if self.stopping.wait(self.interval):
                 return
             try:
                 self.send(dc)

@@ -147,6 +147,14 @@ impl Cluster {
         Ok(self)
     }
 
+    /// Removes the applications and their units, which end the generated manifest.
+    pub fn without_applications(self) -> Result<Self, Failure> {
+        let mut text = fs::read_to_string(self.manifest()).map_err(failed("read the manifest"))?;
+        text.truncate(text.find("applications:").unwrap_or(text.len()));
+        fs::write(self.manifest(), text).map_err(failed("write the manifest"))?;
+        Ok(self)
+    }
+
     /// Selects the default timing profile, for a test that measures a failover or needs a lease to expire.
     pub fn with_fast_failover(self) -> Result<Self, Failure> {
         let text = fs::read_to_string(self.manifest()).map_err(failed("read the manifest"))?;

@@ -1,4 +1,4 @@
-//! The conformance suite in `tests/e2e/runtime`, on both runtimes, and the bank on Kubernetes.
+//! The conformance suite and the existing applications in `tests/e2e/runtime`, on both runtimes, and the bank on Kubernetes.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,6 +11,7 @@ use dujiang_e2e::cluster::{Cluster, Networks, exclusive_lock};
 use super::support::{cluster, dc, drill};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+const PYTHON: &str = "/usr/bin/python3";
 /// The addresses that Pods of `scripts/kubernetes` can reach.
 const PREFIX: &str = "10.77";
 const PLATFORM_IMAGE: &str = "localhost/dujiang:test";
@@ -22,23 +23,58 @@ fn run(command: &mut Command) {
     assert!(command.status().unwrap().success(), "{command:?} failed");
 }
 
-/// Runs a test class of the Python suite. With an `image`, its applications run on Kubernetes.
-pub(super) fn run_suite(cluster: &Cluster, class: &str, image: Option<&str>) {
-    let mut suite = Command::new("/usr/bin/python3");
-    suite
+/// A command that runs a script in `tests/e2e/runtime` against the platform.
+fn python(cluster: &Cluster, script: &str) -> Command {
+    let mut command = Command::new(PYTHON);
+    command
         .arg("-B")
-        .arg(Path::new(ROOT).join("tests/e2e/runtime/suite.py"))
-        .arg(class)
-        .envs(image.map(|image| ("IMAGE", image)));
-    suite
+        .arg(Path::new(ROOT).join("tests/e2e/runtime").join(script))
         .env("DUJIANG", cluster.binary("dujiang"))
-        .env("DUJIANG_DATA", cluster.data());
-    run(suite.env("DUJIANG_PREFIX", cluster.host(0).trim_end_matches(".11.1")));
+        .env("DUJIANG_DATA", cluster.data())
+        .env("DUJIANG_PREFIX", cluster.host(0).trim_end_matches(".11.1"));
+
+    command
 }
 
-/// Runs the calling test again on a private host with a cluster, and returns `None`. In that run, starts a platform
+/// Runs a test class of the Python suite. With an `image`, its applications run on Kubernetes.
+pub(super) fn run_suite(cluster: &Cluster, class: &str, image: Option<&str>) {
+    run(python(cluster, "suite.py")
+        .arg(class)
+        .envs(image.map(|image| ("IMAGE", image))));
+}
+
+/// Starts a platform without the bank.
+async fn empty_platform() -> Cluster {
+    let cluster = Cluster::prepare().unwrap().without_applications().unwrap();
+    cluster.up().await.unwrap();
+    cluster
+}
+
+/// Installs the requirements of the Django example below `root`, as the build of an image does.
+fn install_django_requirements(root: &Path) {
+    let venv = tempfile::tempdir().unwrap();
+    run(Command::new(PYTHON).args(["-m", "venv"]).arg(venv.path()));
+
+    if root.exists() {
+        fs::remove_dir_all(root).unwrap();
+    }
+    run(Command::new(venv.path().join("bin/pip"))
+        .args([
+            "--python",
+            PYTHON,
+            "install",
+            "--quiet",
+            "--ignore-installed",
+            "--root",
+        ])
+        .arg(root)
+        .arg("--requirement")
+        .arg(Path::new(ROOT).join("examples/django/requirements.txt")));
+}
+
+/// Runs the calling test again on a private host with a cluster, and returns `None`. In that run, prepares a platform
 /// whose bank runs as Pods.
-async fn kubernetes_platform(test: &str) -> Option<Cluster> {
+fn prepare_kubernetes_platform(test: &str) -> Option<Cluster> {
     let script = Path::new(ROOT).join("scripts/kubernetes");
     if env::var_os(ENV_ISOLATED).is_none() {
         let _lock = exclusive_lock().unwrap();
@@ -70,7 +106,6 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
         launchers: Vec::new(),
         claim: None,
     })
-    .and_then(Cluster::with_fast_failover)
     .unwrap();
     run(Command::new(&script)
         .args(["image", PLATFORM_IMAGE])
@@ -94,10 +129,58 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
         ),
     )
     .unwrap();
+
+    Some(cluster)
+}
+
+/// Like [`prepare_kubernetes_platform`], and starts the platform.
+async fn kubernetes_platform(test: &str) -> Option<Cluster> {
+    let cluster = prepare_kubernetes_platform(test)?
+        .with_fast_failover()
+        .unwrap();
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
 
     Some(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "engines: needs root, SeaweedFS and PyPI"]
+async fn django_runs_unmodified() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "existing.py").arg("django"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, PyPI and npm"]
+async fn other_stacks_run_unmodified() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "existing.py").args(["express", "spring", "kinto", "ihatemoney"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, Kubernetes, SeaweedFS and PyPI"]
+async fn django_image_runs_as_pods() {
+    // The private host cannot reach PyPI.
+    let packages = Path::new(env!("CARGO_TARGET_TMPDIR")).join("django-packages");
+    if env::var_os(ENV_ISOLATED).is_none() {
+        install_django_requirements(&packages);
+    }
+    let Some(cluster) = prepare_kubernetes_platform("django_image_runs_as_pods") else {
+        return;
+    };
+
+    // A tenant signs in at the console, which has no default address outside loopback.
+    let cluster = cluster.without_applications().unwrap();
+    let mut manifest = fs::read_to_string(cluster.manifest()).unwrap();
+    manifest.push_str("console: { listen: 127.0.0.1:7080 }\n");
+    fs::write(cluster.manifest(), manifest).unwrap();
+    cluster.up().await.unwrap();
+
+    run(python(&cluster, "existing.py")
+        .arg("django")
+        .env("IMAGE", "localhost/archive")
+        .env("IMAGE_PACKAGES", packages));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
