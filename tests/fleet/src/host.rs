@@ -23,6 +23,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::cache::cache_reports;
 use crate::database::Replica;
 use crate::replica::replica_report;
 use crate::world::{World, WorldState};
@@ -275,6 +276,7 @@ impl HostState {
             units,
             instances: self.instances(&assignment)?,
             renew,
+            caches: cache_reports(&assignment, &self.options.name, &world),
             replica_stats: BTreeMap::new(),
             host: None,
             versions: BTreeMap::new(),

@@ -2,6 +2,7 @@
 //!
 //! It runs tasks with the agent's own runner. [`conformance`] holds both to the same behavior.
 
+mod cache;
 pub mod conformance;
 mod database;
 mod host;

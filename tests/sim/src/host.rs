@@ -239,6 +239,7 @@ impl World {
             units: reports,
             instances: BTreeMap::new(),
             renew,
+            caches: BTreeMap::new(),
             replica_stats: BTreeMap::new(),
             host: None,
             versions: BTreeMap::new(),

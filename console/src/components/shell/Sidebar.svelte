@@ -21,7 +21,7 @@
     security: { users: 'users.read', audit: 'audit.read' },
   };
 
-  const SERVICE_KINDS = ['apis', 'subscriptions', 'configs', 'secrets'];
+  const SERVICE_KINDS = ['apis', 'subscriptions', 'caches', 'configs', 'secrets'];
 
   /** The kinds of the collapsible groups. */
   const KINDS = {

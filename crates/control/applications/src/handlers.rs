@@ -100,6 +100,7 @@ async fn bind(
                 .collect(),
             gateway: host.spec.gateway_admin_address(),
             mesh: host.spec.mesh_address(),
+            has_durable_cache: spec.has_durable_cache(),
             cache: spec
                 .cache
                 .map(|_| host.spec.socket(stored.status.placement[id].cache_port)),

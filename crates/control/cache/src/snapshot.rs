@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::{
@@ -81,6 +82,8 @@ pub struct ResourceCache {
     pub applications: SharedMap<AppId, Application>,
     /// Units.
     pub units: SharedMap<UnitId, Unit>,
+    /// Durable caches, by application.
+    pub caches: SharedMap<AppId, Object<DurableCacheSpec>>,
     /// APIs, without their OpenAPI documents.
     pub apis: SharedMap<String, Object<ApiSpec>>,
     /// Subscriptions.
@@ -308,6 +311,9 @@ impl ResourceCache {
                 replace(&mut self.applications, name.parse()?, entry)?;
             }
             Some((UnitSpec::PLURAL, name)) => replace(&mut self.units, name.parse()?, entry)?,
+            Some((DurableCacheSpec::PLURAL, name)) => {
+                replace(&mut self.caches, name.parse()?, entry)?;
+            }
             Some((ApiSpec::PLURAL, name)) => {
                 replace(&mut self.apis, name.to_owned(), entry)?;
                 if let Some(api) = self.apis.get_mut(&name.to_owned()) {

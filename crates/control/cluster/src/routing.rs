@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dujiang_api::bindings::DatabaseRoute;
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
 use dujiang_api::host::{Host, instance_addresses, serving_addresses};
 use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
@@ -98,6 +99,7 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         .status
         .placement
         .keys()
+        .filter(|host| application.runs_on(host))
         .filter_map(|host| cache.hosts.get_key_value(host));
     let apis = cache
         .referring::<ApiSpec>(&application.key())
@@ -135,6 +137,9 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
         is_private: !spec.shares_default_host(),
         has_sidecars: !spec.sdk,
         grants: grants(cache, application),
+        cache: cache
+            .get::<DurableCacheSpec>(name)
+            .and_then(|durable| durable.status.route()),
     };
     if application.metadata.deleted_at.is_none() {
         return route;
@@ -257,6 +262,10 @@ impl Outdated {
         let mut outdated = Self::default();
         for id in new.units.changed_keys(&old.units) {
             outdated.units.insert(id.clone());
+        }
+
+        for id in new.caches.changed_keys(&old.caches) {
+            outdated.applications.insert(id.clone());
         }
 
         for id in new.applications.changed_keys(&old.applications) {

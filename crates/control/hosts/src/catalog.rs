@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::instances::ApplicationStatus;
@@ -215,6 +216,13 @@ impl Catalog {
                 patch.configs.insert(
                     id.clone(),
                     config.map(|config| Arc::new(config.spec.clone())),
+                );
+            }
+            if !(runs && self.is_corrupt::<DurableCacheSpec>(id.as_str())) {
+                let durable = self.cache.caches.get(id).filter(|_| runs);
+                patch.caches.insert(
+                    id.clone(),
+                    durable.map(|durable| Arc::new(durable.status.clone())),
                 );
             }
             if !(runs && self.is_corrupt::<SecretSpec>(id.as_str())) {

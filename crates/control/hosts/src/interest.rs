@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::OperationSpec;
@@ -71,7 +72,7 @@ impl Interest {
         match change.plural() {
             UnitSpec::PLURAL => self.add_unit(old, &catalog.cache, &id.parse().ok()?),
             ApplicationSpec::PLURAL => self.add_application(catalog, old, &id.parse().ok()?),
-            ConfigSpec::PLURAL | SecretSpec::PLURAL => {
+            ConfigSpec::PLURAL | SecretSpec::PLURAL | DurableCacheSpec::PLURAL => {
                 let id: AppId = id.parse().ok()?;
                 for host in catalog.cache.applications.get(&id)?.status.placement.keys() {
                     self.host(host).applications.insert(id.clone());

@@ -1,6 +1,7 @@
 //! The control plane's side of host assignments: what each host is sent, the tasks that it runs, and where application
-//! instances are placed (ADR 0079).
+//! instances and durable caches are placed (ADR 0079, ADR 0086).
 
+mod caches;
 mod catalog;
 mod collector;
 mod feed;
@@ -14,6 +15,7 @@ pub mod tasks;
 use dujiang_apiserver::Extensions;
 use dujiang_pki::Keyring;
 
+use crate::caches::CacheController;
 use crate::collector::TaskCollector;
 use crate::feed::AssignmentFeed;
 use crate::placement::InstancePlacer;
@@ -29,6 +31,7 @@ pub fn register(extensions: &mut Extensions) {
 
     extensions.controller(TaskCollector::SETTINGS, |_| TaskCollector);
     extensions.controller(InstancePlacer::SETTINGS, |_| InstancePlacer::default());
+    extensions.controller(CacheController::SETTINGS, |_| CacheController::default());
     extensions.task("assignment feed", |app| async move {
         let keyring = Keyring::new(app.trust.secret.0.as_bytes());
         match app.extension::<AssignmentFeed>().run(&app, keyring).await {}

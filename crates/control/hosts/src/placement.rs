@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
@@ -87,6 +88,7 @@ impl Controller for InstancePlacer {
         }
 
         queue.add_all(event.changed::<ApplicationSpec>());
+        queue.add_all(event.changed::<DurableCacheSpec>());
 
         let [before, after] = [event.previous::<UnitSpec>(), event.written::<UnitSpec>()]
             .map(|unit| unit.map(|unit: &Unit| &unit.status.placement));
@@ -154,7 +156,7 @@ async fn place(cluster: &Cluster, id: &str) -> ApiResult<Action> {
 
     Ok(if !errors.is_empty() {
         Action::RequeueAfter(RETRY_INTERVAL)
-    } else if !leaving.is_empty() {
+    } else if !leaving.is_empty() && application.is_active() {
         Action::RequeueAfter(REPLACEMENT_INTERVAL)
     } else {
         Action::Done
@@ -162,7 +164,7 @@ async fn place(cluster: &Cluster, id: &str) -> ApiResult<Action> {
 }
 
 /// The next placement, if need be on the assumption that the host `draining` is being drained.
-fn plan(
+pub(crate) fn plan(
     cluster: &Cluster,
     cache: &ResourceCache,
     application: &Application,
@@ -208,7 +210,21 @@ fn plan(
         candidates: &candidates,
         load: &|host| loads.get(host).cloned().unwrap_or_default(),
     };
-    planner.plan()
+    let mut plan = planner.plan();
+
+    // A member of a durable cache keeps its host and port until the cache has replaced it.
+    if let Some(durable) = cache.get::<DurableCacheSpec>(application.id()) {
+        for host in durable
+            .status
+            .members
+            .keys()
+            .filter(|host| cache.hosts.contains_key(*host))
+        {
+            plan.keep(application, host);
+        }
+    }
+
+    plan
 }
 
 /// Checks that an application would keep a host in the data center of `host`, if that were drained.

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::cache::CacheRoute;
 use crate::protocol::{Certificate, Secret};
 use crate::workload::JobSpec;
 use crate::{AppId, DcId, Epoch, HostId, Revision, SlotRange, UnitId};
@@ -38,6 +39,9 @@ pub struct Bindings {
     /// The application's cache on the host.
     #[schema(value_type = Option<String>)]
     pub cache: Option<SocketAddr>,
+    /// Whether the cache is instead at [`UnitAssignments::cache`].
+    #[serde(default)]
+    pub has_durable_cache: bool,
     /// Scheduled jobs.
     pub jobs: Vec<JobSpec>,
 }
@@ -62,6 +66,9 @@ pub struct UnitAssignments {
     pub version: Revision,
     /// By unit.
     pub units: BTreeMap<UnitId, UnitAssignment>,
+    /// The primary of its durable cache.
+    #[serde(default)]
+    pub cache: Option<CacheRoute>,
 }
 
 /// The location of one unit.

@@ -27,7 +27,7 @@ pub struct Dependents {
 }
 
 /// Reserves the name of a removed unit or tenant, under which backups or invoices remain. Deleting it gives them to the
-/// next resource with that name.
+/// next resource with that name. That of a durable cache only has hosts erase its files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TombstoneSpec {

@@ -8,6 +8,7 @@ pub mod auth;
 pub mod backend;
 pub mod backup;
 pub mod bindings;
+pub mod cache;
 pub mod canary;
 pub mod config;
 pub mod controller;

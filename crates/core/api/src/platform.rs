@@ -237,6 +237,11 @@ impl Application {
 }
 
 impl ApplicationSpec {
+    /// Whether its cache is persistent and replicated.
+    pub fn has_durable_cache(&self) -> bool {
+        self.cache.is_some_and(|cache| cache.durable)
+    }
+
     /// The number of hosts that it needs in each of its data centers.
     pub fn hosts_wanted(&self) -> usize {
         self.hosts_per_data_center.map_or(1, usize::from)

@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::cache::CacheReport;
 use crate::host::HostSpec;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
-use crate::{DcId, Epoch, Revision, UnitId};
+use crate::{AppId, DcId, Epoch, Revision, UnitId};
 
 /// Header carrying the unit a request was routed to.
 pub const HEADER_UNIT: &str = "dujiang-unit";
@@ -75,6 +76,9 @@ pub struct AgentReport {
     pub units: BTreeMap<UnitId, ReplicaReport>,
     /// Instances of applications by name, and the gateway as `gateway`.
     pub instances: BTreeMap<String, InstanceReport>,
+    /// The responding servers of durable caches, by application.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub caches: BTreeMap<AppId, CacheReport>,
     /// Leases to renew, for primaries that passed a write probe.
     pub renew: BTreeMap<UnitId, Epoch>,
     /// Replica statistics by unit.

@@ -8,12 +8,19 @@ use utoipa::ToSchema;
 
 use crate::parse_error::ParseError;
 
-/// A Redis or Valkey server on each host, without persistence.
+/// Redis or Valkey for an application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CacheSpec {
-    /// Memory in MiB, beyond which the least recently used keys are evicted.
+    /// Memory in MiB, beyond which the least recently used keys are evicted. A durable cache refuses writes instead.
     pub memory_mib: u32,
+    /// Whether all instances share one persistent primary, with a replica in each other data center. Otherwise each host has
+    /// its own volatile server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub durable: bool,
+    /// Whether a replica that is not in sync may replace a lost primary, which loses any number of writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unclean_failover: bool,
 }
 
 /// Adjusts `instances` to the load of the busiest instance. The target that needs more instances wins.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::cache::CacheStatus;
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::platform::{Application, DataCenter};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
@@ -33,7 +34,7 @@ pub struct PlatformSummary {
     pub dns_names: BTreeSet<String>,
     /// The number of removed hosts. When it changes, databases need a new revocation list.
     pub revoked_hosts: usize,
-    /// The names of the tombstones of recently purged units, whose files any host may still have.
+    /// The names of the tombstones of recently purged units and durable caches, whose files any host may still have.
     pub purged_units: BTreeSet<String>,
 }
 
@@ -107,6 +108,8 @@ sections! {
     configs: AppId => ConfigSpec,
     /// Their secrets, encrypted with their keys.
     secrets: AppId => SecretSpec,
+    /// The primary and the replicas of their durable caches.
+    caches: AppId => CacheStatus,
     /// The quota of each environment in which the host manages Pods.
     pod_quotas: Scope => PodQuota,
     /// For a telemetry collector, the instances in its data center.

@@ -4,6 +4,7 @@
 //! everything that can be large or slow, so that it never delays a renewal.
 
 mod assignment;
+pub mod cache_failover;
 mod derived;
 pub mod placement;
 mod task;

@@ -102,6 +102,22 @@ pub struct Plan {
     pub errors: BTreeMap<DcId, PlacementError>,
 }
 
+impl Plan {
+    /// Keeps the application on a host that it would otherwise leave now.
+    pub fn keep(&mut self, application: &Application, host: &HostId) {
+        if let Some(current) = application.status.placement.get(host)
+            && !self.placement.contains_key(host)
+        {
+            let placement = InstancePlacement {
+                has_replica: false,
+                ..current.clone()
+            };
+            self.placement.insert(host.clone(), placement);
+            self.leaving.insert(host.clone());
+        }
+    }
+}
+
 /// The inputs of one placement decision.
 pub struct Planner<'a> {
     /// The application, with its current placement.

@@ -221,6 +221,20 @@ impl Inventory {
         application.spec.data_centers.iter().map(hosts_in).sum()
     }
 
+    /// The memory of an application's cache servers: one in each data center if it is durable, or else on each host.
+    pub fn cache_mib(&self, application: &Object<ApplicationSpec>) -> u64 {
+        let Some(cache) = application.spec.cache else {
+            return 0;
+        };
+
+        let servers = if cache.durable {
+            application.spec.data_centers.len() as u64
+        } else {
+            self.host_count(application)
+        };
+        servers * u64::from(cache.memory_mib)
+    }
+
     /// The name of an environment's zone. Every other scope counts as internal, the strictest.
     pub fn zone_name(&self, scope: &Scope) -> &str {
         self.environment_of(scope)
@@ -238,11 +252,8 @@ impl Inventory {
             let instances = u64::from(spec.instances);
             cpu_millis += hosts * instances * u64::from(spec.cpu_millis.unwrap_or_default());
 
-            let cache = spec
-                .cache
-                .map_or(0_u64, |cache| u64::from(cache.memory_mib));
-            memory_mib +=
-                hosts * (instances * u64::from(spec.memory_mib.unwrap_or_default()) + cache);
+            memory_mib += hosts * instances * u64::from(spec.memory_mib.unwrap_or_default());
+            memory_mib += self.cache_mib(application);
         }
 
         let databases = self.database_count(scope);

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
+use dujiang_api::cache::CacheRoute;
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::ids::SLOT_COUNT;
 use dujiang_api::import::is_alias;
@@ -91,6 +92,7 @@ pub struct CompiledApplication {
     /// Whether it runs behind sidecars.
     pub has_sidecars: bool,
     uid: String,
+    cache: Option<CacheRoute>,
     is_private: bool,
     routes: Vec<RouteRule>,
     /// Index into [`CompiledTable::units`] by slot.
@@ -129,6 +131,7 @@ impl CompiledApplication {
                 .unwrap_or_default(),
             fallbacks: others(true).chain(others(false)).collect(),
             grants: route.grants.clone(),
+            cache: route.cache,
             has_sidecars: route.has_sidecars,
             is_private: route.is_private,
             routes: route.routes.clone(),
@@ -383,6 +386,7 @@ impl CompiledTable {
         UnitAssignments {
             version: self.version,
             units: units.collect(),
+            cache: application.and_then(|index| self.applications[index].cache),
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_api::bindings::DatabaseRoute;
+use dujiang_api::cache::CacheRoute;
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::dns::DnsTable;
 use dujiang_api::platform::RouteRule;
@@ -91,6 +92,9 @@ pub struct ApplicationRoute {
     pub has_sidecars: bool,
     /// Who may call it.
     pub grants: Vec<Grant>,
+    /// The primary of its durable cache.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache: Option<CacheRoute>,
 }
 
 /// How to route to a canary.

@@ -26,7 +26,7 @@ use crate::keyring::KeyringFile;
 use crate::member::Member;
 use crate::options::{Options, mtls_client};
 use crate::reporter::Reporter;
-use crate::runtime::Releases;
+use crate::runtime::{DriverContext, Releases};
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
 use crate::{cache_file, executor, faults, host_stats, jwks, purge, server};
@@ -110,7 +110,8 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     };
     let releases = Releases::new(shared.control.clone(), options.host.clone());
     let downloads = releases.completed.clone();
-    let instances = Instances::new(options, probe_client, keys, releases);
+    let drivers = DriverContext::new(&shared, &context);
+    let instances = Instances::new(options, probe_client, keys, releases, drivers);
     let tasks = BTreeMap::new();
     let control = shared.control.clone();
     let mut agent = Agent {

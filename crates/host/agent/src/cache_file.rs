@@ -10,6 +10,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::cache::CacheStatus;
 use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
@@ -39,6 +40,7 @@ struct CacheFile {
     application_units: Section<UnitId, UnitSummary>,
     configs: Section<AppId, ConfigSpec>,
     secrets: Section<AppId, SecretSpec>,
+    caches: Section<AppId, CacheStatus>,
     pod_quotas: Section<Scope, PodQuota>,
     scrape_jobs: Section<AppId, ScrapeJob>,
 }
@@ -56,6 +58,7 @@ impl CacheFile {
             application_units: assignment.application_units.clone(),
             configs: assignment.configs.clone(),
             secrets: assignment.secrets.clone(),
+            caches: assignment.caches.clone(),
             pod_quotas: assignment.pod_quotas.clone(),
             scrape_jobs: assignment.scrape_jobs.clone(),
         }
@@ -88,6 +91,7 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
         application_units: file.application_units,
         configs: file.configs,
         secrets: file.secrets,
+        caches: file.caches,
         pod_quotas: file.pod_quotas,
         scrape_jobs: file.scrape_jobs,
         ..Assignment::default()

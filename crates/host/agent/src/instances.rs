@@ -16,7 +16,9 @@ use tokio::sync::watch;
 use crate::cache::ResourceCache;
 use crate::jwks::JwksCache;
 use crate::options::Options;
-use crate::runtime::{Caches, HostView, LocalServices, Pods, Processes, Releases, Runtime as _};
+use crate::runtime::{
+    Caches, DriverContext, HostView, LocalServices, Pods, Processes, Releases, Runtime as _,
+};
 use crate::supervised::{DesiredProcess, ProcessSet};
 use crate::units_file;
 
@@ -45,11 +47,12 @@ impl Instances {
         client: reqwest::Client,
         keys: watch::Receiver<JwksCache>,
         releases: Releases,
+        drivers: DriverContext,
     ) -> Self {
         Self {
             options,
             system: ProcessSet::new(client.clone()),
-            caches: Caches::new(client.clone()),
+            caches: Caches::new(client.clone(), drivers),
             processes: Processes::new(client.clone(), releases),
             pods: Pods::new(client),
             units: None,
@@ -179,9 +182,11 @@ impl Instances {
         tokio::join!(
             self.system.apply(Vec::new()),
             self.processes.stop(),
-            self.pods.stop(),
-            self.caches.stop()
+            self.pods.stop()
         );
+
+        // Programs use their caches until they exit.
+        self.caches.stop().await;
     }
 
     /// `words`, followed by the flags that gateway and collector share.

@@ -101,6 +101,11 @@ impl Options {
         ))
     }
 
+    /// Holds the data of each durable cache, under its application's UID.
+    pub(crate) fn durable_caches_dir(&self) -> PathBuf {
+        self.dir().join("durable-caches")
+    }
+
     /// The file with the host's database passwords.
     pub(crate) fn keyring_file(&self) -> PathBuf {
         self.dir().join("keyring.json")

@@ -1,4 +1,4 @@
-//! Erases the files of purged units.
+//! Erases the files of purged units and durable caches.
 //!
 //! Only a tombstone permits that. A unit that is merely absent may be missing from a restored store.
 
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, UnitId};
@@ -34,9 +35,13 @@ pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<Resource
         in_use.extend(shared.handles().keys().cloned());
 
         let root = shared.options.dir().join("units");
-        let erased = spawn_blocking(move || erase(&root, &current.platform.purged_units, &in_use));
+        let caches = shared.options.durable_caches_dir();
+        let erased = spawn_blocking(move || {
+            let tombstones = &current.platform.purged_units;
+            erase(&root, tombstones, &in_use).and(erase_caches(&caches, tombstones))
+        });
         if let Ok(Err(error)) = erased.await {
-            tracing::warn!(%error, "cannot erase the files of a purged unit");
+            tracing::warn!(%error, "cannot erase the files of a purged unit or cache");
         }
     }
 }
@@ -52,6 +57,20 @@ fn erase(root: &Path, tombstones: &BTreeSet<String>, in_use: &BTreeSet<UnitId>) 
         if tombstones.contains(&tombstone) && !in_use.contains(&unit) {
             files::remove_dir(&entry.path())?;
             tracing::info!(%unit, "erased the files of a purged unit");
+        }
+    }
+
+    Ok(())
+}
+
+fn erase_caches(root: &Path, tombstones: &BTreeSet<String>) -> io::Result<()> {
+    for entry in files::if_exists(fs::read_dir(root))?.into_iter().flatten() {
+        let entry = entry?;
+        let key = DurableCacheSpec::key(&entry.file_name().to_string_lossy());
+
+        if tombstones.contains(&TombstoneSpec::name_for(&key)) {
+            files::remove_dir(&entry.path())?;
+            tracing::info!(key, "erased the files of a purged cache");
         }
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dujiang_api::error::chain;
@@ -203,6 +204,7 @@ impl Reporter {
             sequence: self.sequence,
             units,
             instances: self.shared.instances(),
+            caches: lock(&self.shared.caches).clone(),
             renew,
             replica_stats: stats,
             host: *lock(&self.shared.host_stats),
@@ -251,6 +253,10 @@ impl Reporter {
         let leader_seen_at =
             Instant::now().checked_sub(Duration::from_millis(shortfall_ms.unwrap_or(0)));
         self.leader_seen_at = self.leader_seen_at.max(leader_seen_at);
+        self.shared.leader_seen_ms.fetch_max(
+            sent_ms.saturating_sub(shortfall_ms.unwrap_or(0)),
+            Ordering::Relaxed,
+        );
         self.errors.clear();
         self.shared.metrics.reports_sent.inc();
         if !std::mem::replace(&mut self.connected, true) {
@@ -434,7 +440,7 @@ async fn request_promise(
 mod tests {
     use std::path::Path;
     use std::sync::Mutex;
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::atomic::AtomicU64;
 
     use axum::Json;
     use axum::Router;

@@ -1,15 +1,17 @@
 //! State shared by the agent's main loop, reporter and HTTP server.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::UnitId;
+use dujiang_api::cache::CacheReport;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::rpo::HostStats;
+use dujiang_api::{AppId, UnitId};
 use dujiang_client::Client;
 use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_runner::Builds;
+use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
 use tokio::runtime::Handle;
 
@@ -31,6 +33,9 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
     pub(crate) instances: Mutex<BTreeMap<String, InstanceReport>>,
+    pub(crate) caches: Mutex<BTreeMap<AppId, CacheReport>>,
+    /// The boot time at which the last report that the leader accepted was sent, or else at which the agent started.
+    pub(crate) leader_seen_ms: AtomicU64,
     /// Read by the main loop, because that can block on the disk.
     pub(crate) host_stats: Mutex<Option<HostStats>>,
     /// The runtime of everything that must stay off the lease thread.
@@ -69,6 +74,8 @@ impl Shared {
             metrics: Metrics::default(),
             handles: Mutex::default(),
             instances: Mutex::default(),
+            caches: Mutex::default(),
+            leader_seen_ms: AtomicU64::new(boottime_ms()),
             versions: BTreeMap::from([(
                 "dujiang".to_owned(),
                 env!("CARGO_PKG_VERSION").to_owned(),

@@ -337,6 +337,29 @@ tests:
               summary: "The cloud controller fails for 2 of its objects"
               runbook_url: docs/runbooks/ReconciliationFailing.md
 
+  - name: durable caches without a primary or a replica
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_durable_cache_ready{application="a"}', values: "0x10" }
+      - { series: 'dujiang_control_durable_cache_replicated{application="a"}', values: "0x10" }
+      - { series: 'dujiang_control_durable_cache_ready{application="b"}', values: "1x10" }
+      - { series: 'dujiang_control_durable_cache_replicated{application="b"}', values: "0x10" }
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: CacheUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, application: a }
+            exp_annotations:
+              summary: "The cache of a has no primary"
+              runbook_url: docs/runbooks/CacheUnavailable.md
+      - eval_time: 8m
+        alertname: CacheNotReplicated
+        exp_alerts:
+          - exp_labels: { severity: warning, application: b }
+            exp_annotations:
+              summary: "The cache of b has no in-sync replica in another data center"
+              runbook_url: docs/runbooks/CacheNotReplicated.md
+
   - name: applications without a host
     interval: 1m
     input_series:

@@ -197,6 +197,20 @@ groups:
         annotations:
           summary: "The {{ $labels.controller }} controller fails for {{ $value }} of its objects"
           runbook_url: docs/runbooks/ReconciliationFailing.md
+      - alert: CacheUnavailable
+        expr: max by (application) (dujiang_control_durable_cache_ready) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cache of {{ $labels.application }} has no primary"
+          runbook_url: docs/runbooks/CacheUnavailable.md
+      - alert: CacheNotReplicated
+        expr: max by (application) (dujiang_control_durable_cache_replicated) == 0 and max by (application) (dujiang_control_durable_cache_ready) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cache of {{ $labels.application }} has no in-sync replica in another data center"
+          runbook_url: docs/runbooks/CacheNotReplicated.md
       - alert: ApplicationUnplaced
         expr: max(dujiang_control_applications_unplaced) > 0
         for: 15m

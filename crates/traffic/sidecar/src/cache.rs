@@ -1,6 +1,6 @@
-//! The cache endpoint: connects the program to the host's cache, provided that it belongs to the current epochs.
+//! The cache endpoint: connects the program to the primary of its durable cache, or else to the host's volatile one.
 //!
-//! The agent restarts the cache, empty and with another password, whenever a unit arrives or leaves. The sidecar logs in
+//! The agent restarts a volatile cache, empty and with another password, whenever a unit arrives or leaves. The sidecar logs in
 //! with the password of the generation that it knows, as a user without permissions. The program then logs in itself.
 
 use std::io;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dujiang_api::bindings::cache_generation;
 use dujiang_pki::{AllowedPeers, Connector, Role};
+use dujiang_redis::Relay;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -24,7 +25,20 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
     accept(listener, |mut client| {
         let context = context.clone();
         async move {
-            if let Err(error) = relay(&context, &mut client).await {
+            // The bindings of a Pod can be older than its routes.
+            let has_route = context.cache_route.borrow().is_some();
+            if has_route
+                || context
+                    .bindings()
+                    .is_ok_and(|bindings| bindings.has_durable_cache)
+            {
+                let durable = Relay {
+                    identity: context.identity.clone(),
+                    key: context.key.clone(),
+                    routes: context.cache_route.subscribe(),
+                };
+                durable.serve(client).await;
+            } else if let Err(error) = relay(&context, &mut client).await {
                 let _ = client
                     .write_all(
                         format!("-TRYAGAIN the cache is unavailable: {error}\r\n").as_bytes(),

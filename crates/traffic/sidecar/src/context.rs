@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::bindings::{Bindings, UnitAssignment, UnitAssignments};
+use dujiang_api::cache::CacheRoute;
 use dujiang_api::error::chain;
 use dujiang_api::{Epoch, Revision, UnitId};
 use dujiang_pki::{AllowedPeers, ApplicationKey, Identity, Role, http_client};
@@ -35,6 +36,7 @@ pub(crate) struct Context {
     pub(crate) client: reqwest::Client,
     pub(crate) mesh: SocketAddr,
     pub(crate) routes: watch::Sender<Routes>,
+    pub(crate) cache_route: watch::Sender<Option<CacheRoute>>,
     gateway: SocketAddr,
     bindings: PathBuf,
     /// The number of requests that the program has not responded to, by the epoch in which they were routed.
@@ -62,6 +64,7 @@ impl Context {
             key: ApplicationKey(key),
             client: client.map_err(io::Error::other)?,
             routes: watch::Sender::default(),
+            cache_route: watch::Sender::default(),
             bindings: path,
             in_flight: Mutex::default(),
             identity,
@@ -98,9 +101,12 @@ impl Context {
                 Ok(UnitAssignments {
                     version: new,
                     units,
+                    cache,
                 }) => {
                     version = new;
                     is_failing = false;
+                    self.cache_route
+                        .send_if_modified(|old| std::mem::replace(old, cache) != cache);
                     self.routes
                         .send_if_modified(|old| std::mem::replace(old, units.clone()) != units);
                 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! gateway ─► ingress ─► program ─┬─► database endpoint ─► the unit's primary
-//!                                ├─► cache endpoint ────► the host's cache
+//!                                ├─► cache endpoint ────► the cache's server
 //!                                └─► egress ────────────► gateway ─► another application
 //! ```
 //!

@@ -3,6 +3,7 @@
 //! A unit's passwords, files, backups and telemetry are found by its id, so that they survive the loss of the control
 //! store. A tenant's usage, invoices and audit entries are found by its name.
 
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::platform::{ApplicationSpec, Empty};
 use dujiang_api::scope::ScopeLevel;
@@ -36,12 +37,18 @@ fn application_uid(graph: &DependencyGraph<'_>, unit: &Document) -> Option<Strin
 
 /// Adds a tombstone to the transaction that removes `document`, if its kind needs one.
 pub fn reserve_name(cluster: &Cluster, document: &Document, txn: &mut Txn) -> ApiResult<()> {
-    if !needs_tombstone(document) {
-        return Ok(());
-    }
-
     let graph = DependencyGraph::new(cluster);
-    let key = graph.key(document);
+    let key = if needs_tombstone(document) {
+        graph.key(document)
+    } else if document.kind == DurableCacheSpec::KIND
+        && let Ok(cache) = document.typed::<DurableCacheSpec>()
+    {
+        // Its files are named after the UID, so they are erased while the name becomes free.
+        DurableCacheSpec::key(&cache.spec.application_uid)
+    } else {
+        return Ok(());
+    };
+
     let name = TombstoneSpec::name_for(&key);
     let spec = TombstoneSpec {
         key,

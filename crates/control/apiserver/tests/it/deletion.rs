@@ -35,7 +35,7 @@ pub(crate) async fn delete(server: &TestServer, path: &str) -> (u16, String) {
     (response.status().as_u16(), response.text().await.unwrap())
 }
 
-async fn set_retention(server: &TestServer, hours: u32) {
+pub(crate) async fn set_retention(server: &TestServer, hours: u32) {
     let mut zone = server.get("/v1/zones/dev-test").await;
     zone["spec"]["retention_hours"] = hours.into();
     server.put("/v1/zones/dev-test", &zone).await;
@@ -69,7 +69,7 @@ async fn deploy(server: &TestServer, hosts: &FakeHosts) {
     hosts.until_replicated(server).await;
 }
 
-async fn delete_web(server: &TestServer) {
+pub(crate) async fn delete_web(server: &TestServer) {
     let (status, body) = delete(server, &format!("{WEB}&cascade=true")).await;
     assert_eq!(status, 200, "{body}");
 }
@@ -121,12 +121,12 @@ async fn bind(server: &TestServer) -> Option<(LocalBindings, String)> {
     Some((local, bundle.name().unwrap().uid().to_owned()))
 }
 
-async fn route(server: &TestServer) -> Value {
+pub(crate) async fn route(server: &TestServer) -> Value {
     server.get("/v1/routing").await["applications"][id("emei/web/dev/web")].take()
 }
 
 /// The number of resources for which the application's environment is being billed.
-async fn billed(server: &TestServer) -> usize {
+pub(crate) async fn billed(server: &TestServer) -> usize {
     server.advance(Duration::from_secs(1)).await;
     let usage = server.app().store().list(Interval::PREFIX).await.unwrap();
 

@@ -145,6 +145,7 @@ impl Fleet {
             units: BTreeMap::from([(id, report)]),
             instances: BTreeMap::new(),
             renew,
+            caches: BTreeMap::new(),
             replica_stats: BTreeMap::new(),
             host: None,
             versions: BTreeMap::new(),

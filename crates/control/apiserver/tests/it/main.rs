@@ -10,6 +10,7 @@ mod assignments;
 mod audit;
 mod authorization;
 mod browser;
+mod caches;
 mod console;
 mod console_tls;
 mod controller;

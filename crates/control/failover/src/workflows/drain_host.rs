@@ -288,7 +288,7 @@ fn wait_for_instances(app: &App, host: &HostId, operation: &mut Operation) -> Pr
         .status
         .placement_error
         .as_deref()
-        .unwrap_or("its replacement is not ready");
+        .unwrap_or("the replacement of its instances or its cache is not ready");
     let reason = format!("{} still runs on {host}: {cause}", application.path());
     if operation
         .status

@@ -134,6 +134,7 @@ impl Kind for ApplicationSpec {
         );
 
         validate_resources(spec, others, errors);
+        validate_cache(spec, old, errors);
         validate_hostnames(new, others, errors);
         validate_routes(&spec.routes, errors);
         validate_shared_routes(new, others, errors);
@@ -372,6 +373,26 @@ fn validate_database(
         "spec.database_options.locale",
         "cannot change, because the database's indexes are sorted by it; use COLLATE on a column instead",
     );
+}
+
+fn validate_cache(spec: &ApplicationSpec, old: Option<&Application>, errors: &mut FieldErrors) {
+    errors.require(
+        spec.cache
+            .is_none_or(|cache| cache.durable || !cache.unclean_failover),
+        "spec.cache.unclean_failover",
+        "applies only with `durable: true`",
+    );
+
+    if let Some(old) = old
+        .and_then(|old| old.spec.cache)
+        .filter(|cache| cache.durable)
+    {
+        errors.require(
+            spec.cache.is_some_and(|new| new.durable && new.memory_mib >= old.memory_mib),
+            "spec.cache",
+            format!("a durable cache holds data until its application is deleted; keep `durable: true` and at least {} MiB", old.memory_mib),
+        );
+    }
 }
 
 fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &mut FieldErrors) {

@@ -21,6 +21,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::settings::SecretSpec>();
     registry.register::<crate::publication::ApiSpec>();
     registry.register::<crate::publication::SubscriptionSpec>();
+    registry.register::<crate::cache::DurableCacheSpec>();
     registry.register::<crate::rollout::RolloutSpec>();
     registry.register::<crate::deletion::TombstoneSpec>();
     registry.register::<crate::operation::OperationSpec>();
@@ -213,6 +214,21 @@ mod tests {
             "postgres",
             &json!([[{}, "metadata.name"]]),
         );
+    }
+
+    #[test]
+    fn keeps_the_data_of_a_durable_cache() {
+        let mut set = platform();
+        let durable = json!({"cache": {"memory_mib": 16, "durable": true}});
+        assert_eq!(apply(&mut set, "Application", "shop", &durable), [""; 0]);
+
+        let cases = json!([
+            [{"cache": {"memory_mib": 32, "durable": true}}],
+            [{"cache": {"memory_mib": 8, "durable": true}}, "spec.cache"],
+            [{"cache": {"memory_mib": 16}}, "spec.cache"],
+            [{}, "spec.cache"],
+        ]);
+        check(&set, "Application", "shop", &cases);
     }
 
     #[test]

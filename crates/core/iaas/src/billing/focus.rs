@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-use dujiang_api::Object;
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::scope::name_of;
+use dujiang_api::{Kind as _, Object};
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -170,6 +171,9 @@ impl Export<'_> {
         let meter = charge.meter;
         let (plural, id) = resource.split_once('/').unwrap_or_default();
         let (service_category, service_name, service_subcategory) = match meter {
+            Meter::Memory if plural == DurableCacheSpec::PLURAL => {
+                ("Databases", "Durable caches", "Caching")
+            }
             Meter::Cpu | Meter::Memory => ("Compute", "Machines", "Virtual Machines"),
             Meter::Storage => ("Storage", "Disks", "Block Storage"),
             Meter::Instance => ("Compute", "Applications", "Other (Compute)"),

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, Scope, ScopeLevel};
@@ -187,6 +188,13 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
                 &[(Meter::Instance, instances * percent)],
                 None,
             );
+            if spec.has_durable_cache() && !spec.suspended {
+                let memory = [(
+                    Meter::Memory,
+                    inventory.cache_mib(application) * percent / 100,
+                )];
+                add(payer, DurableCacheSpec::key(name), scope, &memory, None);
+            }
             for (unit_name, unit) in inventory
                 .units
                 .iter()

@@ -26,7 +26,7 @@ const PRICE_MAX: Decimal = Decimal(1_000_000 * Decimal::ONE.0);
 pub enum Meter {
     /// Virtual CPUs of running machines.
     Cpu,
-    /// Memory of running machines; measured in MiB and priced per GiB.
+    /// Memory of running machines and durable caches; measured in MiB and priced per GiB.
     Memory,
     /// GiB of root disks, volumes and snapshots.
     Storage,

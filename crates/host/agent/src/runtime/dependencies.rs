@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::report::{Dependency, InstanceReport};
-use dujiang_api::{AppId, UnitId};
+use dujiang_api::{AppId, Epoch, UnitId};
 
 use crate::cache::ResourceCache;
 
@@ -44,7 +44,16 @@ pub(super) fn pending_binding(
         return Some(Dependency::Database);
     }
 
-    // A program must work without its cache, so one that has failed is not waited for.
+    // After the first election, the sidecar holds commands while there is no primary.
+    if spec.has_durable_cache() {
+        let is_new = resources
+            .caches
+            .get(name)
+            .is_none_or(|cache| cache.confirmed_epoch == Epoch(0));
+        return is_new.then_some(Dependency::Cache);
+    }
+
+    // A program must work without a volatile cache, so one that has failed is not waited for.
     let cache = services.caches.get(&cache_process(name));
     let is_starting = cache.is_none_or(|cache| !cache.ready && cache.failure.is_none());
     (spec.cache.is_some() && is_starting).then_some(Dependency::Cache)

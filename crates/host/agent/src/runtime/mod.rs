@@ -1,5 +1,6 @@
 //! The runtimes of application instances, and what they are given.
 
+mod cache_driver;
 mod caches;
 mod dependencies;
 mod kubernetes;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use dujiang_api::report::InstanceReport;
 use dujiang_kubernetes::Workload;
 
+pub(crate) use self::cache_driver::DriverContext;
 pub(crate) use self::caches::Caches;
 pub(crate) use self::dependencies::LocalServices;
 pub(crate) use self::kubernetes::Pods;

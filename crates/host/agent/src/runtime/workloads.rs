@@ -164,6 +164,7 @@ impl HostView<'_> {
             passwords: passwords.collect(),
             gateway: self.host.gateway_admin_address(),
             mesh: self.host.mesh_address(),
+            has_durable_cache: spec.has_durable_cache(),
             cache: spec
                 .cache
                 .and(self.placement(name))

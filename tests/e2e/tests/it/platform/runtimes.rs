@@ -65,6 +65,7 @@ fn install_django_requirements(root: &Path) {
             "install",
             "--quiet",
             "--ignore-installed",
+            "--no-user",
             "--root",
         ])
         .arg(root)

@@ -35,6 +35,7 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
         "applications" => json!({"command": "a", "data_centers": ["a"], "instances": 1,
             "routes": []}),
         "backups" => json!({"database": NAME, "repository": "a", "series": "a"}),
+        "caches" => json!({"application_uid": "a"}),
         "configs" => json!({"values": {}}),
         "databases" => json!({"application": NAME, "origin": "initial"}),
         "externalsystems" => json!({"address": "127.0.0.1", "health_port": 1}),

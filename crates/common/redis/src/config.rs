@@ -1,0 +1,88 @@
+//! The configuration file of a server, whose working directory is a subdirectory of the one with that file.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use dujiang_api::HostId;
+use dujiang_pki::ApplicationKey;
+
+use crate::credentials::Login;
+
+/// The certificate bundle, beside the configuration file.
+pub const IDENTITY_FILE: &str = "identity.pem";
+
+const VALKEY: &str = "/usr/bin/valkey-server";
+const REDIS: &str = "/usr/bin/redis-server";
+
+/// The path of Valkey if that is installed, or else of Redis, which must have version 7.0 or later.
+pub fn executable() -> &'static str {
+    if Path::new(VALKEY).exists() {
+        VALKEY
+    } else {
+        REDIS
+    }
+}
+
+fn common_config(address: SocketAddr) -> String {
+    format!(
+        "bind {ip}\n\
+         port 0\n\
+         tls-port {port}\n\
+         tls-protocols TLSv1.3\n\
+         tls-cert-file ../{IDENTITY_FILE}\n\
+         tls-key-file ../{IDENTITY_FILE}\n\
+         tls-ca-cert-file ../{IDENTITY_FILE}\n\
+         save \"\"\n\
+         set-proc-title no\n\
+         loglevel warning\n",
+        ip = address.ip(),
+        port = address.port(),
+    )
+}
+
+/// The configuration of a host's own cache, which evicts keys and admits only the sidecars that know its `generation`.
+pub fn volatile_config(
+    address: SocketAddr,
+    memory_mib: u32,
+    key: &ApplicationKey,
+    generation: &str,
+) -> String {
+    format!(
+        "{common}\
+         maxmemory {memory_mib}mb\n\
+         maxmemory-policy allkeys-lru\n\
+         user default on >{token} ~* &* +@all -@admin -migrate\n\
+         user sidecar on >{password} -@all\n",
+        common = common_config(address),
+        token = key.token(),
+        password = key.cache_password(generation),
+    )
+}
+
+/// The configuration of a member of a durable cache.
+///
+/// It always starts as a replica of nothing, and admits only its agent. Whatever data it has, it can therefore neither
+/// accept a write nor be copied until it is elected.
+pub fn durable_config(address: SocketAddr, host: &HostId, key: &ApplicationKey) -> String {
+    format!(
+        "{common}\
+         appendonly yes\n\
+         appendfsync always\n\
+         maxmemory-policy noeviction\n\
+         replicaof {ip} 0\n\
+         bind-source-addr {ip}\n\
+         tls-replication yes\n\
+         replica-announce-ip {host}\n\
+         repl-ping-replica-period 1\n\
+         repl-diskless-sync-delay 0\n\
+         repl-timeout 20\n\
+         shutdown-timeout 3\n\
+         protected-mode no\n\
+         user default off\n\
+         user {user} on >{password} ~* &* +@all\n",
+        common = common_config(address),
+        ip = address.ip(),
+        user = Login::Agent.user(),
+        password = Login::Agent.password(key),
+    )
+}

@@ -1,0 +1,101 @@
+//! An authenticated connection to a server, over mutual TLS.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dujiang_pki::{AllowedPeers, ApplicationKey, Connector, Identity, Role};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
+
+use crate::command::Command;
+use crate::credentials::Login;
+use crate::error::Error;
+use crate::resp::{Framer, is_error, scalars};
+
+/// Allows for one SYN retransmission.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than a script blocks the server before that replies `BUSY`.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bounds what a server can write into the agent's log.
+const ERROR_CHARS_MAX: usize = 200;
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    /// Boxed, because it would make every future that holds it large.
+    stream: Box<TlsStream<TcpStream>>,
+    pub(crate) input: Framer,
+}
+
+impl Connection {
+    pub(crate) async fn open(
+        identity: &Identity,
+        key: &ApplicationKey,
+        address: SocketAddr,
+        login: Login,
+    ) -> Result<Self, Error> {
+        let connector = Connector::new(identity, AllowedPeers::roles(&[Role::Application]))
+            .map_err(io::Error::other)?;
+        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+        stream.set_nodelay(true)?;
+
+        let handshake = Box::pin(connector.connect(address.ip(), stream));
+        let stream = Box::new(timeout(CONNECT_TIMEOUT, handshake).await??);
+        let mut connection = Self {
+            stream,
+            input: Framer::default(),
+        };
+
+        connection
+            .run(&format!("AUTH {} {}", login.user(), login.password(key)))
+            .await?;
+        Ok(connection)
+    }
+
+    pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        timeout(SEND_TIMEOUT, self.stream.write_all(bytes)).await??;
+        Ok(timeout(SEND_TIMEOUT, self.stream.flush()).await??)
+    }
+
+    /// The next message. Cancel-safe.
+    pub(crate) async fn receive(&mut self) -> Result<Bytes, Error> {
+        loop {
+            if let Some(message) = self.input.pop()? {
+                return Ok(message);
+            }
+            if self.stream.read_buf(self.input.buffer()).await? == 0 {
+                return Err(Error::Io(io::ErrorKind::UnexpectedEof.into()));
+            }
+        }
+    }
+
+    /// Executes a command, and returns the scalars of its reply as lines.
+    pub(crate) async fn call(&mut self, command: Command) -> Result<String, Error> {
+        let mut request = Vec::new();
+        command.encode(&mut request);
+        self.send(&request).await?;
+
+        let reply = timeout(RESPONSE_TIMEOUT, self.receive()).await??;
+        let mut text = String::new();
+        for scalar in scalars(&reply) {
+            text.push_str(&String::from_utf8_lossy(scalar));
+            text.push('\n');
+        }
+
+        if is_error(&reply) {
+            return Err(Error::Reply(
+                text.trim_end().chars().take(ERROR_CHARS_MAX).collect(),
+            ));
+        }
+        Ok(text)
+    }
+
+    /// Like [`Self::call`], for arguments without spaces.
+    pub(crate) async fn run(&mut self, line: &str) -> Result<String, Error> {
+        self.call(Command::line(line)).await
+    }
+}

@@ -1,0 +1,36 @@
+//! The ACL users of a durable cache. A program knows none of their passwords.
+
+use dujiang_api::Epoch;
+use dujiang_pki::ApplicationKey;
+
+/// The name of an epoch's user is this and the epoch.
+pub(crate) const CLIENT_PREFIX: &str = "client-";
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Login {
+    Agent,
+    /// A replica of the primary of an epoch.
+    Replica(Epoch),
+    Client(Epoch),
+    /// The same user as `Client`, with a password that is valid a moment earlier.
+    Subscriber(Epoch),
+}
+
+impl Login {
+    pub(crate) fn user(self) -> String {
+        match self {
+            Self::Agent => "agent".to_owned(),
+            Self::Replica(_) => "replica".to_owned(),
+            Self::Client(epoch) | Self::Subscriber(epoch) => format!("{CLIENT_PREFIX}{epoch}"),
+        }
+    }
+
+    pub(crate) fn password(self, key: &ApplicationKey) -> String {
+        key.cache_password(&match self {
+            Self::Agent => "durable/agent".to_owned(),
+            Self::Replica(epoch) => format!("durable/replica/{epoch}"),
+            Self::Client(epoch) => format!("durable/client/{epoch}"),
+            Self::Subscriber(epoch) => format!("durable/subscriber/{epoch}"),
+        })
+    }
+}

@@ -1,0 +1,34 @@
+//! The crate's error type.
+
+use std::io;
+
+use tokio::time::error::Elapsed;
+
+/// Why a connection to a server or from a client cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The connection has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The server is hung or unreachable.
+    #[error("the server does not respond")]
+    Timeout(#[from] Elapsed),
+    /// The server has replied with an error.
+    #[error("the server replied {0}")]
+    Reply(String),
+    /// A message is not valid RESP, or is unexpected.
+    #[error("a message violates the protocol")]
+    Protocol,
+    /// A limit of the relay is exceeded.
+    #[error("a command, a reply, a transaction or the subscriptions exceed 64 MiB")]
+    TooLarge,
+    /// The primary was lost before it replied.
+    #[error("the primary was lost during a command, which may have been executed")]
+    OutcomeUnknown,
+    /// The connection has state that the relay cannot track or restore.
+    #[error("the connection's state cannot be restored on another server")]
+    StateLost,
+    /// The relay has waited in vain.
+    #[error("the cache has no reachable primary; see `dujiang get caches`")]
+    NoPrimary,
+}

@@ -1,0 +1,205 @@
+//! Reads the state of a server. It runs its tenant's scripts, so nothing that it says is trusted to be well-formed.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use dujiang_api::cache::{CacheReport, CacheStatus, EpochMarker};
+use dujiang_api::{Epoch, HostId};
+
+use crate::command::Command;
+use crate::connection::Connection;
+use crate::credentials::CLIENT_PREFIX;
+use crate::error::Error;
+
+const MARKER_FUNCTION: &str = "dujiang_marker";
+const RUN_ID_LEN: usize = 40;
+const INFO_SEPARATORS: &[char] = &[':', ','];
+/// A primary pings its replicas every second.
+const STREAMING_IDLE_S_MAX: u64 = 2;
+/// A replica with more lag counts as not replicating.
+const HISTORY_MS: u64 = 64_000;
+
+/// Stores the marker as a function. Unlike a key, that is invisible to `KEYS` and survives `FLUSHALL`.
+pub(crate) fn write_marker(EpochMarker { epoch, is_sealed }: EpochMarker) -> Command {
+    let library = format!(
+        "#!lua name=dujiang\nredis.register_function{{function_name='{MARKER_FUNCTION}', \
+         callback=function() return '{epoch} {is_sealed}' end, flags={{'no-writes', 'allow-stale'}}}}"
+    );
+    Command::line("FUNCTION LOAD REPLACE").with(library.as_bytes())
+}
+
+fn parse_marker(text: &str) -> Option<EpochMarker> {
+    let (epoch, is_sealed) = text.trim_end().split_once(' ')?;
+    Some(EpochMarker {
+        epoch: Epoch(epoch.parse().ok()?),
+        is_sealed: is_sealed.parse().ok()?,
+    })
+}
+
+/// The value of `name=value` in a line of `INFO` or `CLIENT LIST`.
+pub(crate) fn attribute<'a>(line: &'a str, separators: &[char], name: &str) -> Option<&'a str> {
+    line.split(separators)
+        .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Whom the user of an epoch admits. It only ever advances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Subscribers,
+    Everyone,
+    Closed,
+}
+
+/// Parses a line of `ACL LIST`.
+fn parse_user(line: &str) -> Option<(Epoch, Admission)> {
+    let (epoch, rules) = line
+        .strip_prefix("user ")?
+        .strip_prefix(CLIENT_PREFIX)?
+        .split_once(' ')?;
+    let passwords = rules.matches('#').count();
+    let admission = if rules.split(' ').any(|rule| rule == "off") {
+        Admission::Closed
+    } else if passwords > 1 {
+        Admission::Everyone
+    } else {
+        Admission::Subscribers
+    };
+
+    Some((Epoch(epoch.parse().ok()?), admission))
+}
+
+#[derive(Debug)]
+pub(crate) struct Observation {
+    pub(crate) marker: EpochMarker,
+    pub(crate) users: BTreeMap<Epoch, Admission>,
+    info: String,
+}
+
+impl Observation {
+    /// Fails while the server loads its data.
+    pub(crate) async fn read(connection: &mut Connection) -> Result<Self, Error> {
+        let marker = match connection
+            .run(&format!("FCALL_RO {MARKER_FUNCTION} 0"))
+            .await
+        {
+            Ok(text) => parse_marker(&text).ok_or(Error::Protocol)?,
+            Err(Error::Reply(text)) if text.starts_with("ERR Function not found") => {
+                EpochMarker::default()
+            }
+            Err(error) => return Err(error),
+        };
+        let users = connection.run("ACL LIST").await?;
+        let info = connection.run("INFO replication server memory").await?;
+
+        Ok(Self {
+            marker,
+            users: users.lines().filter_map(parse_user).collect(),
+            info,
+        })
+    }
+
+    fn field(&self, name: &str) -> Option<&str> {
+        self.info
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    }
+
+    fn number(&self, name: &str) -> Option<u64> {
+        self.field(name)?.parse().ok()
+    }
+
+    /// Whether it is the primary of an epoch that it has not sealed.
+    pub(crate) fn is_unsealed_primary(&self) -> bool {
+        self.field("role") == Some("master") && !self.marker.is_sealed
+    }
+
+    /// The offset that the replica on `host` has acknowledged.
+    fn acknowledged(&self, host: &HostId) -> Option<u64> {
+        self.info
+            .lines()
+            .filter(|line| line.starts_with("slave"))
+            .filter(|line| {
+                attribute(line, INFO_SEPARATORS, "ip") == Some(host.as_str())
+                    && attribute(line, INFO_SEPARATORS, "state") == Some("online")
+            })
+            .filter_map(|line| {
+                attribute(line, INFO_SEPARATORS, "offset")?
+                    .parse::<u64>()
+                    .ok()
+            })
+            .filter(|offset| *offset > 0)
+            .max()
+    }
+
+    pub(crate) fn report(
+        &self,
+        status: &CacheStatus,
+        history: &mut OffsetHistory,
+        now_ms: u64,
+    ) -> Option<CacheReport> {
+        let offset = self.number("master_repl_offset")?;
+        history.record(self.marker.epoch, offset, now_ms);
+
+        let lag_ms = status.members.keys().filter_map(|host| {
+            Some((
+                host.clone(),
+                history.lag_ms(self.acknowledged(host)?, now_ms)?,
+            ))
+        });
+        let idle_s = self.number("master_last_io_seconds_ago");
+
+        Some(CacheReport {
+            run_id: self.field("run_id")?.get(..RUN_ID_LEN)?.to_owned(),
+            marker: self.marker,
+            offset,
+            is_open: self.users.get(&self.marker.epoch) == Some(&Admission::Everyone),
+            is_streaming: idle_s.is_some_and(|idle_s| idle_s <= STREAMING_IDLE_S_MAX),
+            lag_ms: lag_ms.collect(),
+            used_kib: u32::try_from(self.number("used_memory")? / 1024).ok()?,
+        })
+    }
+}
+
+/// A primary's recent offsets, which convert a replica's offset into a time.
+#[derive(Debug, Default)]
+pub(crate) struct OffsetHistory {
+    epoch: Epoch,
+    /// Pairs of a time in milliseconds and the offset at that time, oldest first.
+    samples: VecDeque<(u64, u64)>,
+}
+
+impl OffsetHistory {
+    fn record(&mut self, epoch: Epoch, offset: u64, now_ms: u64) {
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.samples.clear();
+        }
+
+        self.samples
+            .retain(|(at_ms, _)| at_ms + HISTORY_MS >= now_ms);
+        self.samples.push_back((now_ms, offset));
+    }
+
+    /// The time since the primary was last seen to have no more than `acknowledged`; `None` if it never was.
+    fn lag_ms(&self, acknowledged: u64, now_ms: u64) -> Option<u64> {
+        let (at_ms, _) = self
+            .samples
+            .iter()
+            .rfind(|(_, offset)| *offset <= acknowledged)?;
+        Some(now_ms.saturating_sub(*at_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_is_never_understated() {
+        let mut history = OffsetHistory::default();
+        for (now_ms, offset) in [(0, 10), (100, 10), (200, 50)] {
+            history.record(Epoch(1), offset, now_ms);
+        }
+
+        let lags = [9, 10, 49, 50].map(|acknowledged| history.lag_ms(acknowledged, 200));
+        assert_eq!(lags, [None, Some(100), Some(100), Some(0)]);
+    }
+}

@@ -1,0 +1,227 @@
+//! Connects a client to the current primary, and keeps its connection open when that changes.
+
+use std::future::pending;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dujiang_api::cache::CacheRoute;
+use dujiang_pki::{ApplicationKey, Identity};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::command::Command;
+use crate::connection::Connection;
+use crate::credentials::Login;
+use crate::error::Error;
+use crate::resp::{BYTES_MAX, Framer};
+use crate::session::{Flow, Session};
+
+/// How long commands wait for a primary.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a replaced primary has to reply to the commands in flight, and a client to read its last replies.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Attempt = Pin<Box<dyn Future<Output = Result<Link, Error>> + Send>>;
+
+/// The endpoint of a durable cache.
+#[derive(Debug, Clone)]
+pub struct Relay {
+    /// The application's certificate.
+    pub identity: Identity,
+    /// Its key. Clients authenticate with the key's token.
+    pub key: ApplicationKey,
+    /// The current primary. The sender must outlive the relay.
+    pub routes: watch::Receiver<Option<CacheRoute>>,
+}
+
+struct Link {
+    connection: Connection,
+    route: CacheRoute,
+    /// Set once another primary is known.
+    deadline: Option<Instant>,
+}
+
+enum Upstream {
+    Absent,
+    Connecting(Attempt),
+    Connected(Link),
+}
+
+enum Event {
+    Connected(Link),
+    Message(Bytes),
+    Lost,
+}
+
+impl Upstream {
+    /// Cancel-safe.
+    async fn next_event(&mut self) -> Result<Event, Error> {
+        match self {
+            Self::Absent => pending().await,
+            Self::Connecting(attempt) => attempt.await.map(Event::Connected),
+            Self::Connected(link) => tokio::select! {
+                biased;
+                received = link.connection.receive() => match received {
+                    Err(Error::Io(_)) => Ok(Event::Lost),
+                    other => other.map(Event::Message),
+                },
+                () = expiry(link.deadline) => Ok(Event::Lost),
+            },
+        }
+    }
+
+    fn handle(&mut self, event: Event, session: &mut Session) -> Result<(), Error> {
+        let mut next = match event {
+            Event::Message(message) => Some(message),
+            Event::Lost => return self.leave(session),
+            Event::Connected(link) => {
+                *self = Self::Connected(link);
+                session.join_server();
+                return Ok(());
+            }
+        };
+
+        while let Some(message) = next.take() {
+            if session.receive(message)? == Flow::LeaveServer {
+                return self.leave(session);
+            }
+            if let Self::Connected(link) = self {
+                next = link.connection.input.pop()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn leave(&mut self, session: &mut Session) -> Result<(), Error> {
+        *self = Self::Absent;
+        session.leave_server()
+    }
+}
+
+async fn expiry(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
+    }
+}
+
+impl Relay {
+    /// Serves one client until it disconnects. If the outcome of a command is unknown, the connection is closed without a
+    /// reply, as it would be by a crashed server.
+    pub fn serve(mut self, mut client: TcpStream) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(async move {
+            let mut session = Session::default();
+            match self.relay(&mut client, &mut session).await {
+                Ok(()) | Err(Error::Io(_)) => {}
+                Err(error) => tracing::warn!(%error, "closing a connection to the cache"),
+            }
+
+            let _ = timeout(DRAIN_TIMEOUT, client.write_all(&session.output)).await;
+        })
+    }
+
+    async fn relay(&mut self, client: &mut TcpStream, session: &mut Session) -> Result<(), Error> {
+        client.set_nodelay(true)?;
+        let (mut reader, mut writer) = client.split();
+        let mut input = Framer::default();
+        let mut upstream = Upstream::Absent;
+
+        loop {
+            match session.reply_locally(&self.key) {
+                Flow::Continue => self.forward(&mut upstream, session).await,
+                Flow::Close => return Ok(()),
+                Flow::LeaveServer => {
+                    upstream.leave(session)?;
+                    continue;
+                }
+            }
+
+            // Clients send a whole pipeline before they read, so neither direction may wait for the other.
+            let unwritten = session.output.len();
+            let has_capacity = session.has_capacity();
+            tokio::select! {
+                event = upstream.next_event(), if unwritten < BYTES_MAX => upstream.handle(event?, session)?,
+                written = writer.write_buf(&mut session.output), if unwritten > 0 => {
+                    written?;
+                }
+                read = reader.read_buf(input.buffer()), if has_capacity => {
+                    if read? == 0 {
+                        return Ok(());
+                    }
+                    while let Some(message) = input.pop()? {
+                        if let Some(command) = Command::parse(&message)? {
+                            session.enqueue(command);
+                        }
+                    }
+                }
+                changed = self.routes.changed() => changed.map_err(|_| Error::NoPrimary)?,
+            }
+        }
+    }
+
+    /// Sends the waiting commands to the current primary, or begins to connect to it.
+    async fn forward(&mut self, upstream: &mut Upstream, session: &mut Session) {
+        let route = *self.routes.borrow_and_update();
+
+        match upstream {
+            Upstream::Connected(link) if Some(link.route) == route => {
+                let commands = session.take_commands(Instant::now().into_std());
+                if !commands.is_empty() && link.connection.send(&commands).await.is_err() {
+                    // The replies that have already arrived are still read.
+                    link.deadline = Some(Instant::now());
+                }
+            }
+            Upstream::Connected(link) => {
+                let grace = if session.is_idle() {
+                    Duration::ZERO
+                } else {
+                    DRAIN_TIMEOUT
+                };
+                let latest = Instant::now() + grace;
+                link.deadline = Some(
+                    link.deadline
+                        .map_or(latest, |deadline| deadline.min(latest)),
+                );
+            }
+            Upstream::Absent if session.needs_server() => {
+                let attempt = self.clone().connect(session.is_subscribed());
+                *upstream = Upstream::Connecting(Box::pin(attempt));
+            }
+            Upstream::Absent | Upstream::Connecting(_) => {}
+        }
+    }
+
+    async fn connect(self, is_subscribed: bool) -> Result<Link, Error> {
+        let deadline = Instant::now() + HOLD_TIMEOUT;
+
+        while Instant::now() < deadline {
+            let route = *self.routes.borrow();
+            if let Some(route) = route {
+                let login = if is_subscribed {
+                    Login::Subscriber(route.epoch)
+                } else {
+                    Login::Client(route.epoch)
+                };
+
+                match Connection::open(&self.identity, &self.key, route.address, login).await {
+                    Ok(connection) => {
+                        return Ok(Link {
+                            connection,
+                            route,
+                            deadline: None,
+                        });
+                    }
+                    Err(error) => tracing::debug!(%error, "the primary of the cache is not ready"),
+                }
+            }
+
+            sleep(RETRY_DELAY).await;
+        }
+
+        Err(Error::NoPrimary)
+    }
+}

@@ -1,0 +1,295 @@
+//! Gives one server of a durable cache the role that the record assigns to it.
+//!
+//! Each step follows from the server's observed state, so a new agent continues where a killed one stopped.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dujiang_api::cache::{CacheReport, CacheRoute, CacheStatus, EpochMarker};
+use dujiang_api::{Epoch, HostId};
+use dujiang_pki::{ApplicationKey, Identity};
+use tokio::time::sleep;
+
+use crate::config::IDENTITY_FILE;
+use crate::connection::Connection;
+use crate::credentials::Login;
+use crate::error::Error;
+use crate::observation::{Admission, Observation, OffsetHistory, attribute, write_marker};
+
+/// `FUNCTION` could change the marker, and `CLIENT REPLY` would hide replies from the relay. Job queues list their clients.
+const CLIENT_RULES: &str = "~* &* +@all -@admin -migrate -function -client|reply +client|list";
+/// Time for subscribers to reach a new primary before anything can be published on it.
+const SUBSCRIBER_HEAD_START: Duration = Duration::from_millis(250);
+/// How soon a server loads a renewed certificate or a new memory limit.
+const CONFIGURE_INTERVAL_MS: u64 = 5_000;
+/// Deleting a user closes its connections, so those of recent epochs remain until their relays have read the refusals.
+const CLOSED_USERS_MAX: usize = 4;
+
+/// What the agent knows about a cache.
+#[derive(Debug, Clone, Copy)]
+pub struct Directive<'a> {
+    /// The record.
+    pub status: &'a CacheStatus,
+    /// False if the record comes from a file. It may then seal the server, but not change its role.
+    pub is_current: bool,
+    /// The memory limit in MiB.
+    pub memory_mib: u32,
+    /// Monotonic time.
+    pub now_ms: u64,
+    /// When the agent sent the last report that the leader accepted.
+    pub leader_seen_ms: u64,
+    /// How long a primary serves without contact to both the leader and a replica that could replace it.
+    pub lease_ms: u64,
+}
+
+impl Directive<'_> {
+    /// Whether the leader may be about to promote a replica.
+    fn must_fence(&self, report: &CacheReport) -> bool {
+        let has_lost_replica = self.status.in_sync_replicas().any(|(host, _)| {
+            report
+                .lag_ms
+                .get(host)
+                .is_none_or(|lag_ms| *lag_ms > self.lease_ms)
+        });
+
+        has_lost_replica && self.now_ms.saturating_sub(self.leader_seen_ms) > self.lease_ms
+    }
+}
+
+/// The driver of the server on one host.
+#[derive(Debug)]
+pub struct Server {
+    host: HostId,
+    address: SocketAddr,
+    identity: Identity,
+    key: ApplicationKey,
+    process: Option<Process>,
+}
+
+impl Server {
+    /// Does not connect yet. `identity` and `key` are those of the application.
+    pub fn new(host: HostId, address: SocketAddr, identity: Identity, key: ApplicationKey) -> Self {
+        Self {
+            host,
+            address,
+            identity,
+            key,
+            process: None,
+        }
+    }
+
+    /// Promotes, seals or demotes the server as needed, and returns its state after that. Cancel-safe.
+    ///
+    /// # Errors
+    /// While the server is down, hangs or loads its data. The next call reconnects.
+    pub async fn reconcile(&mut self, directive: Directive<'_>) -> Result<CacheReport, Error> {
+        let mut process = self.connect().await?;
+        let result = process.reconcile(&self.host, directive).await;
+
+        match &result {
+            Ok(_) => self.process = Some(process),
+            // Nothing else ends a script that has written. The server restarts from its append-only file.
+            Err(Error::Reply(text)) if text.starts_with("BUSY ") => {
+                let _ = process.connection.run("SHUTDOWN NOSAVE NOW").await;
+            }
+            Err(_) => {}
+        }
+
+        result
+    }
+
+    /// Ends the epoch of a primary that is about to stop, so that a replica can take over at once and without loss.
+    pub async fn seal(&mut self) -> Result<(), Error> {
+        let mut process = self.connect().await?;
+        let observed = Observation::read(&mut process.connection).await?;
+
+        if observed.is_unsealed_primary() {
+            process.seal(&observed).await?;
+        }
+        Ok(())
+    }
+
+    async fn connect(&mut self) -> Result<Process, Error> {
+        if let Some(process) = self.process.take() {
+            return Ok(process);
+        }
+
+        let connection =
+            Connection::open(&self.identity, &self.key, self.address, Login::Agent).await?;
+        Ok(Process {
+            connection,
+            key: self.key.clone(),
+            history: OffsetHistory::default(),
+            upstream: None,
+            configure_at_ms: 0,
+        })
+    }
+}
+
+/// One run of the server. A restart closes the connection, so no command can reach a process that was not observed.
+#[derive(Debug)]
+struct Process {
+    connection: Connection,
+    key: ApplicationKey,
+    history: OffsetHistory,
+    upstream: Option<CacheRoute>,
+    configure_at_ms: u64,
+}
+
+impl Process {
+    async fn reconcile(
+        &mut self,
+        host: &HostId,
+        directive: Directive<'_>,
+    ) -> Result<CacheReport, Error> {
+        let status = directive.status;
+        let (observed, report) = self.observe(directive).await?;
+
+        // Data of a later epoch proves that the record is outdated.
+        let is_binding = directive.is_current && observed.marker.epoch <= status.epoch;
+        let is_elected = status.is_primary(host) && status.run_id == report.run_id;
+        let admission = observed.users.get(&status.epoch).copied();
+        let needs_promotion =
+            is_elected && matches!(admission, None | Some(Admission::Subscribers));
+        let must_yield =
+            is_binding && (status.sealing || !is_elected || admission == Some(Admission::Closed));
+        let new_upstream = status.route().filter(|route| {
+            is_binding && !status.is_primary(host) && self.upstream != Some(*route)
+        });
+
+        if is_binding && needs_promotion {
+            self.promote(&observed, directive).await?;
+        } else if observed.is_unsealed_primary() && (must_yield || directive.must_fence(&report)) {
+            self.seal(&observed).await?;
+        } else if let Some(route) = new_upstream {
+            self.follow(route).await?;
+        } else if directive.now_ms >= self.configure_at_ms {
+            self.configure(directive).await?;
+        } else {
+            return Ok(report);
+        }
+
+        self.observe(directive).await.map(|(_, report)| report)
+    }
+
+    async fn observe(
+        &mut self,
+        directive: Directive<'_>,
+    ) -> Result<(Observation, CacheReport), Error> {
+        let observed = Observation::read(&mut self.connection).await?;
+        let report = observed.report(directive.status, &mut self.history, directive.now_ms);
+
+        Ok((observed, report.ok_or(Error::Protocol)?))
+    }
+
+    async fn run(&mut self, line: &str) -> Result<(), Error> {
+        self.connection.run(line).await.map(drop)
+    }
+
+    /// Sets the memory limit, and reloads the certificate.
+    async fn configure(&mut self, directive: Directive<'_>) -> Result<(), Error> {
+        let memory_mib = directive.memory_mib;
+        self.configure_at_ms = directive.now_ms + CONFIGURE_INTERVAL_MS;
+
+        self.run(&format!(
+            "CONFIG SET maxmemory {memory_mib}mb tls-cert-file ../{IDENTITY_FILE}"
+        ))
+        .await
+    }
+
+    /// A full server would refuse the marker. No client is admitted until a promotion has set the limit again.
+    async fn mark(&mut self, epoch: Epoch, is_sealed: bool) -> Result<(), Error> {
+        self.run("CONFIG SET maxmemory 0").await?;
+        self.connection
+            .call(write_marker(EpochMarker { epoch, is_sealed }))
+            .await
+            .map(drop)
+    }
+
+    async fn grant(&mut self, login: Login, rules: &str) -> Result<(), Error> {
+        let password = login.password(&self.key);
+        self.run(&format!(
+            "ACL SETUSER {} {rules} on >{password}",
+            login.user()
+        ))
+        .await
+    }
+
+    async fn promote(
+        &mut self,
+        observed: &Observation,
+        directive: Directive<'_>,
+    ) -> Result<(), Error> {
+        let epoch = directive.status.epoch;
+        if !observed.users.contains_key(&epoch) {
+            self.refuse_clients(observed).await?;
+            self.run("REPLICAOF NO ONE").await?;
+            self.mark(epoch, false).await?;
+            self.configure(directive).await?;
+
+            self.grant(Login::Replica(epoch), "resetpass +psync +replconf +ping")
+                .await?;
+            self.grant(Login::Subscriber(epoch), CLIENT_RULES).await?;
+            sleep(SUBSCRIBER_HEAD_START).await;
+        }
+
+        self.grant(Login::Client(epoch), CLIENT_RULES).await
+    }
+
+    /// The marker follows the last write of any client, so a replica that has it has them all.
+    async fn seal(&mut self, observed: &Observation) -> Result<(), Error> {
+        self.refuse_clients(observed).await?;
+
+        // Without its user, the epoch is that of copied data, or of a promotion that was interrupted.
+        if observed.users.contains_key(&observed.marker.epoch) {
+            self.mark(observed.marker.epoch, true).await
+        } else {
+            self.upstream = None;
+            self.run("REPLICAOF 127.0.0.1 0").await
+        }
+    }
+
+    /// Makes every further command of a client fail without effect, including those that are blocked.
+    async fn refuse_clients(&mut self, observed: &Observation) -> Result<(), Error> {
+        for (age, epoch) in observed.users.keys().rev().enumerate() {
+            let user = Login::Client(*epoch).user();
+            let command = if age < CLOSED_USERS_MAX {
+                format!("ACL SETUSER {user} off -@all")
+            } else {
+                format!("ACL DELUSER {user}")
+            };
+            self.run(&command).await?;
+        }
+
+        let clients = self.connection.run("CLIENT LIST").await?;
+        for client in clients.lines() {
+            let is_blocked =
+                attribute(client, &[' '], "flags").is_some_and(|flags| flags.contains('b'));
+            if is_blocked && let Some(id) = attribute(client, &[' '], "id") {
+                self.run(&format!("CLIENT UNBLOCK {id} ERROR")).await?;
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Only the process that was promoted in the epoch accepts its password, so no other can replace the data.
+    async fn follow(&mut self, route: CacheRoute) -> Result<(), Error> {
+        let login = Login::Replica(route.epoch);
+        let password = login.password(&self.key);
+
+        self.run(&format!(
+            "CONFIG SET masteruser {} masterauth {password}",
+            login.user()
+        ))
+        .await?;
+        self.run(&format!(
+            "REPLICAOF {} {}",
+            route.address.ip(),
+            route.address.port()
+        ))
+        .await?;
+        self.upstream = Some(route);
+        Ok(())
+    }
+}

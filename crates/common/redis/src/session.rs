@@ -1,0 +1,355 @@
+//! Matches a client's commands with the server's replies, and knows which may be sent to another server. It does no I/O.
+//!
+//! A sealed server refuses every command, and an open one those that the tenant may not use. A refusal is therefore withheld
+//! until a later reply tells the two apart. If no command follows, the session sends a `PING`.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use dujiang_pki::ApplicationKey;
+
+use crate::command::Command;
+use crate::error::Error;
+use crate::resp::{BYTES_MAX, is_error};
+use crate::session_state::SessionState;
+
+/// The replies of a sealed server. None of these commands had an effect.
+const REFUSALS: [&str; 3] = [
+    "-NOPERM ",
+    "-UNBLOCKED ",
+    "-EXECABORT Transaction discarded because of: NOPERM ",
+];
+/// The server checks the syntax before the permissions, so these replies do not show whether it is sealed.
+const SYNTAX_ERRORS: [&str; 3] = [
+    "-ERR unknown command",
+    "-ERR unknown subcommand",
+    "-ERR wrong number of arguments",
+];
+/// A server never refuses these commands, so they wait until no other is in flight.
+const CONNECTION_COMMANDS: [&str; 4] = ["AUTH", "HELLO", "QUIT", "RESET"];
+
+const OK: &str = "+OK\r\n";
+const NO_AUTH: &str = "-NOAUTH Authentication required.\r\n";
+const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+
+/// Why a command is sent. Only the replies to the client's commands are forwarded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Client,
+    Restoration,
+    Transaction,
+    Probe,
+}
+
+#[derive(Debug)]
+struct Request {
+    command: Command,
+    origin: Origin,
+    /// Its share of the session's backlog.
+    size: usize,
+    first_sent_at: Option<Instant>,
+}
+
+impl Request {
+    fn new(command: Command, origin: Origin) -> Self {
+        Self {
+            size: command.size(),
+            command,
+            origin,
+            first_sent_at: None,
+        }
+    }
+}
+
+/// What the relay must do with its connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flow {
+    Continue,
+    LeaveServer,
+    Close,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Session {
+    /// The bytes for the client.
+    pub(crate) output: BytesMut,
+    state: SessionState,
+    is_authenticated: bool,
+    unsent: VecDeque<Request>,
+    in_flight: VecDeque<Request>,
+    /// The size of the client's commands in both queues.
+    backlog_bytes: usize,
+    /// The withheld replies to the first commands in flight.
+    refusals: Vec<Bytes>,
+    /// The replies so far to the first command in flight, if it has several.
+    partial_replies: usize,
+}
+
+impl Session {
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.backlog_bytes.max(self.output.len()) < BYTES_MAX
+    }
+
+    /// Whether the server has replied to every command.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.len() == self.refusals.len()
+    }
+
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.state.is_subscribed()
+    }
+
+    pub(crate) fn needs_server(&self) -> bool {
+        !self.unsent.is_empty() || self.is_subscribed()
+    }
+
+    pub(crate) fn enqueue(&mut self, command: Command) {
+        let request = Request::new(command, Origin::Client);
+        self.backlog_bytes += request.size;
+        self.unsent.push_back(request);
+    }
+
+    /// Replies to the commands that concern the connection to the relay. Call it before [`Self::take_commands`].
+    pub(crate) fn reply_locally(&mut self, key: &ApplicationKey) -> Flow {
+        while self.in_flight.is_empty()
+            && let Some(Request { command, size, .. }) = self.unsent.front_mut()
+        {
+            let is_valid =
+                take_credentials(command).map(|credentials| match credentials.as_slice() {
+                    [user, _] if user != b"default" => false,
+                    [password] | [_, password] => key.is_token(&String::from_utf8_lossy(password)),
+                    _ => false,
+                });
+            self.is_authenticated |= is_valid == Some(true);
+
+            let (reply, flow) = match command.name.as_str() {
+                _ if is_valid == Some(false) => (WRONG_PASSWORD, Flow::Continue),
+                "AUTH" => (OK, Flow::Continue),
+                "QUIT" => (OK, Flow::Close),
+                "RESET" => {
+                    self.state = SessionState::default();
+                    self.is_authenticated = false;
+                    ("+RESET\r\n", Flow::LeaveServer)
+                }
+                _ if self.is_authenticated => break,
+                _ => (NO_AUTH, Flow::Continue),
+            };
+
+            self.backlog_bytes -= *size;
+            self.unsent.pop_front();
+            self.output.extend_from_slice(reply.as_bytes());
+            if flow != Flow::Continue {
+                return flow;
+            }
+        }
+
+        Flow::Continue
+    }
+
+    /// The bytes to send to the server now.
+    pub(crate) fn take_commands(&mut self, now: Instant) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        if !self.refusals.is_empty() {
+            if self.is_idle() {
+                let probe = Command::line("PING");
+                probe.encode(&mut bytes);
+                self.in_flight.push_back(Request::new(probe, Origin::Probe));
+            }
+            return bytes;
+        }
+
+        while let Some(mut request) = self.unsent.pop_front() {
+            if self.must_wait(&request) {
+                self.unsent.push_front(request);
+                break;
+            }
+
+            let shortened = request
+                .first_sent_at
+                .and_then(|at| request.command.after(now.duration_since(at)));
+            shortened
+                .as_ref()
+                .unwrap_or(&request.command)
+                .encode(&mut bytes);
+            request.first_sent_at.get_or_insert(now);
+            self.in_flight.push_back(request);
+        }
+
+        bytes
+    }
+
+    /// No command of the client may run in the wrong database, or without its `WATCH`, because a restoration has failed.
+    fn must_wait(&self, request: &Request) -> bool {
+        self.in_flight.back().is_some_and(|last| {
+            last.origin != request.origin
+                || CONNECTION_COMMANDS.contains(&request.command.name.as_str())
+        })
+    }
+
+    /// Handles a message from the server.
+    pub(crate) fn receive(&mut self, message: Bytes) -> Result<Flow, Error> {
+        if self.state.is_push(&message) {
+            self.output.extend_from_slice(&message);
+            return Ok(Flow::Continue);
+        }
+
+        let origin = self
+            .in_flight
+            .get(self.refusals.len())
+            .ok_or(Error::Protocol)?
+            .origin;
+        let is_one_of = |prefixes: &[&str]| {
+            prefixes
+                .iter()
+                .any(|prefix| message.starts_with(prefix.as_bytes()))
+        };
+        if is_one_of(&REFUSALS) || !self.refusals.is_empty() && is_one_of(&SYNTAX_ERRORS) {
+            self.refusals.push(message);
+            return Ok(if origin == Origin::Probe {
+                Flow::LeaveServer
+            } else {
+                Flow::Continue
+            });
+        }
+
+        for reply in std::mem::take(&mut self.refusals) {
+            self.deliver(&reply)?;
+        }
+        self.deliver(&message).map(|()| Flow::Continue)
+    }
+
+    fn deliver(&mut self, reply: &[u8]) -> Result<(), Error> {
+        let request = self.in_flight.pop_front().ok_or(Error::Protocol)?;
+        match request.origin {
+            Origin::Client => self.output.extend_from_slice(reply),
+            Origin::Restoration if is_error(reply) => return Err(Error::StateLost),
+            Origin::Transaction if is_error(reply) && request.command.name == "MULTI" => {
+                return Err(Error::StateLost);
+            }
+            _ => return Ok(()),
+        }
+
+        self.partial_replies += 1;
+        if !is_error(reply) && self.partial_replies < self.state.reply_count(&request.command) {
+            self.in_flight.push_front(request);
+            return Ok(());
+        }
+
+        self.partial_replies = 0;
+        self.backlog_bytes -= request.size;
+        self.state.record(request.command, reply)
+    }
+
+    /// Queues the refused commands again. Fails if the server may have executed a command without replying.
+    pub(crate) fn leave_server(&mut self) -> Result<(), Error> {
+        let mut unanswered = self.in_flight.iter().skip(self.refusals.len());
+        if unanswered.any(|request| request.origin == Origin::Client) {
+            return Err(Error::OutcomeUnknown);
+        }
+        if self.state.is_tracking {
+            return Err(Error::StateLost);
+        }
+
+        self.refusals.clear();
+        self.in_flight.append(&mut self.unsent);
+        self.unsent = std::mem::take(&mut self.in_flight);
+        self.unsent
+            .retain(|request| request.origin == Origin::Client);
+        Ok(())
+    }
+
+    /// Puts the commands that restore the connection's state before all others.
+    pub(crate) fn join_server(&mut self) {
+        for command in self.state.transaction().iter().rev() {
+            self.unsent
+                .push_front(Request::new(command.clone(), Origin::Transaction));
+        }
+        for command in self.state.restoration().into_iter().rev() {
+            self.unsent
+                .push_front(Request::new(command, Origin::Restoration));
+        }
+    }
+}
+
+/// Removes the user and the password from `AUTH` or `HELLO`.
+fn take_credentials(command: &mut Command) -> Option<Vec<Vec<u8>>> {
+    match command.name.as_str() {
+        "AUTH" => Some(std::mem::take(&mut command.args)),
+        "HELLO" => {
+            // The option follows the version, and possibly `SETNAME name`.
+            let start = [1, 3]
+                .into_iter()
+                .find(|index| command.keyword(*index) == "AUTH")?;
+            let end = command.args.len().min(start + 3);
+            Some(command.args.drain(start..end).skip(1).collect())
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A session that has sent the commands and received the replies.
+    fn session(commands: &[&str], replies: &[&str]) -> Session {
+        let mut session = Session::default();
+        for line in commands {
+            session.enqueue(Command::line(line));
+        }
+
+        for reply in replies {
+            session.take_commands(Instant::now());
+            session.receive(format!("{reply}\r\n").into()).unwrap();
+        }
+        session
+    }
+
+    #[test]
+    fn resends_exactly_the_commands_after_the_seal() {
+        let mut session = session(
+            &["SAVE", "INCR a", "DECR b", "TYPO"],
+            &[
+                "-NOPERM save",
+                ":1",
+                "-NOPERM decr",
+                "-ERR unknown command",
+                "-NOPERM ping",
+            ],
+        );
+        session.leave_server().unwrap();
+
+        let unsent: Vec<&str> = session
+            .unsent
+            .iter()
+            .map(|request| request.command.name.as_str())
+            .collect();
+        assert_eq!(unsent, ["DECR", "TYPO"]);
+        assert_eq!(session.output, "-NOPERM save\r\n:1\r\n");
+    }
+
+    #[test]
+    fn never_resends_a_command_with_an_unknown_outcome() {
+        let mut session = session(&["SAVE", "INCR a"], &["-NOPERM save"]);
+        assert!(matches!(session.leave_server(), Err(Error::OutcomeUnknown)));
+    }
+
+    #[test]
+    fn counts_one_reply_per_channel() {
+        let subscribed = "*1\r\n+subscribe";
+        let unsubscribed = "*1\r\n+unsubscribe";
+        let session = session(
+            &["SUBSCRIBE a b", "UNSUBSCRIBE"],
+            &[
+                subscribed,
+                subscribed,
+                "*1\r\n+message",
+                unsubscribed,
+                unsubscribed,
+            ],
+        );
+
+        assert!(session.is_idle() && !session.needs_server());
+    }
+}

@@ -1,0 +1,104 @@
+//! Runs the election, the driver and the relay against real servers and a stock client.
+
+#![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
+mod fixture;
+
+use std::process::Stdio;
+
+use dujiang_api::cache::REPLICATED;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Command;
+
+use crate::fixture::Fixture;
+
+#[tokio::test]
+async fn switchovers_fail_no_command_and_lose_nothing() {
+    let mut cache = Fixture::start().await;
+    let mut client = Command::new("/usr/bin/python3")
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/clients.py"))
+        .args([cache.port.to_string(), cache.key.token()])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let mut output = BufReader::new(client.stdout.take().unwrap()).lines();
+    assert_eq!(output.next_line().await.unwrap().unwrap(), "ready");
+
+    // The primary's host is drained.
+    cache.members[0].state.is_leaving = true;
+    cache.wait_for_primary(1).await;
+    cache.members[0].state.is_leaving = false;
+
+    // The new primary's agent seals it, as before a shutdown, but it stays the best server.
+    let epoch = cache.status.epoch;
+    cache.members[1].driver.seal().await.unwrap();
+    cache
+        .run_until(|cache| cache.status.confirmed_epoch > epoch)
+        .await;
+
+    drop(client.stdin.take());
+    assert!(client.wait().await.unwrap().success());
+}
+
+#[tokio::test]
+async fn restarted_primary_replaces_no_newer_data() {
+    let mut cache = Fixture::start().await;
+    cache
+        .run_until(|cache| cache.status.meets(REPLICATED))
+        .await;
+    assert_eq!(cache.send(&["INCR count", "WAIT 1 0"]).await, [":1", ":1"]);
+
+    // It returns empty.
+    cache.members[0].process.kill().await.unwrap();
+    cache.members[0].erase();
+    cache.members[0].restart();
+    cache.wait_for_primary(1).await;
+    cache
+        .run_until(|cache| cache.status.meets(REPLICATED))
+        .await;
+    assert_eq!(cache.send(&["INCR count", "WAIT 1 0"]).await, [":2", ":1"]);
+
+    // The next one returns after a failover, with old data.
+    cache.members[1].process.kill().await.unwrap();
+    cache.failover_after_ms = 0;
+    cache.wait_for_primary(0).await;
+    assert_eq!(cache.send(&["INCR count"]).await, [":3"]);
+
+    cache.members[1].restart();
+    cache
+        .run_until(|cache| cache.status.meets(REPLICATED))
+        .await;
+    assert_eq!(cache.send(&["INCR count"]).await, [":4"]);
+}
+
+#[tokio::test]
+async fn isolated_primary_fences_itself() {
+    let mut cache = Fixture::start().await;
+    cache
+        .run_until(|cache| cache.status.meets(REPLICATED))
+        .await;
+    let is_open = |cache: &Fixture| {
+        cache.members[0]
+            .state
+            .report
+            .as_ref()
+            .is_none_or(|report| report.is_open)
+    };
+
+    cache.has_leader = false;
+    cache.step().await;
+    assert!(
+        is_open(&cache),
+        "it needs no leader while it has its replica"
+    );
+
+    cache.members[1].process.kill().await.unwrap();
+    cache.run_until(|cache| !is_open(cache)).await;
+
+    cache.has_leader = true;
+    cache.step().await;
+    cache.wait_for_primary(0).await;
+    assert_eq!(cache.send(&["INCR count"]).await, [":1"]);
+}

@@ -1,0 +1,191 @@
+//! The `Cache` kind, which records the primary and the replicas of a durable cache, and what agents report about them
+//! (ADR 0086).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::error::{Code, Problem};
+use crate::host::HostSpec;
+use crate::platform::ApplicationSpec;
+use crate::{
+    AccessClass, Condition, ConditionStatus, DcId, Epoch, HostId, Kind, Object, Reference,
+    ScopeLevel,
+};
+
+/// The condition that is true while the primary accepts commands.
+pub const READY: &str = "Ready";
+/// The condition that is true while a replica in another data center is in sync. Its reason says what a crash can lose.
+pub const REPLICATED: &str = "Replicated";
+
+/// A cache resource.
+pub type Cache = Object<DurableCacheSpec>;
+
+/// The replicated Redis or Valkey servers of the application of the same name, which declares a durable cache.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DurableCacheSpec {
+    /// The application's UID, which names the data directory on each host.
+    pub application_uid: String,
+}
+
+/// Status of a durable cache.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct CacheStatus {
+    /// Increases with each election; 0 before the first.
+    pub epoch: Epoch,
+    /// The last epoch whose primary was seen to accept commands.
+    pub confirmed_epoch: Epoch,
+    /// The host of the primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub primary: Option<HostId>,
+    /// The `run_id` of the elected process. A restarted server has another, and must be elected again.
+    pub run_id: String,
+    /// Whether the primary is to end its epoch, for a switchover.
+    pub sealing: bool,
+    /// The servers by host, including the primary.
+    pub members: BTreeMap<HostId, CacheMember>,
+    /// `Ready` and `Replicated`.
+    pub conditions: Vec<Condition>,
+}
+
+/// One server of a durable cache.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CacheMember {
+    /// Its data center.
+    pub dc: DcId,
+    /// Where it accepts connections.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+    /// The last observed replication lag in seconds, rounded up to a power of two. It is 0 for the primary, and absent
+    /// for a server that does not replicate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag_s: Option<u64>,
+}
+
+impl CacheMember {
+    /// The most lag with which a replica is promoted automatically.
+    pub const IN_SYNC_LAG_S_MAX: u64 = 8;
+
+    /// Whether it may replace a lost primary.
+    pub fn is_in_sync(&self) -> bool {
+        self.lag_s
+            .is_some_and(|lag_s| lag_s <= Self::IN_SYNC_LAG_S_MAX)
+    }
+}
+
+impl CacheStatus {
+    /// Where sidecars and replicas connect; `None` before the first election.
+    pub fn route(&self) -> Option<CacheRoute> {
+        Some(CacheRoute {
+            epoch: self.epoch,
+            address: self.members.get(self.primary.as_ref()?)?.address,
+        })
+    }
+
+    /// Whether the primary is on `host`.
+    pub fn is_primary(&self, host: &HostId) -> bool {
+        self.primary.as_ref() == Some(host)
+    }
+
+    /// The members that may replace the primary.
+    pub fn in_sync_replicas(&self) -> impl Iterator<Item = (&HostId, &CacheMember)> {
+        self.members
+            .iter()
+            .filter(|(host, member)| member.is_in_sync() && !self.is_primary(host))
+    }
+
+    /// Whether the condition [`READY`] or [`REPLICATED`] is true.
+    pub fn meets(&self, kind: &str) -> bool {
+        self.conditions
+            .iter()
+            .any(|condition| condition.kind == kind && condition.status == ConditionStatus::True)
+    }
+}
+
+/// The location of a durable cache's primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CacheRoute {
+    /// Its epoch, which determines the credentials.
+    pub epoch: Epoch,
+    /// Where it accepts connections.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+}
+
+/// What a primary writes into the data when its epoch begins and ends. It is replicated and persisted with the keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EpochMarker {
+    /// The epoch that the data belongs to; 0 for an empty server.
+    pub epoch: Epoch,
+    /// Whether the data has every write of that epoch.
+    pub is_sealed: bool,
+}
+
+/// An agent's view of its server of a durable cache. There is none while the server is down or loads its data.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CacheReport {
+    /// Identifies the process.
+    pub run_id: String,
+    /// The marker in its data.
+    pub marker: EpochMarker,
+    /// Its replication offset in bytes; 0 if it has not replicated since it started.
+    pub offset: u64,
+    /// Whether it accepts the commands of clients.
+    pub is_open: bool,
+    /// Whether it is a replica that has just received something from its primary.
+    pub is_streaming: bool,
+    /// For each connected replica, the age in milliseconds of the oldest write that it has not acknowledged.
+    pub lag_ms: BTreeMap<HostId, u64>,
+    /// The memory that it uses, in KiB.
+    pub used_kib: u32,
+}
+
+impl Kind for DurableCacheSpec {
+    type Status = CacheStatus;
+
+    const KIND: &'static str = "Cache";
+    const PLURAL: &'static str = "caches";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Primary", "/status/primary"),
+        ("Epoch", "/status/epoch"),
+        ("Ready", "/status/conditions/0/status"),
+        ("Replicated", "/status/conditions/1/status"),
+        ("Reason", "/status/conditions/1/reason"),
+    ];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, HostSpec::PLURAL];
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+    const WRITABLE: bool = false;
+    const HOLDS_DATA: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> CacheStatus {
+        CacheStatus::default()
+    }
+
+    fn references(cache: &Cache) -> Vec<Reference> {
+        let mut references = vec![Reference::to::<ApplicationSpec>(
+            "metadata.name",
+            cache.id(),
+        )];
+
+        // The cache of a stopped application cannot leave a drained host.
+        if let Some(host) = &cache.status.primary {
+            references.push(Reference::to::<HostSpec>("status.primary", host));
+        }
+
+        references
+    }
+
+    fn check_deletion(_: &Cache) -> Result<(), Problem> {
+        Err(Problem::new(
+            Code::Rejected,
+            "a cache is deleted with its application; to empty it, send FLUSHALL",
+        ))
+    }
+}
