@@ -50,11 +50,12 @@ pub(crate) async fn compare_locales(
 
 /// Statements that give the declared roles in another database the objects that they own in this one.
 pub(crate) async fn owners_sql(session: &Session) -> Result<String, PostgresError> {
-    // The sequence of a column changes its owner only together with its table.
+    // The sequence of a column changes its owner only together with its table, and a multirange with its range.
     let sql = format!(
         "SELECT format('ALTER %s %s OWNER TO %s;', replace(type, 'statistics object', 'statistics'), identity, refobjid::regrole)
          FROM pg_shdepend, pg_identify_object(classid, objid, 0)
          WHERE deptype = 'o' AND refobjid IN ({}) AND type <> 'default acl' AND coalesce(schema, '') !~ '^pg_'
+            AND NOT (type = 'type' AND objid IN (SELECT rngmultitypid FROM pg_range))
          ORDER BY type = 'sequence'",
         declared_roles_sql()
     );

@@ -2,7 +2,10 @@
 
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::platform::TimingProfile;
-use dujiang_postgres::Settings;
+use dujiang_api::protocol::Secret;
+use dujiang_database::command::Publisher;
+use dujiang_pki::MAINTENANCE_DATABASE_ROLE;
+use dujiang_postgres::{ROLE_REPLICATION, Settings};
 use tokio_postgres::Client;
 
 use crate::drift::{run, sqlstate, wait_until};
@@ -59,6 +62,56 @@ async fn declarations_grant_no_existing_privilege() {
     assert_holds(
         &app,
         "similarity('张三', '张三') = 1 AND upper('é') = 'É' AND 'Z' < 'a'",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn logical_copy_has_the_roles_extensions_and_owners() {
+    let dir = temp_dir();
+    let (source, _source_lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
+    let (target, _target_lease) = Box::pin(primary(dir.path(), "b", &set(0, &[]))).await;
+    let options = DatabaseOptions {
+        locale: None,
+        extensions: ["citext".to_owned()].into(),
+        roles: ["clerk".to_owned()].into(),
+    };
+    source.replica.apply_options(&options).await.unwrap();
+    source.replica.open_admission().await.unwrap();
+
+    let schema = "GRANT CREATE ON SCHEMA public TO clerk; SET ROLE clerk;
+        CREATE TABLE notes (id serial PRIMARY KEY, body citext); INSERT INTO notes (body) VALUES ('A')";
+    run(&source.connect().await.unwrap(), &[schema]).await;
+    source.replica.publish().await.unwrap();
+
+    let admin = target.connect_as("dujiang").await.unwrap();
+    run(
+        &admin,
+        &["INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}', 0)"],
+    )
+    .await;
+
+    let from = source.replica.settings();
+    let publisher = Publisher {
+        unit: from.unit.clone(),
+        dc: from.dc.clone(),
+        address: from.address,
+        replication_password: Secret(from.secret.password(&from.unit, ROLE_REPLICATION)),
+        maintenance_password: Secret(from.secret.password(&from.unit, MAINTENANCE_DATABASE_ROLE)),
+    };
+    Box::pin(target.replica.copy_from_publisher(&publisher))
+        .await
+        .unwrap();
+
+    wait_until(&admin, "EXISTS (SELECT FROM notes WHERE body = 'a')").await;
+    assert_holds(
+        &admin,
+        "tableowner = 'clerk' FROM pg_tables WHERE tablename = 'notes'",
+    )
+    .await;
+    assert_holds(
+        &admin,
+        "has_table_privilege('dujiang_readonly', 'notes', 'SELECT')",
     )
     .await;
 }

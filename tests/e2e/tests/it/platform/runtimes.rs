@@ -198,6 +198,12 @@ async fn processes_survive_failures() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
+async fn database_endpoint_behaves_as_postgresql() {
+    run_suite(&empty_platform().await, "Postgres", None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn rollouts_and_standards_avoid_known_pitfalls() {
     let cluster = cluster().await;
     for class in ["Rollouts", "Forge", "Standards"] {

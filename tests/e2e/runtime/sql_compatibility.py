@@ -1,0 +1,168 @@
+"""Compares the database endpoint with plain PostgreSQL. `docs/reference/compatibility.md` explains each expected difference."""
+
+import contextlib
+import re
+import tempfile
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+
+import cluster
+import sql_sessions
+from applications import Application
+from cluster import DATA, DUJIANG, EXIT_FAILED, HOME, NEAR, dujiang, run, wait_for
+from failures import LocalClient
+from sql_reference import OPTIONS, AsyncpgSuite, execute, plain_postgres
+from writers import Subprocess
+
+NAME = "records"
+CONNECTIONS_MAX = 300
+# Guards against a run in which both servers fail alike.
+ASYNCPG_PASSES_MIN = 200
+# Tests that pass only on plain PostgreSQL, each with a part of its error.
+ASYNCPG_DIFFERENCES = {}
+IS_DRAINING = "SELECT count(*) FROM pg_stat_clear_snapshot(), pg_stat_activity WHERE application_name = 'dujiang-drain'"
+
+
+def standby():
+    return NEAR if cluster.get("unit", NAME)["status"]["home"] == HOME else HOME
+
+
+def move():
+    cluster.move(NAME, standby())
+
+
+class Postgres(unittest.TestCase):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.plain, cls.superuser = cls.enterClassContext(plain_postgres())
+        cls.application = Application(NAME, data_centers=[HOME, NEAR], database=OPTIONS).start()
+
+        # Unlike those of an instance, the endpoints of `app run` can be reached from here.
+        cls.endpoint, cls.second_endpoint = cls.start_sidecar(), cls.start_sidecar()
+        for url in [cls.plain, cls.endpoint]:
+            execute(url, sql_sessions.SCHEMA)
+
+    @classmethod
+    def start_sidecar(cls):
+        child = Subprocess(DUJIANG, "app", "run", cls.application.directory, "--data", DATA)
+        cls.addClassCleanup(child.close)
+
+        pattern = re.compile(r"listening on http://127\.0\.0\.1:(\d+)")
+        port = int(pattern.search(wait_for("the local program", child.output, pattern.search))[1])
+        return wait_for("its bindings", LocalClient(port).describe)["env"]["DATABASE_URL"]
+
+    def test_session_keeps_its_state_or_is_closed(self):
+        expected = sql_sessions.play(self.plain)
+        for name in sql_sessions.CLOSED:
+            self.assertIsInstance(expected[name], list, name)
+            expected[name] = "57P01"
+
+        self.assertEqual(sql_sessions.play(self.endpoint, lambda: [move(), move()]), expected)
+
+    def test_asyncpg_suite(self):
+        suite = AsyncpgSuite(self.enterContext(tempfile.TemporaryDirectory()))
+        moves = []
+        with ThreadPoolExecutor() as pool:
+            reference = pool.submit(suite.run, self.plain)
+            actual = suite.run(self.endpoint, move=lambda: moves.append(move()))
+
+        passed = [name for name, (outcome, _) in reference.result().items() if outcome == "passed"]
+        self.assertGreaterEqual(len(passed), ASYNCPG_PASSES_MIN)
+        self.assertTrue(moves)
+
+        def differences():
+            return {name: actual[name][1] for name in passed if actual[name][0] != "passed"}
+
+        # Some of its tests allow a few milliseconds for a query.
+        if differences():
+            print("repeating", *differences())
+            actual |= suite.run(self.endpoint, differences(), move)
+
+        print(f"{len(passed)} tests pass on plain PostgreSQL, and {len(differences())} of them differ")
+        for name in differences().keys() | ASYNCPG_DIFFERENCES.keys():
+            with self.subTest(name):
+                self.assertIn(name, ASYNCPG_DIFFERENCES, actual[name][1])
+                self.assertIn(ASYNCPG_DIFFERENCES[name], actual[name][1])
+
+    def test_move_waits_for_a_transaction_or_is_aborted(self):
+        execute(self.endpoint, "CREATE TABLE jobs (id integer PRIMARY KEY)")
+        target = standby()
+        wait_for("a movable unit", lambda: dujiang("move", NAME, "--to", target, "--dry-run"))
+
+        with ThreadPoolExecutor() as pool, psycopg.connect(self.endpoint) as worker, psycopg.connect(self.endpoint) as idle:
+            worker.execute("INSERT INTO jobs VALUES (1)")
+            self.assertIn("still open", dujiang("move", NAME, "--to", target, status=EXIT_FAILED))
+            self.assertEqual(standby(), target)
+
+            moved = pool.submit(move)
+            wait_for("the drain", lambda: worker.execute(IS_DRAINING).fetchone()[0])
+            newcomer = pool.submit(execute, self.second_endpoint, "TABLE jobs")
+            worker.commit()
+            moved.result()
+
+            self.assertEqual([newcomer.result(), idle.execute("TABLE jobs").fetchall()], [[(1,)], [(1,)]])
+
+    def test_move_fails_no_client_that_connects_for_each_job(self):
+        execute(self.endpoint, "CREATE TABLE results (id serial PRIMARY KEY)")
+        stop = threading.Event()
+
+        def work(url):
+            rows = []
+            while not stop.is_set():
+                rows += execute(url, "INSERT INTO results DEFAULT VALUES RETURNING id")
+            return rows
+
+        with ThreadPoolExecutor() as pool:
+            workers = [pool.submit(work, url) for url in [self.endpoint, self.second_endpoint]]
+            try:
+                move()
+                move()
+            finally:
+                stop.set()
+
+        self.assertCountEqual([row for worker in workers for row in worker.result()], execute(self.endpoint, "TABLE results"))
+
+    def test_move_names_unlogged_tables(self):
+        execute(self.endpoint, "CREATE UNLOGGED TABLE drafts ()")
+        self.addCleanup(execute, self.endpoint, "DROP TABLE drafts")
+        wait_for("the warning", lambda: dujiang("move", NAME, "--to", standby(), "--dry-run"), lambda output: "public.drafts" in output)
+
+    def test_pools_commit_at_the_connection_limit(self):
+        execute(self.endpoint, "CREATE TABLE visits (id serial PRIMARY KEY)")
+        with contextlib.ExitStack() as stack:
+            connections = []
+            with self.assertRaisesRegex(psycopg.OperationalError, "too many connections"):
+                for url in [self.endpoint, self.second_endpoint] * CONNECTIONS_MAX:
+                    connections.append(stack.enter_context(psycopg.connect(url, autocommit=True)))
+
+            # Each of the two sidecars has a session of its own, and so has the outbox.
+            self.assertGreaterEqual(len(connections), CONNECTIONS_MAX - 3)
+            for connection in connections[-2:]:
+                connection.execute("INSERT INTO visits DEFAULT VALUES")
+
+    def test_dump_restores_on_plain_postgres(self):
+        dump = run("pg_dump", "--no-owner", "--no-privileges", self.endpoint)
+        run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", self.superuser, stdin=dump)
+        self.assertEqual(execute(self.superuser, "TABLE loans"), execute(self.plain, "TABLE loans"))
+        self.assertIn("GRANT SELECT ON TABLE public.loans TO clerk", run("pg_dump", self.endpoint))
+
+    def test_startup_parameters(self):
+        def outcome(url):
+            try:
+                return execute(url, "SELECT current_setting('synchronous_commit'), current_user = 'clerk'")
+            except psycopg.OperationalError as error:
+                return str(error).rpartition("FATAL:")[2]
+
+        for setting in ["synchronous_commit%3Doff", "role%3Dclerk", "work_mem%3Dmuch", "fsync%3Doff", "unknown%3D1"]:
+            self.assertEqual(outcome(f"{self.endpoint}?options=-c{setting}"), outcome(f"{self.plain}?options=-c{setting}"))
+        self.assertIn("cannot log in", outcome(f"{self.endpoint}?user=clerk"))
+
+    def test_later_declarations_are_applied(self):
+        self.application.deploy(database=OPTIONS | {"extensions": ["unaccent"], "roles": ["auditor"]})
+        query = "SELECT FROM pg_extension WHERE extname = 'unaccent' AND pg_has_role(to_regrole('auditor'), 'MEMBER')"
+        wait_for("the extension and the role", lambda: execute(self.endpoint, f"SELECT EXISTS ({query})")[0][0])
