@@ -9,7 +9,7 @@
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
 
-  type Sample = { errors: number; latency_ms: Record<string, number> };
+  type Sample = { errors: number; status_classes: number[]; latency_ms: Record<string, number> };
   type Step = { description: string; canary: Sample; stable: Sample; is_passed: boolean; note: string };
 
   let { operation }: { operation: Operation } = $props();
@@ -18,6 +18,7 @@
   const panels = $derived(panelsOf.rollout(application));
   const text = $derived(t().delivery);
   const requests = ({ latency_ms }: Sample) => Object.values(latency_ms).reduce((sum, count) => sum + count, 0);
+  const classes = ({ status_classes }: Sample) => status_classes.flatMap((count, index) => (count ? `${index + 1}xx: ${count}` : []));
 </script>
 
 {#if steps.length > 0}
@@ -25,7 +26,9 @@
     <Table label={text.steps} columns={[text.customers, text.canary, text.stable, text.analysis]} items={steps}>
       {#snippet row({ description, canary, stable, is_passed, note })}
         <td>{description}</td>
-        {#each [canary, stable] as sample, index (index)}<td>{text.sample(sample.errors, requests(sample))}</td>{/each}
+        {#each [canary, stable] as sample, index (index)}
+          <td>{[text.sample(sample.errors, requests(sample)), ...classes(sample)].join(' · ')}</td>
+        {/each}
         <td>
           {#if is_passed && !note}<StatusLabel tone="ok">{text.passed}</StatusLabel>
           {:else if isFinished(operation)}<StatusLabel tone="critical">{note || text.ended}</StatusLabel>

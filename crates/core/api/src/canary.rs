@@ -72,6 +72,9 @@ pub struct CanarySample {
 pub struct TrackSample {
     /// Requests with a 5xx status or without a response.
     pub errors: u64,
+    /// Requests with a 1xx, 2xx, 3xx and 4xx status, in this order.
+    #[schema(value_type = Vec<u64>)]
+    pub status_classes: [u64; 4],
     /// All requests, by the upper bound of their latency bucket in milliseconds.
     pub latency_ms: BTreeMap<u32, u64>,
 }
@@ -80,6 +83,21 @@ impl TrackSample {
     /// The number of requests.
     pub fn requests(&self) -> u64 {
         self.slower_than(0)
+    }
+
+    /// The counts of the status classes below 5xx that occur, such as `310 2xx, 6 4xx`; `none` without any.
+    pub fn describe_status_classes(&self) -> String {
+        let classes: Vec<String> = (1..)
+            .zip(self.status_classes)
+            .filter(|(_, count)| *count > 0)
+            .map(|(class, count)| format!("{count} {class}xx"))
+            .collect();
+
+        if classes.is_empty() {
+            "none".to_owned()
+        } else {
+            classes.join(", ")
+        }
     }
 
     /// The requests in the buckets above `bound_ms`.
@@ -104,6 +122,9 @@ impl TrackSample {
     /// Adds another sample.
     pub fn add(&mut self, other: &Self) {
         self.errors = self.errors.saturating_add(other.errors);
+        for (sum, count) in self.status_classes.iter_mut().zip(other.status_classes) {
+            *sum = sum.saturating_add(count);
+        }
         for (bound, count) in &other.latency_ms {
             let sum = self.latency_ms.entry(*bound).or_default();
             *sum = sum.saturating_add(*count);
@@ -118,7 +139,13 @@ impl TrackSample {
             *count = count.checked_sub(*before)?;
         }
 
+        let mut status_classes = self.status_classes;
+        for (count, before) in status_classes.iter_mut().zip(earlier.status_classes) {
+            *count = count.checked_sub(before)?;
+        }
+
         Some(Self {
+            status_classes,
             errors: self.errors.checked_sub(earlier.errors)?,
             latency_ms,
         })

@@ -14,6 +14,8 @@ const Z_CANARY: f64 = 3.1;
 const Z_STABLE: f64 = 1.0;
 /// The increase of the share of slow requests that is tolerated.
 const SLOW_TOLERANCE: f64 = 0.05;
+/// The status class of client errors (RFC 9110, section 15.5).
+const CLIENT_ERRORS: u8 = 4;
 /// No request below this latency counts as slow.
 const SLOW_MS_MIN: u32 = 100;
 /// How long a failure must persist. It exceeds the time until a failover starts, which discards the sample.
@@ -36,6 +38,8 @@ pub struct AnalysisSpec {
     pub min_requests: u32,
     /// By how many percentage points its share of 5xx responses may exceed the stable version's.
     pub max_error_increase: f64,
+    /// By how many percentage points its share of any other status class may exceed the stable version's.
+    pub max_status_increase: f64,
     /// A request is slow beyond this multiple of the stable version's p95 latency, and beyond 100 ms.
     pub max_latency_ratio: u32,
     /// Seconds after a step's duration at which it fails unless it has passed.
@@ -50,6 +54,7 @@ impl Default for AnalysisSpec {
         Self {
             min_requests: 100,
             max_error_increase: 1.0,
+            max_status_increase: 10.0,
             max_latency_ratio: 2,
             timeout_s: 600,
             checks: Vec::new(),
@@ -85,6 +90,10 @@ impl AnalysisSpec {
             (
                 (0.0..=10.0).contains(&self.max_error_increase),
                 "max_error_increase: must be between 0 and 10",
+            ),
+            (
+                (0.0..=100.0).contains(&self.max_status_increase),
+                "max_status_increase: must be between 0 and 100",
             ),
             (
                 (1..=100).contains(&self.max_latency_ratio),
@@ -322,6 +331,22 @@ fn regression(
         return Some(describe(canary.errors, stable.errors, "failed"));
     }
 
+    let classes = canary.status_classes.into_iter().zip(stable.status_classes);
+    for (class, (count, stable_count)) in (1..).zip(classes) {
+        // Without a stable sample, only refusals are suspect.
+        let is_comparable = stable_total > 0 || class == CLIENT_ERRORS;
+        // A canary that fixes the stable version's errors may give these requests any status.
+        let explained = stable_count.saturating_add(stable.errors);
+
+        if is_comparable && exceeds(count, explained, spec.max_status_increase / 100.0) {
+            return Some(describe(
+                count,
+                stable_count,
+                &format!("had a {class}xx status"),
+            ));
+        }
+    }
+
     let slow_ms = stable
         .p95_ms()
         .saturating_mul(spec.max_latency_ratio)
@@ -367,6 +392,7 @@ mod tests {
     /// Simulates a step of 30 seconds with 20 canary and 180 stable requests per second, and returns its first decision after `earliest`.
     fn simulate(seed: u64, earliest: i64, canary: impl Fn(i64) -> Behavior) -> (i64, Decision) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut statuses = ChaCha8Rng::seed_from_u64(!seed);
         let mut seen = Observation::default();
         let mut step = StepAnalysis::new(String::new(), 0, second(0));
         for now in 1.. {
@@ -375,7 +401,12 @@ mod tests {
                 (&mut seen.stable, 180, HEALTHY),
             ] {
                 for _ in 0..count {
-                    sample.errors += u64::from(random.random_bool(errors));
+                    if random.random_bool(errors) {
+                        sample.errors += 1;
+                    } else {
+                        let is_refused = statuses.random_bool(0.2);
+                        sample.status_classes[if is_refused { 3 } else { 1 }] += 1;
+                    }
                     *sample
                         .latency_ms
                         .entry(if random.random_bool(0.03) {
@@ -442,6 +473,47 @@ mod tests {
     }
 
     #[test]
+    fn compares_every_status_class() {
+        let sample = |counts: [u64; 5]| TrackSample {
+            status_classes: [counts[0], counts[1], counts[2], counts[3]],
+            errors: counts[4],
+            latency_ms: [(25, counts.iter().sum())].into(),
+        };
+
+        for (canary, stable, cause) in [
+            ([0, 0, 0, 300, 0], [0, 900, 0, 0, 0], Some("4xx")),
+            ([0, 0, 0, 300, 0], [0; 5], Some("4xx")),
+            ([0, 150, 150, 0, 0], [0, 900, 0, 0, 0], Some("3xx")),
+            ([0, 300, 0, 0, 0], [0, 450, 0, 450, 0], Some("2xx")),
+            ([0, 300, 0, 0, 0], [0, 450, 0, 0, 450], None),
+            ([9, 190, 50, 51, 0], [30, 600, 140, 130, 0], None),
+        ] {
+            let seen = Observation {
+                canary: sample(canary),
+                stable: sample(stable),
+                ..Observation::default()
+            };
+            let mut step = StepAnalysis::new(String::new(), 0, second(0));
+            let [_, decision] = [1, 10].map(|now| {
+                step.evaluate(
+                    &AnalysisSpec::default(),
+                    0,
+                    seen.clone(),
+                    &TrackSample::default(),
+                    second(now),
+                )
+            });
+
+            match (decision, cause) {
+                (Decision::Fail(reason), Some(cause)) => {
+                    assert!(reason.contains(cause), "{reason}")
+                }
+                other => assert_eq!(other, (Decision::Pass, None), "{canary:?}"),
+            }
+        }
+    }
+
+    #[test]
     fn missing_data_never_passes() {
         let check = MetricCheck {
             name: "declines".to_owned(),
@@ -463,6 +535,7 @@ mod tests {
         ] {
             let canary = TrackSample {
                 errors: 0,
+                status_classes: [0, requests, 0, 0],
                 latency_ms: [(25, requests)].into(),
             };
             let seen = Observation {

@@ -85,6 +85,9 @@ fn sample(shards: &[Arc<Shard>]) -> TrackSample {
     let mut sample = TrackSample::default();
     for shard in shards {
         sample.errors += shard.responses[4].get();
+        for (sum, count) in sample.status_classes.iter_mut().zip(&shard.responses) {
+            *sum += count.get();
+        }
         for (bound, count) in LATENCY_BOUNDS
             .iter()
             .zip(&shard.latency.buckets)

@@ -459,9 +459,10 @@ fn log_verdict(
 ) {
     let [canary, stable] = [&step.canary, &step.stable].map(|sample| {
         format!(
-            "{} requests, {} errors, p95 ≤ {} ms",
+            "{} requests, {} errors (others: {}), p95 ≤ {} ms",
             sample.requests(),
             sample.errors,
+            sample.describe_status_classes(),
             sample.p95_ms()
         )
     });

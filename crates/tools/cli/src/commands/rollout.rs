@@ -231,9 +231,10 @@ fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
     let mut table = Table::new(&["STEP", "CUSTOMERS", "CANARY", "STABLE", "ANALYSIS"]);
     let sample = |sample: &TrackSample| {
         format!(
-            "{}/{} failed, p95 ≤ {} ms",
+            "{}/{} failed (others: {}), p95 ≤ {} ms",
             sample.errors,
             sample.requests(),
+            sample.describe_status_classes(),
             sample.p95_ms()
         )
     };

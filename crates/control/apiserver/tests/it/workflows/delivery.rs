@@ -139,6 +139,7 @@ impl Case for DeliveryCase {
             if let Some(canary) = &application.status.canary {
                 let healthy = TrackSample {
                     errors: 0,
+                    status_classes: [0, 100, 0, 0],
                     latency_ms: [(5, 100)].into(),
                 };
                 let sample = CanarySample {
