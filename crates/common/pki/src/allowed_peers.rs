@@ -14,12 +14,14 @@ pub struct AllowedPeers {
 }
 
 impl AllowedPeers {
-    /// Every role except join tokens and database users.
+    /// Every role except join tokens, database users and DMZ gateways.
     pub fn any() -> Self {
-        let all = Role::ALL
-            .iter()
-            .copied()
-            .filter(|role| !matches!(role, Role::Joiner | Role::ReadOnly | Role::Dba));
+        let all = Role::ALL.iter().copied().filter(|role| {
+            !matches!(
+                role,
+                Role::Joiner | Role::ReadOnly | Role::Dba | Role::DmzGateway
+            )
+        });
         Self {
             roles: all.collect(),
             dc: None,

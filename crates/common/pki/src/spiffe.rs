@@ -41,6 +41,9 @@ pub enum Role {
     Agent,
     /// A host's gateway.
     Gateway,
+    /// A host's DMZ gateway. Only gateways accept it as a client.
+    #[serde(rename = "dmz-gateway")]
+    DmzGateway,
     /// A data center's telemetry collector.
     Telemetry,
     /// An application instance; the subject is the application's name.
@@ -65,6 +68,7 @@ impl Role {
         Self::Control,
         Self::Agent,
         Self::Gateway,
+        Self::DmzGateway,
         Self::Telemetry,
         Self::Application,
         Self::Postgres,
@@ -81,6 +85,7 @@ impl Role {
             Self::Control => "control",
             Self::Agent => "agent",
             Self::Gateway => "gateway",
+            Self::DmzGateway => "dmz-gateway",
             Self::Telemetry => "telemetry",
             Self::Application => "application",
             Self::Postgres => "postgres",

@@ -101,6 +101,7 @@ async fn bind(
             gateway: host.spec.gateway_admin_address(),
             mesh: host.spec.mesh_address(),
             has_durable_cache: spec.has_durable_cache(),
+            timeout_s: spec.longest_timeout_s(),
             cache: spec
                 .cache
                 .map(|_| host.spec.socket(stored.status.placement[id].cache_port)),

@@ -9,7 +9,7 @@ use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::{
-    Application, ApplicationSpec, DataCenter, DataCenterSpec, TimingProfile,
+    Application, ApplicationSpec, DMZ, DataCenter, DataCenterSpec, TimingProfile,
 };
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::status::Restored;
@@ -223,6 +223,29 @@ impl ResourceCache {
 
     pub(crate) fn has_same_records(&self, other: &Self) -> bool {
         self.by_key.is_same(&other.by_key)
+    }
+
+    /// Whether an environment is in the DMZ. Its zone cannot change.
+    pub fn is_in_dmz(&self, environment: &Scope) -> bool {
+        let record = environment
+            .key()
+            .and_then(|key| self.record(&key)?.document());
+        record.is_some_and(|record| record.spec["zone"] == DMZ)
+    }
+
+    /// The hostnames under which clients reach the gateways, or with `is_dmz` the DMZ gateways.
+    pub fn dns_names(&self, is_dmz: bool) -> BTreeSet<String> {
+        let owned = self
+            .applications
+            .values()
+            .filter(|application| !is_dmz || self.is_in_dmz(application.scope()))
+            .flat_map(|application| application.spec.dns_names());
+        let published = self
+            .apis
+            .values()
+            .filter_map(|api| api.spec.hostname.clone());
+
+        owned.chain(published).collect()
     }
 
     /// The platform's timing profile.

@@ -70,21 +70,14 @@ impl Catalog {
     /// Reads data centers, hosts and hostnames from the cache.
     pub(crate) fn load_platform(&mut self) {
         let cache = &self.cache;
-        let owned = cache
-            .applications
-            .values()
-            .flat_map(|application| application.spec.dns_names());
-        let published = cache
-            .apis
-            .values()
-            .filter_map(|api| api.spec.hostname.clone());
         let collector = |dc: &DcId| {
             let host = host::collector(cache.hosts.values(), dc)?;
             Some((dc.clone(), HostId::new(host.id()).ok()?))
         };
 
         self.platform = Arc::new(PlatformSummary {
-            dns_names: owned.chain(published).collect(),
+            dns_names: cache.dns_names(false),
+            dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),
             purged_units: purged_units(cache),
         });

@@ -16,6 +16,8 @@ pub const DRAIN_SESSION_NAME: &str = "dujiang-drain";
 /// The `application_name` of a sidecar's own sessions, which never abort a move.
 pub const SIDECAR_SESSION_NAME: &str = "dujiang-sidecar";
 
+/// The port of a Pod on which the sidecar accepts the kubelet's liveness probes, except when the program is hung.
+pub const POD_LIVENESS_PORT: u16 = 18_079;
 /// The file with the [`Bindings`], which only the sidecar can read.
 pub const BINDINGS_FILE: &str = "bindings.json";
 /// The program's configuration, a JSON object of strings. It is replaced atomically when it changes.
@@ -36,6 +38,9 @@ pub struct Bindings {
     /// The mesh address of that gateway, for service calls.
     #[schema(value_type = String)]
     pub mesh: SocketAddr,
+    /// Seconds for which gateways wait for a response, at most. A program that is silent for longer is hung.
+    #[serde(default)]
+    pub timeout_s: u32,
     /// The application's cache on the host.
     #[schema(value_type = Option<String>)]
     pub cache: Option<SocketAddr>,

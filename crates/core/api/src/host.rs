@@ -1,7 +1,7 @@
 //! Spec and status of a host, and the addresses of its processes.
 //!
 //! A host runs an agent, a gateway, and the replicas and application instances that are placed on it.
-//! A unit's requests are served on the host of its primary.
+//! A request with a routing key is served on the host of its unit's primary.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::instances::InstanceSet;
-use crate::platform::{Application, GatewaySpec};
+use crate::platform::{Application, DMZ, DmzGatewaySpec, GatewaySpec};
 use crate::{DcId, HostId, Resource};
 
 /// Why a port cannot be assigned.
@@ -147,6 +147,7 @@ impl HostSpec {
     const PORT_AGENT: u16 = 7100;
     const PORT_MESH: u16 = 7200;
     const PORT_GATEWAY_ADMIN: u16 = 7201;
+    const PORT_DMZ_GATEWAY_ADMIN: u16 = 7202;
 
     /// Checks that a port is at least `min` and is not used by the platform.
     pub(crate) fn check_port(port: u16, min: u16) -> Result<(), PortError> {
@@ -157,6 +158,7 @@ impl HostSpec {
             Self::PORT_CONSOLE => "console",
             Self::PORT_AGENT => "agent",
             Self::PORT_MESH | Self::PORT_GATEWAY_ADMIN => "gateway",
+            Self::PORT_DMZ_GATEWAY_ADMIN => "DMZ gateway",
             Self::PORT_TELEMETRY..=7304 => "telemetry collector",
             _ if Self::PORTS_ALLOCATED.contains(&port) => "databases whose port is allocated",
             _ if Self::PORTS_INSTANCES.contains(&port) => "instances of applications",
@@ -202,8 +204,28 @@ impl HostSpec {
 
     /// Base URL of the gateway for clients.
     pub fn gateway_url(&self, gateway: &GatewaySpec) -> String {
+        self.client_url(gateway, gateway.port)
+    }
+
+    fn client_url(&self, gateway: &GatewaySpec, port: u16) -> String {
         let scheme = if gateway.plain_http { "http" } else { "https" };
-        format!("{scheme}://{}", self.socket(gateway.port))
+        format!("{scheme}://{}", self.socket(port))
+    }
+
+    /// The settings of the host's DMZ gateway, if it runs one. `gateway` is that of its data center.
+    pub fn dmz_gateway<'a>(&self, gateway: &'a GatewaySpec) -> Option<&'a DmzGatewaySpec> {
+        let is_in_dmz = self.zones.is_empty() || self.zones.contains(DMZ);
+        gateway.dmz.as_ref().filter(|_| is_in_dmz)
+    }
+
+    /// Base URL of the DMZ gateway for clients, if the host runs one.
+    pub fn dmz_gateway_url(&self, gateway: &GatewaySpec) -> Option<String> {
+        Some(self.client_url(gateway, self.dmz_gateway(gateway)?.port))
+    }
+
+    /// Address of the DMZ gateway's health and metrics endpoints.
+    pub fn dmz_gateway_admin_address(&self) -> SocketAddr {
+        self.socket(Self::PORT_DMZ_GATEWAY_ADMIN)
     }
 
     /// Address of the gateway for other gateways.

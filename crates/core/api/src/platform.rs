@@ -124,6 +124,30 @@ pub struct GatewaySpec {
     /// certificate from the platform's CA.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<String>,
+    /// Runs a DMZ gateway on each host that accepts the zone `dmz`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dmz: Option<DmzGatewaySpec>,
+}
+
+impl GatewaySpec {
+    /// Whether the gateway or the DMZ gateway serves clients on this port.
+    pub fn uses_port(&self, port: u16) -> bool {
+        self.port == port || self.dmz.as_ref().is_some_and(|dmz| dmz.port == port)
+    }
+}
+
+/// The name of the zone whose applications are exposed to other networks.
+pub const DMZ: &str = "dmz";
+
+/// Settings of the gateway that serves only the applications in the DMZ, and the APIs that are published to it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DmzGatewaySpec {
+    /// Port for clients.
+    pub port: u16,
+    /// PEM files on its host, each with a certificate, its chain and its key, selected by SNI.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<String>,
 }
 
 /// The entry of `hostnames` that stands for all hostnames without an owner.
@@ -278,6 +302,16 @@ impl ApplicationSpec {
         }
     }
 
+    /// The longest `timeout_s` of its routes, if it runs behind sidecars.
+    pub fn longest_timeout_s(&self) -> u32 {
+        let timeouts = self.routes.iter().map(|route| {
+            let declared = route.limits.and_then(|limits| limits.timeout_s);
+            declared.unwrap_or(RouteLimits::TIMEOUT_S)
+        });
+
+        timeouts.max().unwrap_or(RouteLimits::TIMEOUT_S)
+    }
+
     /// Whether it serves requests for hostnames that no application owns.
     pub fn shares_default_host(&self) -> bool {
         self.sdk || self.hostnames.iter().any(|name| name == ANY_HOST)
@@ -328,15 +362,24 @@ pub struct RouteRule {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RouteLimits {
-    /// Seconds until the response begins; 15 by default.
+    /// Seconds until the response begins; 60 by default, and 15 with the SDK.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_s: Option<u32>,
-    /// Seconds without data in a response; 20 by default, and 300 for event streams, WebSocket and gRPC.
+    /// Seconds without data in a response; 60 by default, 20 with the SDK, and 300 for event streams, WebSocket and gRPC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_timeout_s: Option<u32>,
-    /// Size of a request body in bytes; 8 MiB by default.
+    /// Size of a request body in bytes; 128 MiB by default, and 8 MiB with the SDK or in the DMZ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_bytes: Option<u64>,
+}
+
+impl RouteLimits {
+    /// The default of both timeouts behind a sidecar, which is that of nginx's `proxy_read_timeout`.
+    pub const TIMEOUT_S: u32 = 60;
+    /// The default of `idle_timeout_s` for event streams, WebSocket and gRPC.
+    pub const STREAM_IDLE_TIMEOUT_S: u32 = 300;
+    /// The default of `body_bytes` behind a sidecar, outside the DMZ.
+    pub const BODY_BYTES: u64 = 128 << 20;
 }
 
 /// Location and format of a routing key in a request.
@@ -356,7 +399,9 @@ pub enum KeySource {
         /// Form of the key.
         form: KeyForm,
     },
-    /// No key: the nearest healthy instance serves the request, or, with a sidecar and one unit, that unit's home.
+    /// No key: an instance at the home of the application's only unit serves the request. Not with the SDK.
+    Home,
+    /// No key: the nearest healthy instance serves the request.
     #[default]
     None,
 }

@@ -32,6 +32,8 @@ pub const HEADER_AT_LEAST_ONCE: &str = "dujiang-at-least-once";
 /// Response header with which a sidecar marks its program's errors. A program may relay another service's "not executed"
 /// after it has written something itself, so gateways do not take such an error as proof. They remove the header.
 pub const HEADER_PROGRAM_ERROR: &str = "dujiang-program-error";
+/// Response header with which a sidecar marks a request that it has not passed on, because its program is busy or hung.
+pub const HEADER_PROGRAM_BUSY: &str = "dujiang-program-busy";
 /// Header that makes a write safe to retry on a route that deduplicates.
 pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Response header that marks the replay of an earlier response with the same idempotency key.

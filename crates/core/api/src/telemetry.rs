@@ -26,11 +26,12 @@ pub const RESOURCE_LABELS: [(&str, &str); 5] = [
     ("unit", "units"),
 ];
 /// The values of the `process` label that are not applications. No application can have one as its name.
-pub const PLATFORM_PROCESSES: [&str; 12] = [
+pub const PLATFORM_PROCESSES: [&str; 13] = [
     "agent",
     "alertmanager",
     "control",
     "datacenters",
+    "dmz-gateway",
     "drill",
     "etcd",
     "gateway",

@@ -32,6 +32,8 @@ pub type SectionPatch<K, V> = BTreeMap<K, Option<Arc<V>>>;
 pub struct PlatformSummary {
     /// The hostnames under which clients reach any gateway.
     pub dns_names: BTreeSet<String>,
+    /// Those under which they reach any DMZ gateway.
+    pub dmz_dns_names: BTreeSet<String>,
     /// The number of removed hosts. When it changes, databases need a new revocation list.
     pub revoked_hosts: usize,
     /// The names of the tombstones of recently purged units and durable caches, whose files any host may still have.

@@ -40,7 +40,7 @@ pub struct CompiledTable {
     /// Removed hosts.
     pub revoked: BTreeSet<HostId>,
     /// The index of each hostname's application, and whether the hostname requires an API key.
-    hostnames: BTreeMap<String, (usize, bool)>,
+    pub(crate) hostnames: BTreeMap<String, (usize, bool)>,
 }
 
 /// A unit's route from one host.
@@ -76,6 +76,7 @@ pub enum Destination {
 
 /// An application's routes and local instances.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct CompiledApplication {
     /// Its name.
     pub id: AppId,
@@ -91,10 +92,15 @@ pub struct CompiledApplication {
     pub grants: Vec<Grant>,
     /// Whether it runs behind sidecars.
     pub has_sidecars: bool,
+    /// Whether its environment is in the DMZ.
+    pub is_in_dmz: bool,
+    /// The path of its metrics.
+    pub metrics: Option<String>,
+    has_local_cache: bool,
     uid: String,
     cache: Option<CacheRoute>,
-    is_private: bool,
-    routes: Vec<RouteRule>,
+    pub(crate) is_private: bool,
+    pub(crate) routes: Vec<RouteRule>,
     /// Index into [`CompiledTable::units`] by slot.
     slots: Box<[u16]>,
     /// The unit that gets the requests without a routing key.
@@ -133,6 +139,9 @@ impl CompiledApplication {
             grants: route.grants.clone(),
             cache: route.cache,
             has_sidecars: route.has_sidecars,
+            is_in_dmz: route.is_in_dmz,
+            metrics: route.metrics.clone(),
+            has_local_cache: route.has_local_cache,
             is_private: route.is_private,
             routes: route.routes.clone(),
             slots: vec![UNOWNED; usize::from(SLOT_COUNT)].into_boxed_slice(),
@@ -166,11 +175,35 @@ impl CompiledApplication {
         self.rule(path).is_some_and(|rule| rule.deduplicates)
     }
 
-    /// The limits of the route that serves a path.
+    /// Whether any instance may serve a path, against the primary of the only unit.
+    pub fn is_active_active(&self, path: &str) -> bool {
+        self.only_unit.is_some()
+            && !self.has_local_cache
+            && self
+                .rule(path)
+                .is_some_and(|rule| rule.key == KeySource::None)
+    }
+
+    /// Whether it serves the platform's own paths, as an application on the SDK or with aliases does.
+    pub fn has_internal_paths(&self) -> bool {
+        !self.has_sidecars || self.routes.iter().any(|rule| rule.aliases)
+    }
+
+    /// The limits of the route that serves a path. An omitted one has the gateway's default.
     pub fn limits(&self, path: &str) -> RouteLimits {
-        self.rule(path)
+        let mut limits = self
+            .rule(path)
             .and_then(|rule| rule.limits)
-            .unwrap_or_default()
+            .unwrap_or_default();
+
+        if self.has_sidecars {
+            limits.timeout_s.get_or_insert(RouteLimits::TIMEOUT_S);
+            if !self.is_in_dmz {
+                limits.body_bytes.get_or_insert(RouteLimits::BODY_BYTES);
+            }
+        }
+
+        limits
     }
 }
 
@@ -192,6 +225,14 @@ pub struct RoutingRejection {
     pub code: Code,
     /// Explanation for the client.
     pub detail: &'static str,
+}
+
+impl RoutingRejection {
+    /// Nothing serves the request, or nothing that the client may know of.
+    pub const NO_ROUTE: Self = Self {
+        code: Code::RouteUnknown,
+        detail: "No application of this platform serves this hostname and path.",
+    };
 }
 
 /// The result of looking up a request header.
@@ -417,10 +458,7 @@ impl CompiledTable {
             return Ok(Target::Backend(backend));
         }
 
-        let (application, rule) = rule.ok_or(RoutingRejection {
-            code: Code::RouteUnknown,
-            detail: "No application of this platform serves this hostname and path.",
-        })?;
+        let (application, rule) = rule.ok_or(RoutingRejection::NO_ROUTE)?;
         match key_slot(rule, path, header)? {
             Some(slot) => self.unit_of(application, slot).map(Target::Unit),
             None => Ok(self.applications[application]
@@ -516,7 +554,7 @@ fn key_slot<'h>(
     }
 
     let (form, key) = match &rule.key {
-        KeySource::None => return Ok(None),
+        KeySource::None | KeySource::Home => return Ok(None),
         KeySource::Segment { form } => (*form, segment_key(&path[rule.prefix.len()..])?),
         KeySource::Header { name, form } => (*form, header_key(header(name))?),
     };

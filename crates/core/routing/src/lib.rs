@@ -3,6 +3,7 @@
 pub mod authorization;
 pub mod canary;
 pub mod decision;
+mod dmz;
 pub mod key;
 pub mod table;
 

@@ -71,6 +71,7 @@ pub enum Mode {
 /// How to route to one application.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct ApplicationRoute {
     /// Its UID, which the certificates of its instances must have.
     pub uid: String,
@@ -90,6 +91,13 @@ pub struct ApplicationRoute {
     pub is_private: bool,
     /// Whether it runs behind sidecars, and not on the SDK.
     pub has_sidecars: bool,
+    /// Whether each host has a cache of its own, which is coherent only if one host serves all requests of a unit.
+    pub has_local_cache: bool,
+    /// Whether its environment is in the DMZ.
+    pub is_in_dmz: bool,
+    /// The path of its metrics, which clients cannot request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<String>,
     /// Who may call it.
     pub grants: Vec<Grant>,
     /// The primary of its durable cache.

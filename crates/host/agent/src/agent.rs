@@ -47,8 +47,13 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     options.create_dirs()?;
     let installation = Installation::find()?;
     let keyring = KeyringFile::load(&options);
-    let local_peers = AllowedPeers::roles(&[Role::Gateway, Role::Telemetry, Role::Application])
-        .within(&options.dc);
+    let local_peers = AllowedPeers::roles(&[
+        Role::Gateway,
+        Role::DmzGateway,
+        Role::Telemetry,
+        Role::Application,
+    ])
+    .within(&options.dc);
     let probe_client = mtls_client(&options.identity, local_peers)?;
     let mut shared = Shared::new(options.clone())?;
     let mut shutdown = pin!(shutdown);

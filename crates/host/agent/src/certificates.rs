@@ -149,15 +149,20 @@ impl CertificateManager {
     }
 
     fn required(&self, resources: &ResourceCache) -> BTreeSet<SpiffeId> {
-        if !resources.hosts.contains_key(&self.host) {
+        let Some(host) = resources.hosts.get(&self.host) else {
             return BTreeSet::new();
-        }
+        };
 
         let own = |role| SpiffeId::in_dc(&self.platform, &self.dc, role).on(&self.host);
         let mut required =
             BTreeSet::from([Role::Agent, Role::Gateway, Role::Telemetry, Role::Postgres].map(own));
         if self.member {
             required.insert(own(Role::Store));
+        }
+
+        let dc = resources.data_centers.get(&self.dc);
+        if dc.is_some_and(|dc| host.spec.dmz_gateway(&dc.spec.gateway).is_some()) {
+            required.insert(own(Role::DmzGateway));
         }
 
         let local = resources.applications_on(&self.host);
@@ -181,8 +186,12 @@ impl CertificateManager {
         }
 
         // The gateway's certificate must list the applications' current DNS names.
-        if name.role() == Role::Gateway && resources.synced {
-            let required = &resources.platform.dns_names;
+        if matches!(name.role(), Role::Gateway | Role::DmzGateway) && resources.synced {
+            let required = if name.role() == Role::Gateway {
+                &resources.platform.dns_names
+            } else {
+                &resources.platform.dmz_dns_names
+            };
 
             if !bundle
                 .dns_names()

@@ -28,6 +28,8 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
 
                 if peer.name.role() == Role::Gateway {
                     client.mark_gateway();
+                } else if peer.name.role() == Role::DmzGateway {
+                    client.mark_dmz_gateway();
                 } else {
                     client
                         .application
@@ -130,20 +132,21 @@ async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
 /// Runs a worker on the client and mesh listeners until shutdown.
 pub(crate) async fn run(
     config: WorkerConfig,
-    listeners: [std::net::TcpListener; 2],
+    (clients, mesh): (std::net::TcpListener, Option<std::net::TcpListener>),
 ) -> std::io::Result<()> {
-    let [clients, mesh] = listeners;
     let mut table = config.table.clone();
     let mut stop = config.stop.clone();
     let worker = Worker::new(config);
-    let listeners = [(clients, false), (mesh, true)].map(|(listener, is_mesh)| {
-        let worker = worker.clone();
+    let spawn = |listener, is_mesh| {
         TcpListener::from_std(listener)
-            .map(|listener| tokio::task::spawn_local(accept(worker, listener, is_mesh)))
-    });
+            .map(|listener| tokio::task::spawn_local(accept(worker.clone(), listener, is_mesh)))
+    };
 
-    let [clients, mesh] = listeners;
-    let listeners = [clients?, mesh?];
+    let mut listeners = vec![spawn(clients, false)?];
+    if let Some(mesh) = mesh {
+        listeners.push(spawn(mesh, true)?);
+    }
+
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

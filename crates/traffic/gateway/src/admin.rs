@@ -1,4 +1,4 @@
-//! The admin listener: health checks, metrics, and the unit assignments for sidecars.
+//! The admin listener: health checks, metrics, the unit assignments for sidecars, and the DMZ gateway's table.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use dujiang_api::{Code, Problem, Revision};
 use dujiang_pki::{Peer, Role, TlsListener};
+use dujiang_routing::CompiledTable;
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics::MEDIA_TYPE;
 use http::header::CONTENT_TYPE;
@@ -23,6 +24,7 @@ pub(crate) async fn serve(listener: TlsListener, metrics: Arc<Metrics>) {
         .route("/readyz", get(ready))
         .route("/metrics", get(scrape))
         .route("/v1/units", get(assignments))
+        .route("/v1/dmz", get(dmz_table))
         .fallback(|| async { reject(Code::RouteUnknown, "Use /healthz, /readyz or /metrics.") })
         .method_not_allowed_fallback(|| async { reject(Code::MethodNotAllowed, "Use GET.") })
         .with_state(metrics);
@@ -49,22 +51,44 @@ struct KnownVersion {
     version: Revision,
 }
 
-/// Returns the calling application's units once the table differs from the version that the caller knows, or after a timeout.
+/// The table, once it differs from the version that the caller knows, or after a timeout.
+async fn next_table(metrics: &Metrics, known: Revision) -> Option<Arc<CompiledTable>> {
+    let mut tables = metrics.table.clone();
+    let changed =
+        tables.wait_for(|table| table.as_ref().is_some_and(|table| table.version != known));
+    drop(tokio::time::timeout(LONG_POLL_MAX, changed).await);
+
+    tables.borrow().clone()
+}
+
+async fn dmz_table(
+    State(metrics): State<Arc<Metrics>>,
+    Extension(peer): Extension<Peer>,
+    Query(known): Query<KnownVersion>,
+) -> Response {
+    let Some(table) = next_table(&metrics, known.version).await else {
+        return problem_response(&problem::unavailable("There is no routing table yet."));
+    };
+
+    let is_revoked = peer
+        .name
+        .host()
+        .is_some_and(|host| table.revoked.contains(host));
+    if peer.name.role() != Role::DmzGateway || is_revoked {
+        return reject(Code::Forbidden, "Only a DMZ gateway can read this table.");
+    }
+
+    Json(table.dmz_table()).into_response()
+}
+
+/// Returns the calling application's units.
 async fn assignments(
     State(metrics): State<Arc<Metrics>>,
     Extension(peer): Extension<Peer>,
     Query(known): Query<KnownVersion>,
 ) -> Response {
-    let mut tables = metrics.table.clone();
-    let changed = tables.wait_for(|table| {
-        table
-            .as_ref()
-            .is_some_and(|table| table.version != known.version)
-    });
-    drop(tokio::time::timeout(LONG_POLL_MAX, changed).await);
-
     match (
-        tables.borrow().as_ref(),
+        next_table(&metrics, known.version).await,
         peer.name
             .subject()
             .filter(|_| peer.name.role() == Role::Application),
@@ -84,10 +108,10 @@ async fn assignments(
 }
 
 async fn scrape(State(metrics): State<Arc<Metrics>>, Extension(peer): Extension<Peer>) -> Response {
-    if peer.name.role() == Role::Application {
+    if matches!(peer.name.role(), Role::Application | Role::DmzGateway) {
         return reject(
             Code::Forbidden,
-            "An application cannot read the gateway's metrics.",
+            "Applications and DMZ gateways cannot read the gateway's metrics.",
         );
     }
 

@@ -3,9 +3,8 @@
 /// First path segments of the metrics and health endpoints of an instance.
 const INTERNAL_ROOTS: [&str; 4] = ["metrics", "healthz", "readyz", "livez"];
 /// Prefixes of headers in which proxies describe the client or override the request line.
-const PROXY_HEADER_PREFIXES: [&str; 14] = [
+const PROXY_HEADER_PREFIXES: [&str; 13] = [
     "forwarded",
-    "x-forwarded",
     "x-real-",
     "x-original-",
     "x-rewrite-",
@@ -19,26 +18,45 @@ const PROXY_HEADER_PREFIXES: [&str; 14] = [
     "x-client-cert",
     "client-cert",
 ];
-/// Other headers with that purpose. CGI turns `Proxy` into the variable `HTTP_PROXY`.
-const PROXY_HEADERS: [&str; 5] = [
-    "proxy",
-    "x-host",
-    "x-scheme",
-    "x-url-scheme",
-    "front-end-https",
-];
+/// Other headers with that purpose.
+const PROXY_HEADERS: [&str; 4] = ["x-host", "x-scheme", "x-url-scheme", "front-end-https"];
 
-/// True for a header (lower case) that applications assume a proxy has set. Names with characters other than letters, digits
-/// and hyphens are included, because CGI-style servers read `x_real_ip` as `x-real-ip`.
+/// True for a header (lower case) that only a gateway may set, whatever the application. Like nginx, it includes names with
+/// characters other than letters, digits and hyphens, because CGI-style servers read `x_real_ip` as `x-real-ip`.
+pub(crate) fn is_forwarding_header(name: &str) -> bool {
+    // CGI turns `Proxy` into the variable `HTTP_PROXY`.
+    matches!(name, "forwarded" | "x-real-ip" | "proxy")
+        || name.starts_with("x-forwarded")
+        || !name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+/// True for a further header (lower case) that some applications assume a proxy has set.
 pub(crate) fn is_proxy_header(name: &str) -> bool {
     PROXY_HEADER_PREFIXES
         .iter()
         .any(|prefix| name.starts_with(prefix))
         || PROXY_HEADERS.contains(&name)
         || name.ends_with("-ip")
-        || !name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+/// True if a server could resolve `path` to `target`, in the lenient reading of [`is_internal_path`].
+pub(crate) fn may_resolve_to(path: &str, target: &str) -> bool {
+    let normalize = |path: &str| {
+        let decoded = percent_decode(&percent_decode(path.as_bytes()));
+        let mut names = Vec::new();
+        for segment in segments(&decoded) {
+            match segment {
+                [] | [b'.'] => {}
+                [b'.', b'.'] => drop(names.pop()),
+                name => names.push(name.to_ascii_lowercase()),
+            }
+        }
+        names
+    };
+
+    normalize(path) == normalize(target)
 }
 
 /// True if a server could resolve the path (without query) to metrics, health checks, aliases or messages between units.
@@ -54,9 +72,13 @@ pub(crate) fn is_internal_path(path: &str) -> bool {
     }
 }
 
+fn segments(path: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
+    path.split(|byte| matches!(byte, b'/' | b'\\'))
+        .map(|segment| before(segment, b";?#\0").trim_ascii())
+}
+
 fn resolves_to_internal(path: &[u8]) -> bool {
-    let segments = path.split(|byte| matches!(byte, b'/' | b'\\'));
-    let segments = segments.map(|segment| before(segment, b";?#\0").trim_ascii());
+    let segments = segments(path);
     if segments.clone().any(|segment| segment == b"..") {
         return true;
     }
@@ -96,6 +118,14 @@ fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recognizes_a_disguised_metrics_path() {
+        for path in ["/app/stats", "//App/stats/", "/app/x/..;/%73tats;a"] {
+            assert!(may_resolve_to(path, "/app/stats?format=text"), "{path}");
+        }
+        assert!(!may_resolve_to("/app/stats/sales", "/app/stats"));
+    }
 
     #[test]
     fn recognizes_disguised_internal_paths() {

@@ -12,14 +12,13 @@ use dujiang_routing::authorization::{Caller, authorize};
 use dujiang_routing::canary::Customer;
 use dujiang_routing::decision::CompiledApplication;
 use dujiang_routing::table::Grant;
-use dujiang_routing::{CompiledTable, Destination, Target};
+use dujiang_routing::{CompiledTable, Destination, RoutingRejection, Target};
 use http::Response;
 use http::header::{self, HeaderValue};
 use sha2::{Digest as _, Sha256};
 
 use crate::calls::EdgeView;
 use crate::downstream::ClientState;
-use crate::limits::STREAM_IDLE_MAX;
 use crate::payload::{Payload, PayloadError};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
@@ -31,6 +30,8 @@ use crate::worker::{UnitView, View, Worker};
 pub(crate) struct RequestContext<'r> {
     pub(crate) worker: &'r Rc<Worker>,
     pub(crate) client: &'r Rc<ClientState>,
+    /// The client's address, also behind a DMZ gateway.
+    pub(crate) address: SocketAddr,
     pub(crate) started: Instant,
     pub(crate) stats: RequestStats,
     pub(crate) trace: TraceContext,
@@ -65,6 +66,8 @@ pub(crate) struct Route {
     pub(crate) customer: Option<Customer>,
     /// Whether the application's canary serves the request.
     pub(crate) is_canary: bool,
+    /// Whether instances outside the unit's home may serve the request.
+    pub(crate) is_active_active: bool,
 }
 
 impl Route {
@@ -97,7 +100,17 @@ impl Route {
 
     /// The time without data after which a long-lived stream is closed.
     pub(crate) fn stream_idle_max(&self) -> Duration {
-        self.limits.idle_timeout_s.map_or(STREAM_IDLE_MAX, seconds)
+        seconds(
+            self.limits
+                .idle_timeout_s
+                .unwrap_or(RouteLimits::STREAM_IDLE_TIMEOUT_S),
+        )
+    }
+
+    /// The time without data after which any other response is aborted, unless the gateway's default applies.
+    pub(crate) fn idle_max(&self) -> Option<Duration> {
+        let default = self.has_sidecars().then_some(RouteLimits::TIMEOUT_S);
+        self.limits.idle_timeout_s.or(default).map(seconds)
     }
 
     /// The target unit; `None` for routes without a key.
@@ -127,6 +140,11 @@ pub(crate) struct UpstreamRequest<'r> {
 }
 
 impl RequestContext<'_> {
+    /// Whether this gateway holds and retries the request. Only one of those that a request passes does.
+    pub(crate) fn owns_retries(&self) -> bool {
+        !self.client.is_gateway() && !self.worker.is_dmz
+    }
+
     /// [`Route::may_resend`] for the route of the last attempt.
     pub(crate) fn may_resend(&self, request: &ValidRequest<'_>) -> bool {
         self.route
@@ -163,23 +181,43 @@ impl RequestContext<'_> {
         let target = view
             .compiled
             .target(owner, request.path, |name| request.header(name));
+        let application = target
+            .ok()
+            .and_then(|target| view.compiled.application_of(target));
+        let compiled = application.map(|index| &view.compiled.applications[index]);
+
+        // The DMZ gateway may be compromised, so its own table proves nothing. Here a grant is that of an API key.
+        if self.client.is_dmz_gateway() {
+            let is_exposed = match target {
+                Ok(_) => compiled.is_some_and(|compiled| compiled.is_in_dmz || grant.is_some()),
+                Err(_) => {
+                    grant.is_some()
+                        || owner.is_some_and(|owner| view.compiled.applications[owner].is_in_dmz)
+                }
+            };
+            if !is_exposed {
+                return Err(problem::from_rejection(RoutingRejection::NO_ROUTE));
+            }
+        }
+
         let target = target.map_err(problem::from_rejection)?;
+        let is_active_active =
+            compiled.is_some_and(|compiled| compiled.is_active_active(request.path));
         if self.client.is_gateway()
             && let Target::Unit(unit) = target
         {
             // Mesh requests are never held or forwarded again; the first gateway retries.
             match view.compiled.units[unit].destination {
-                Destination::Local => {}
                 Destination::Hold => return Err(problem::unavailable("The unit is moving.")),
-                Destination::Mesh { .. } => {
+                Destination::Mesh { .. } if !is_active_active => {
                     return Err(problem::moved("The unit's primary is on another host."));
                 }
+                Destination::Local | Destination::Mesh { .. } => {}
             }
         }
 
-        let application = view.compiled.application_of(target);
-        let limits = application
-            .map(|index| view.compiled.applications[index].limits(request.path))
+        let limits = compiled
+            .map(|compiled| compiled.limits(request.path))
             .unwrap_or_default();
         let (customer, is_canary) = self.select_canary(&view.compiled, target, request);
         let route = Route {
@@ -190,6 +228,7 @@ impl RequestContext<'_> {
             limits,
             customer,
             is_canary,
+            is_active_active,
         };
 
         self.route = Some(route.clone());
@@ -207,8 +246,8 @@ impl RequestContext<'_> {
             return (None, false);
         }
 
-        let baggage = request.text(BAGGAGE).filter(|_| !self.client.is_external);
-        let address = self.client.peer.ip().to_string();
+        let baggage = request.text(BAGGAGE).filter(|_| !self.client.is_external());
+        let address = self.address.ip().to_string();
         let (customer, is_selected) = table.select_canary(
             (target, request.path),
             |name| request.header(name),
@@ -248,7 +287,7 @@ impl RequestContext<'_> {
                 .map_err(problem::from_rejection)
         };
 
-        if self.client.is_external {
+        if self.client.is_external() {
             return match request.text("host").and_then(|host| table.owner(host)) {
                 Some((owner, true)) => {
                     let digest = Sha256::digest(request.text(HEADER_API_KEY).unwrap_or_default());
@@ -316,6 +355,7 @@ impl RequestContext<'_> {
                 Problem::new(Code::RequestIncomplete, "The body is truncated.")
             }
             PayloadError::Malformed => Problem::new(Code::RequestInvalid, "The body is malformed."),
+            PayloadError::Storage => problem::overloaded("The gateway cannot store the body."),
         };
 
         let mut response = problem_response(&problem);

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use dujiang_api::HostId;
 use dujiang_api::dns::DnsTable;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::GatewayReportRequest;
 use dujiang_api::report::GatewayReport;
+use dujiang_api::{HostId, Revision};
 use dujiang_client::{Client, Error, Event, Method};
 use dujiang_routing::{CompiledTable, Destination, RoutingTable};
 use dujiang_service::lock;
@@ -15,7 +15,8 @@ use tokio::sync::watch;
 
 use crate::canary::CanaryCounts;
 use crate::health::{HealthRegistry, probe};
-use crate::limits::{REPORT_GAP, REPORT_INTERVAL, REPORT_TIMEOUT};
+use crate::limits::{LONG_POLL_MAX, REPORT_GAP, REPORT_INTERVAL, REPORT_TIMEOUT, TICK};
+use crate::options::HostGateway;
 use crate::stats::{Counts, UnitCounts};
 use crate::{cache, cutover};
 
@@ -24,6 +25,10 @@ pub(crate) struct ControlLink {
     pub(crate) host: HostId,
     pub(crate) control: Client,
     pub(crate) cache: PathBuf,
+    /// Replaces the control plane for a DMZ gateway.
+    pub(crate) host_gateway: Option<HostGateway>,
+    /// Client for the admin listener of that gateway.
+    pub(crate) gateways: reqwest::Client,
     /// Client for readiness probes.
     pub(crate) probe: reqwest::Client,
     pub(crate) table: watch::Sender<Option<Arc<CompiledTable>>>,
@@ -37,7 +42,9 @@ pub(crate) struct ControlLink {
 impl ControlLink {
     /// Loads the cached routing table, if any.
     pub(crate) fn start_from_cache(&self) {
-        if let Some(table) = cache::read(&self.cache) {
+        if self.host_gateway.is_none()
+            && let Some(table) = cache::read(&self.cache)
+        {
             tracing::info!(version = %table.version, "using the cached routing table");
             self.publish(&table);
         }
@@ -45,12 +52,52 @@ impl ControlLink {
 
     /// Watches the routing table until cancelled.
     pub(crate) async fn watch(self: Arc<Self>) {
+        if let Some(host_gateway) = self.host_gateway {
+            return self.poll(host_gateway).await;
+        }
+
         let received = Mutex::default();
         self.control
             .watch_forever("/v1/routing/watch?patches=true", |event| {
                 self.apply(event, &received)
             })
             .await;
+    }
+
+    /// Long-polls the host's gateway for the table of the DMZ until cancelled.
+    async fn poll(&self, HostGateway { admin, .. }: HostGateway) {
+        let mut version = Revision(0);
+        let mut is_failing = false;
+
+        loop {
+            let url = format!("https://{admin}/v1/dmz?version={}", version.0);
+            let request = self.gateways.get(url).timeout(2 * LONG_POLL_MAX);
+            let response = async {
+                request
+                    .send()
+                    .await?
+                    .error_for_status()?
+                    .json::<RoutingTable>()
+                    .await
+            };
+
+            match response.await {
+                Ok(table) => {
+                    version = table.version;
+                    is_failing = false;
+                    self.publish(&table);
+                }
+                Err(error) => {
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!(
+                            error = chain(&error),
+                            "cannot read the routes from the host's gateway"
+                        );
+                    }
+                    tokio::time::sleep(TICK).await;
+                }
+            }
+        }
     }
 
     /// `received` is the last table of the stream, to which the next patch applies.
@@ -82,7 +129,13 @@ impl ControlLink {
             return false;
         }
 
-        let compiled = CompiledTable::new(table, &self.host);
+        let mut compiled = CompiledTable::new(table, &self.host);
+        if let Some(host_gateway) = self.host_gateway {
+            for application in &mut compiled.applications {
+                application.fallbacks = vec![host_gateway.mesh];
+            }
+        }
+
         let stable: Vec<_> = compiled
             .applications
             .iter()

@@ -54,8 +54,7 @@ enum Phase {
 /// Connection state shared by the IO adapter, the request handler and the sweep.
 pub(crate) struct ClientState {
     pub(crate) peer: SocketAddr,
-    /// True on the client port, where the peer has no platform identity.
-    pub(crate) is_external: bool,
+    is_on_client_port: bool,
     /// The peer's host, once the mesh handshake has completed.
     pub(crate) host: OnceCell<HostId>,
     /// The peer's application, likewise.
@@ -67,6 +66,7 @@ pub(crate) struct ClientState {
     /// Replaces the stall timeout for the current response.
     pub(crate) stall_max: Cell<Option<Duration>>,
     gateway: Cell<bool>,
+    dmz_gateway: Cell<bool>,
     phase: Cell<Phase>,
     since: Cell<Instant>,
     clock: Rc<Clock>,
@@ -79,16 +79,17 @@ pub(crate) struct ClientState {
 }
 
 impl ClientState {
-    pub(crate) fn new(peer: SocketAddr, is_external: bool, clock: &Rc<Clock>) -> Self {
+    pub(crate) fn new(peer: SocketAddr, is_on_client_port: bool, clock: &Rc<Clock>) -> Self {
         Self {
             peer,
-            is_external,
+            is_on_client_port,
             host: OnceCell::new(),
             application: OnceCell::new(),
             application_uid: OnceCell::new(),
             tunnel: RefCell::default(),
             stall_max: Cell::default(),
             gateway: Cell::new(false),
+            dmz_gateway: Cell::new(false),
             // A new connection gets the header timeout, not the longer idle timeout.
             phase: Cell::new(Phase::Head),
             since: Cell::new(clock.now()),
@@ -109,6 +110,20 @@ impl ClientState {
 
     pub(crate) fn is_gateway(&self) -> bool {
         self.gateway.get()
+    }
+
+    /// Marks the peer as a DMZ gateway, which is trusted only to name the client's address and scheme.
+    pub(crate) fn mark_dmz_gateway(&self) {
+        self.dmz_gateway.set(true);
+    }
+
+    pub(crate) fn is_dmz_gateway(&self) -> bool {
+        self.dmz_gateway.get()
+    }
+
+    /// Whether its requests are those of clients, which have no platform identity.
+    pub(crate) fn is_external(&self) -> bool {
+        self.is_on_client_port || self.is_dmz_gateway()
     }
 
     fn enter(&self, phase: Phase) {

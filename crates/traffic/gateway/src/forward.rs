@@ -1,4 +1,4 @@
-//! A single attempt to forward a request to a local instance or to the gateway of the unit's home.
+//! A single attempt to forward a request to a local instance or to another gateway.
 
 use std::io::Write;
 use std::rc::Rc;
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
-use dujiang_api::protocol::{HEADER_HOP, HEADER_PROGRAM_ERROR};
+use dujiang_api::protocol::{HEADER_HOP, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::{Destination, Target};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -72,30 +72,9 @@ impl RequestContext<'_> {
         outgoing: &mut UpstreamRequest<'_>,
         route: &Route,
     ) -> AttemptResult {
-        let mut in_flight = None;
         let compiled = match route.target {
             Target::Application(application) => {
-                let mut result = self
-                    .via_instances(outgoing, route, application, &mut in_flight)
-                    .await;
-                for gateway in &route.view.applications[application].fallbacks {
-                    if self.client.is_gateway()
-                        || !matches!(result, AttemptResult::NotExecuted(_))
-                        || !outgoing.payload.is_replayable()
-                    {
-                        break;
-                    }
-                    result = Box::pin(self.via(
-                        outgoing,
-                        route,
-                        gateway,
-                        None,
-                        "The application has no ready instance.",
-                    ))
-                    .await;
-                }
-
-                return result;
+                return self.via_nearest(outgoing, route, application).await;
             }
             Target::Backend(backend) => {
                 let unreachable = "The external system cannot be reached.";
@@ -124,7 +103,13 @@ impl RequestContext<'_> {
             ));
         }
 
-        in_flight = Some(self.worker.in_flight(&unit.shard));
+        if route.is_active_active {
+            return self
+                .via_nearest(outgoing, route, compiled.application)
+                .await;
+        }
+
+        let mut in_flight = Some(self.worker.in_flight(&unit.shard));
         match &unit.mesh {
             None => {
                 self.via_instances(outgoing, route, compiled.application, &mut in_flight)
@@ -141,6 +126,46 @@ impl RequestContext<'_> {
                 .await
             }
         }
+    }
+
+    /// Tries the local instances, and then those of other hosts.
+    async fn via_nearest(
+        &mut self,
+        outgoing: &mut UpstreamRequest<'_>,
+        route: &Route,
+        application: usize,
+    ) -> AttemptResult {
+        let worker = self.worker;
+        let in_flight = || route.unit().map(|unit| worker.in_flight(&unit.shard));
+        let mut result = self
+            .via_instances(outgoing, route, application, &mut in_flight())
+            .await;
+
+        // The home comes first, because it is nearest to the primary, and its lease shows that it is alive.
+        let home = route.unit().and_then(|unit| unit.mesh.as_ref());
+        let others = route.view.applications[application]
+            .fallbacks
+            .iter()
+            .filter(|gateway| home.is_none_or(|home| home.address != gateway.address));
+
+        for gateway in home.into_iter().chain(others) {
+            let AttemptResult::NotExecuted(problem) = &result else {
+                break;
+            };
+            if self.client.is_gateway() || !outgoing.payload.is_replayable() {
+                break;
+            }
+
+            // A busy instance is worth waiting for, even if the remaining ones are down.
+            let is_busy = problem.platform_code() == Some(Code::Overloaded);
+            let unreachable = "The application has no ready instance.";
+            match Box::pin(self.via(outgoing, route, gateway, in_flight(), unreachable)).await {
+                AttemptResult::NotExecuted(_) if is_busy => {}
+                next => result = next,
+            }
+        }
+
+        result
     }
 
     /// Sends the request to one gateway or external system.
@@ -166,7 +191,7 @@ impl RequestContext<'_> {
         }
     }
 
-    /// Tries instances round-robin until one has been sent any data.
+    /// Tries instances round-robin until one may have executed the request.
     async fn via_instances(
         &mut self,
         outgoing: &mut UpstreamRequest<'_>,
@@ -175,6 +200,7 @@ impl RequestContext<'_> {
         in_flight: &mut Option<InFlight>,
     ) -> AttemptResult {
         let view = &route.view.applications[application];
+        let mut is_any_busy = false;
         for instance in view.round_robin(route.is_canary).filter(|instance| {
             instance
                 .health
@@ -186,6 +212,17 @@ impl RequestContext<'_> {
                 .as_ref()
                 .map(|tracks| (&tracks[usize::from(route.is_canary)], Instant::now()));
             let result = self.exchange(outgoing, route, instance).await;
+            if let Ok((head, ..)) = &result
+                && is_sidecar_error(route, head)
+                && head.headers.contains_key(HEADER_PROGRAM_BUSY)
+            {
+                is_any_busy = true;
+                if outgoing.payload.is_replayable() {
+                    continue;
+                }
+                break;
+            }
+
             match (&result, track) {
                 (Ok((head, ..)), Some((shard, at))) => {
                     shard.record_response(head.status.as_u16(), at.elapsed());
@@ -198,8 +235,7 @@ impl RequestContext<'_> {
 
             match result {
                 Ok((head, connection, fully_sent)) => {
-                    // A sidecar reports its program's connection failures with these.
-                    if matches!(head.status.as_u16(), 503 | 504) && route.has_sidecars() {
+                    if is_sidecar_error(route, &head) {
                         instance.record_failure();
                     } else {
                         instance.record_success();
@@ -226,6 +262,12 @@ impl RequestContext<'_> {
                     return AttemptResult::Response(self.bad_payload(error));
                 }
             }
+        }
+
+        if is_any_busy {
+            return AttemptResult::NotExecuted(problem::overloaded(
+                "The application is busy, or does not respond.",
+            ));
         }
 
         AttemptResult::NotExecuted(problem::unavailable(
@@ -279,7 +321,7 @@ impl RequestContext<'_> {
         outgoing.complete(
             route
                 .unit()
-                .map(|unit| (&unit.headers[..], unit.mesh.is_some())),
+                .map(|unit| (&unit.headers[..], target.health.is_none())),
         );
 
         let method = &outgoing.request.parts.method;
@@ -333,7 +375,7 @@ impl RequestContext<'_> {
                 if is_long_lived {
                     Some(route.stream_idle_max())
                 } else {
-                    route.limits.idle_timeout_s.map(seconds)
+                    route.idle_max()
                 }
             }));
         if is_switch {
@@ -344,10 +386,16 @@ impl RequestContext<'_> {
         if !fully_sent {
             self.client.linger(); // the client is still sending the request body
         }
+
+        // A server that rejects a request without reading its body may close the connection unannounced, which would fail
+        // the next write that cannot be resent.
+        let may_close = status >= StatusCode::BAD_REQUEST
+            && !matches!(outgoing.payload, Payload::None)
+            && self.route.as_ref().is_some_and(Route::has_sidecars);
         let body = ResponseBody::from_upstream(
             framing,
             connection,
-            keep_alive && fully_sent,
+            keep_alive && fully_sent && !may_close,
             target,
             self.client,
             in_flight,
@@ -355,8 +403,7 @@ impl RequestContext<'_> {
         let mut response = Response::new(body);
         *response.status_mut() = status;
         *response.headers_mut() = headers;
-        // Retries are left to the gateway that the client connected to.
-        if self.client.is_gateway() {
+        if !self.owns_retries() {
             return AttemptResult::Response(response);
         }
 
@@ -402,6 +449,13 @@ impl RequestContext<'_> {
         *response.headers_mut() = headers;
         AttemptResult::Response(response)
     }
+}
+
+/// Whether a sidecar reports that its program has not responded.
+fn is_sidecar_error(route: &Route, head: &ResponseHead) -> bool {
+    matches!(head.status.as_u16(), 503 | 504)
+        && route.has_sidecars()
+        && !head.headers.contains_key(HEADER_PROGRAM_ERROR)
 }
 
 fn timed_out() -> AttemptResult {
@@ -502,6 +556,7 @@ impl UpstreamRequest<'_> {
                 write!(out, "content-length: {}\r\n\r\n", body.len())
                     .and_then(|()| out.write_all(body))
             }
+            Payload::Spooled { file, .. } => write!(out, "content-length: {}\r\n\r\n", file.length),
             Payload::Stream(stream) => match stream.length {
                 Some(length) => write!(out, "content-length: {length}\r\n\r\n"),
                 None => out.write_all(b"transfer-encoding: chunked\r\n\r\n"),
@@ -562,7 +617,8 @@ impl Watchdog {
 
         if !exchange.starved
             && stalled_for >= timeout.unwrap_or(context.worker.limits.first_byte_max)
-            || context.started.elapsed() >= TOTAL_MAX + timeout.unwrap_or_default()
+            || !route.has_sidecars()
+                && context.started.elapsed() >= TOTAL_MAX + timeout.unwrap_or_default()
         {
             let is_final = timeout.is_some() && exchange.sent > 0;
             return Some(if is_final {

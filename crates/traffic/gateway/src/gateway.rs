@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use dujiang_api::Revision;
 use dujiang_client::Client;
 use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Connector, Identity, Role};
+use dujiang_service::files;
 use tokio::sync::watch;
 
 use crate::access_log::{self, AccessLogQueue};
@@ -40,7 +41,7 @@ pub struct Gateway {
 pub struct Addresses {
     /// For clients.
     pub clients: SocketAddr,
-    /// For other gateways.
+    /// For other gateways. A DMZ gateway has that of its host's gateway.
     pub mesh: SocketAddr,
     /// For health checks and metrics.
     pub admin: SocketAddr,
@@ -58,7 +59,10 @@ impl Sockets {
     fn open(options: &Options, threads: usize) -> Result<Self, Error> {
         let (admin, admin_address) = listen::exclusive(options.admin)?;
         let (clients, clients_address) = listen::shared(options.listen, threads)?;
-        let (mesh, mesh_address) = listen::shared(options.mesh, threads)?;
+        let (mesh, mesh_address) = match options.host_gateway {
+            Some(host_gateway) => (Vec::new(), host_gateway.mesh),
+            None => listen::shared(options.mesh, threads)?,
+        };
         let addresses = Addresses {
             clients: clients_address,
             mesh: mesh_address,
@@ -99,18 +103,13 @@ impl Gateway {
 
         let log = gateway.start_log(&options.access_log, threads)?;
         let certificates = CertificateReloader::open(&options.certificates)?;
-        let peers = TlsConfig {
-            clients: (!options.certificates.is_empty())
-                .then(|| certificates.acceptor().with_http2()),
-            instances: Connector::new(&options.identity, expect_instances(&options.identity))?,
-            gateways: Connector::new(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?,
-            mesh: Acceptor::new(
-                &options.identity,
-                AllowedPeers::roles(&[Role::Gateway]).or(expect_instances(&options.identity)),
-            )?,
-        };
+        let peers = tls_config(&options, &certificates)?;
 
-        let admin = Acceptor::new(&options.identity, AllowedPeers::any())?;
+        let admin = Acceptor::new(
+            &options.identity,
+            AllowedPeers::any().or(AllowedPeers::roles(&[Role::DmzGateway])),
+        )?;
+        let gateways = http_client(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?;
         let journal = gateway.start_journal(options.response_journal.as_deref(), threads)?;
         let link = Arc::new(ControlLink {
             control: Client::new(&options.control, &options.identity)?,
@@ -121,7 +120,9 @@ impl Gateway {
             health: health.clone(),
             canaries: canaries.clone(),
             host: options.host.clone(),
-            cache: options.cache,
+            cache: options.cache.clone(),
+            host_gateway: options.host_gateway,
+            gateways: gateways.clone(),
         });
 
         let counts = gateway.counts.clone();
@@ -139,7 +140,7 @@ impl Gateway {
             local_host: options.host,
             host: options.listen.ip(),
             dns_table: dns_table_rx,
-            client: http_client(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?,
+            client: gateways,
         };
         gateway.threads.push(threads::dns_server(
             server,
@@ -158,13 +159,16 @@ impl Gateway {
         gateway.threads.push(background);
 
         let cores = affinity::assign_cores(threads);
-        for (number, (clients, mesh)) in sockets.clients.into_iter().zip(sockets.mesh).enumerate() {
+        let mut mesh = sockets.mesh.into_iter();
+        for (number, clients) in sockets.clients.into_iter().enumerate() {
             let config = worker::WorkerConfig {
                 number,
                 threads,
                 core: cores.get(number).copied(),
                 limits: options.limits.clone(),
                 tls: peers.clone(),
+                is_dmz: options.host_gateway.is_some(),
+                spool_dir: files::parent(&options.cache).to_owned(),
                 table: table_rx.clone(),
                 stop: stopped.clone(),
                 counts: gateway.counts.clone(),
@@ -174,9 +178,11 @@ impl Gateway {
                 log: log.clone(),
                 journal: journal.clone(),
             };
-            gateway
-                .threads
-                .push(threads::worker(config, [clients, mesh], &gateway.event_tx)?);
+            gateway.threads.push(threads::worker(
+                config,
+                (clients, mesh.next()),
+                &gateway.event_tx,
+            )?);
         }
 
         let Addresses {
@@ -288,6 +294,19 @@ pub fn run(options: Options) -> Result<(), Error> {
 
     gateway.stop();
     result
+}
+
+fn tls_config(options: &Options, certificates: &CertificateReloader) -> Result<TlsConfig, Error> {
+    let identity = &options.identity;
+    let mesh_peers =
+        AllowedPeers::roles(&[Role::Gateway, Role::DmzGateway]).or(expect_instances(identity));
+
+    Ok(TlsConfig {
+        clients: (!options.certificates.is_empty()).then(|| certificates.acceptor().with_http2()),
+        instances: Connector::new(identity, expect_instances(identity))?,
+        gateways: Connector::new(identity, AllowedPeers::roles(&[Role::Gateway]))?,
+        mesh: Acceptor::new(identity, mesh_peers)?,
+    })
 }
 
 /// Accepts application certificates of the local data center.

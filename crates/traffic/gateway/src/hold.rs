@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use dujiang_api::Problem;
+use dujiang_api::{Code, Problem};
 use dujiang_routing::{Destination, Target};
 use http::Response;
 
-use crate::context::{RequestContext, Route, UpstreamRequest};
+use crate::context::{RequestContext, Route, UpstreamRequest, seconds};
 use crate::forward::{AttemptResult, backoff};
-use crate::limits::{KEYLESS_RETRIES_MAX, TOTAL_MAX};
+use crate::limits::{KEYLESS_RETRIES_MAX, SIDECAR_HOLD_MAX, TOTAL_MAX};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
 use crate::stats::Shard;
@@ -24,6 +24,8 @@ impl RequestContext<'_> {
         let mut outcome = first;
         let mut hold = Hold::default();
         let mut retry = 0;
+        let mut unanswered = 0;
+        let failed_at = Instant::now();
         let response = loop {
             let problem = match outcome {
                 AttemptResult::Response(response) => break response,
@@ -32,13 +34,19 @@ impl RequestContext<'_> {
                     // Reads have no side effects, so their outcome is never unknown.
                     outgoing.unknown |= !outgoing.request.is_read();
 
+                    // Such a read may be what crashes an ordinary program.
+                    unanswered += 1;
+                    let is_exhausted = unanswered > KEYLESS_RETRIES_MAX
+                        && outgoing.request.is_read()
+                        && self.route.as_ref().is_some_and(Route::has_sidecars);
+
                     let has_budget = || {
                         self.route
                             .as_ref()
                             .and_then(Route::grant)
                             .is_none_or(|(_, edge)| edge.try_retry())
                     };
-                    if !(self.may_resend(outgoing.request) && has_budget()) {
+                    if is_exhausted || !(self.may_resend(outgoing.request) && has_budget()) {
                         break give_up(outgoing, &problem::unknown(reason));
                     }
 
@@ -46,7 +54,7 @@ impl RequestContext<'_> {
                 }
             };
 
-            if self.client.is_gateway() || !outgoing.payload.is_replayable() {
+            if !self.owns_retries() || !outgoing.payload.is_replayable() {
                 break give_up(outgoing, &problem);
             }
 
@@ -55,7 +63,11 @@ impl RequestContext<'_> {
             };
 
             if route.unit().is_none() {
-                if !route.has_sidecars() || retry >= KEYLESS_RETRIES_MAX {
+                let may_retry = match busy_wait_max(&route, &problem) {
+                    Some(max) => failed_at.elapsed() < max,
+                    None => route.has_sidecars() && retry < KEYLESS_RETRIES_MAX,
+                };
+                if !may_retry {
                     break give_up(outgoing, &problem);
                 }
                 tokio::time::sleep(backoff(retry)).await;
@@ -70,6 +82,12 @@ impl RequestContext<'_> {
         self.stats.held = hold.finish();
         response
     }
+}
+
+/// How long a request waits if `problem` says that the programs are busy: as long as it would in a program's own queue.
+fn busy_wait_max(route: &Route, problem: &Problem) -> Option<Duration> {
+    let is_busy = route.has_sidecars() && problem.platform_code() == Some(Code::Overloaded);
+    route.limits.timeout_s.filter(|_| is_busy).map(seconds)
 }
 
 /// Builds the final error response.
@@ -118,7 +136,14 @@ impl Hold {
 
         unit.shard.retries.add(1);
         let since = *self.since.get_or_insert_with(Instant::now);
-        let until = (since + worker.limits.hold_max).min(context.started + TOTAL_MAX);
+        let until = if route.has_sidecars() {
+            since
+                + busy_wait_max(route, &problem)
+                    .unwrap_or_default()
+                    .max(SIDECAR_HOLD_MAX)
+        } else {
+            (since + worker.limits.hold_max).min(context.started + TOTAL_MAX)
+        };
         let remaining = until.saturating_duration_since(Instant::now());
         if remaining.is_zero() {
             return Err(problem);

@@ -11,6 +11,8 @@
 //!
 //! A request is retried only if that is safe: nothing was sent, the upstream reports that it was not executed, or it
 //! is a read or has an `Idempotency-Key`. Otherwise the response reports an unknown outcome. See [`limits`] for bounds.
+//!
+//! A DMZ gateway is the same program with a reduced table. It forwards every request to its host's gateway.
 
 mod accept;
 mod access_log;
@@ -46,6 +48,7 @@ mod response_body;
 mod response_head;
 mod response_journal;
 mod sanitize;
+mod spool;
 mod stats;
 mod threads;
 mod trace;
@@ -54,4 +57,4 @@ mod worker;
 
 pub use error::Error;
 pub use gateway::{Addresses, Gateway, run};
-pub use options::{AccessLog, Limits, Options};
+pub use options::{AccessLog, HostGateway, Limits, Options};

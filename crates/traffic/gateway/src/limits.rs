@@ -7,6 +7,8 @@ use dujiang_api::rate_limit::Rate;
 /// Maximum hold before responding with `unit.unavailable`: twice a typical failover, and below common client
 /// timeouts.
 pub const HOLD_MAX: Duration = Duration::from_secs(10);
+/// Maximum hold for an application behind sidecars, whose clients do not retry; longer than a patient failover.
+pub const SIDECAR_HOLD_MAX: Duration = Duration::from_secs(30);
 /// Held requests per unit across all threads: about 30 s at 300 requests/s.
 pub const HELD_PER_UNIT_MAX: u64 = 10_000;
 /// Memory for buffered request bodies across all threads. Beyond it, bodies are streamed and cannot be
@@ -14,6 +16,8 @@ pub const HELD_PER_UNIT_MAX: u64 = 10_000;
 pub const BUFFERED_BYTES_MAX: usize = 64 << 20;
 /// Largest body that is buffered, which enables retries and shields instances from slow clients.
 pub const REPLAY_BODY_BYTES_MAX: usize = 64 << 10;
+/// Disk space per thread for larger bodies of applications behind sidecars. Beyond it, bodies are streamed.
+pub const SPOOLED_BYTES_MAX: usize = 1 << 30;
 /// Retries of a request without a unit, each of which goes to the next instance.
 pub const KEYLESS_RETRIES_MAX: u32 = 3;
 /// Initial retry backoff while the routing table is unchanged.
@@ -36,8 +40,6 @@ pub const HEADER_READ_MAX: Duration = Duration::from_secs(10);
 pub const BODY_READ_MAX: Duration = Duration::from_secs(20);
 /// Maximum time without progress on a streamed body.
 pub const STALL_MAX: Duration = Duration::from_secs(20);
-/// Maximum time without data on an event stream, a WebSocket or a gRPC call.
-pub const STREAM_IDLE_MAX: Duration = Duration::from_secs(300);
 /// Concurrent streams of an HTTP/2 connection; the minimum that RFC 9113 recommends.
 pub const STREAMS_MAX: u32 = 100;
 /// Idle timeout of client connections.
@@ -46,7 +48,7 @@ pub const IDLE_MAX: Duration = Duration::from_secs(75);
 pub const CONNECT_MAX: Duration = Duration::from_millis(1_500);
 /// Timeout for the first response byte; above applications' lock and statement timeouts.
 pub const FIRST_BYTE_MAX: Duration = Duration::from_secs(15);
-/// Total time until the response head, including retries and holding.
+/// Total time until the response head, including retries and holding. It does not apply behind sidecars.
 pub const TOTAL_MAX: Duration = Duration::from_secs(40);
 /// Interval of timeout checks, and thus the resolution of the timeouts above.
 pub const TICK: Duration = Duration::from_millis(250);

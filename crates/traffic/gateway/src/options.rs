@@ -18,6 +18,8 @@ pub struct Options {
     pub identity: Identity,
     /// Control server URLs, e.g. `https://127.0.1.1:7000`. The gateway reports to all and watches one.
     pub control: Vec<String>,
+    /// Makes it a DMZ gateway, which uses neither `control`, `mesh` nor `cache`.
+    pub host_gateway: Option<HostGateway>,
     /// Client listen address. Port 0 selects a free port.
     pub listen: SocketAddr,
     /// PEM files with certificate, chain and key for clients, selected by SNI; the last is the default. If the list is empty,
@@ -29,7 +31,7 @@ pub struct Options {
     pub admin: SocketAddr,
     /// Worker threads, each with its own listeners; at least 1.
     pub threads: usize,
-    /// Cache file for the routing table.
+    /// Cache file for the routing table. Large request bodies are spooled to its directory.
     pub cache: PathBuf,
     /// Access log destination.
     pub access_log: AccessLog,
@@ -37,6 +39,15 @@ pub struct Options {
     pub response_journal: Option<PathBuf>,
     /// Configurable limits.
     pub limits: Limits,
+}
+
+/// The gateway on a DMZ gateway's host, which is the only process that the latter connects to.
+#[derive(Debug, Clone, Copy)]
+pub struct HostGateway {
+    /// Its mesh address, for requests.
+    pub mesh: SocketAddr,
+    /// Its admin address, for the routing table.
+    pub admin: SocketAddr,
 }
 
 /// Destination of the access log (JSON lines).
@@ -107,6 +118,7 @@ impl Options {
             host,
             identity,
             control: Vec::new(),
+            host_gateway: None,
             listen: any,
             certificates: Vec::new(),
             mesh: any,

@@ -1,8 +1,10 @@
-//! Request bodies: buffered within a memory budget so that they can be retried, or streamed.
+//! Request bodies: buffered in memory or spooled to disk so that they can be retried, or streamed.
 
 use std::cell::Cell;
 use std::error::Error as _;
+use std::future::poll_fn;
 use std::io;
+use std::path::Path;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -13,6 +15,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 
 use crate::limits::REPLAY_BODY_BYTES_MAX;
+use crate::spool::{BLOCK_BYTES, SpoolFile};
 
 /// A request body to be forwarded.
 pub(crate) enum Payload {
@@ -20,6 +23,11 @@ pub(crate) enum Payload {
     /// Fully buffered, so the request can be retried.
     Buffered {
         bytes: Bytes,
+        _reservation: Reservation,
+    },
+    /// Completely on disk, so the request can be retried.
+    Spooled {
+        file: SpoolFile,
         _reservation: Reservation,
     },
     /// Streamed; can be sent only once.
@@ -49,9 +57,16 @@ pub(crate) enum PayloadError {
     Truncated,
     #[error("the body is malformed")]
     Malformed,
+    #[error("the body cannot be stored")]
+    Storage,
 }
 
 impl PayloadError {
+    fn storage(error: &io::Error) -> Self {
+        tracing::warn!(%error, "cannot spool a request body");
+        Self::Storage
+    }
+
     /// Distinguishes malformed bodies from truncated ones, which a client may retry.
     fn classify(error: &hyper::Error) -> Self {
         let cause = error
@@ -64,7 +79,7 @@ impl PayloadError {
     }
 }
 
-/// Per-thread memory budget for buffered request bodies.
+/// Per-thread budget of memory or disk space for request bodies.
 #[derive(Debug, Clone)]
 pub(crate) struct BufferBudget(Rc<Cell<usize>>);
 
@@ -147,10 +162,24 @@ impl Payload {
         })
     }
 
+    /// Returns the next part of a body that is not sent together with the request head, or `None` at its end.
+    pub(crate) fn poll_data(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Bytes>, PayloadError>> {
+        match self {
+            Self::None | Self::Buffered { .. } => Poll::Ready(Ok(None)),
+            Self::Spooled { file, .. } => file
+                .poll_block(cx)
+                .map_err(|error| PayloadError::storage(&error)),
+            Self::Stream(stream) => stream.poll_data(cx),
+        }
+    }
+
     /// Whether the body can still be sent from its first byte.
     pub(crate) fn is_replayable(&self) -> bool {
         match self {
-            Self::None | Self::Buffered { .. } => true,
+            Self::None | Self::Buffered { .. } | Self::Spooled { .. } => true,
             Self::Stream(stream) => !stream.started,
         }
     }
@@ -200,11 +229,45 @@ async fn buffer(body: &mut Incoming) -> Result<Read, PayloadError> {
 }
 
 impl PayloadStream {
+    /// Receives the whole body before it is forwarded, as nginx does, unless the budget is exhausted. A slow client then
+    /// occupies no worker of the application and delays no move, and the application gets a `Content-Length`.
+    pub(crate) async fn spool(
+        mut self,
+        dir: &Path,
+        budget: &BufferBudget,
+        stall_max: Duration,
+    ) -> Result<Payload, PayloadError> {
+        let bytes = usize::try_from(self.length.unwrap_or(self.bytes_max)).unwrap_or(usize::MAX);
+        let Some(reservation) = budget.reserve(bytes) else {
+            return Ok(Payload::Stream(self));
+        };
+
+        let storage = |error: io::Error| PayloadError::storage(&error);
+        let mut file = SpoolFile::create(dir).await.map_err(storage)?;
+        let mut block = Vec::new();
+        loop {
+            let next = tokio::time::timeout(stall_max, poll_fn(|cx| self.poll_data(cx))).await;
+            let Some(data) = next.map_err(|_| PayloadError::TimedOut)?? else {
+                break;
+            };
+
+            block.extend_from_slice(&data);
+            if block.len() >= BLOCK_BYTES {
+                file.append(std::mem::take(&mut block))
+                    .await
+                    .map_err(storage)?;
+            }
+        }
+
+        file.append(block).await.map_err(storage)?;
+        Ok(Payload::Spooled {
+            file,
+            _reservation: reservation,
+        })
+    }
+
     /// Returns the next chunk, or `None` at the end.
-    pub(crate) fn poll_data(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<Option<Bytes>, PayloadError>> {
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, PayloadError>> {
         self.started = true;
         let data = match self.first.take() {
             Some(first) => Some(first),

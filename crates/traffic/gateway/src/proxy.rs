@@ -1,12 +1,13 @@
 //! Request handler: validates, routes, forwards, and records metrics and logs.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use dujiang_api::protocol::{
     HEADER_AT_LEAST_ONCE, HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_KEY_SCOPE, HEADER_SERVICE,
-    HEADER_WRITTEN, scoped_key,
+    HEADER_WRITTEN, UPGRADE_TUNNEL, scoped_key,
 };
 use dujiang_api::{Code, Problem};
 use dujiang_routing::Target;
@@ -15,15 +16,15 @@ use http::{Request, Response, StatusCode, request};
 use hyper::body::{Body as _, Incoming};
 
 use crate::access_log::Entry;
-use crate::boundary::is_internal_path;
+use crate::boundary::{is_internal_path, may_resolve_to};
 use crate::context::{RequestContext, RequestStats, Route, UpstreamRequest};
 use crate::downstream::ClientState;
 use crate::forward::AttemptResult;
 use crate::limits::SLOW;
-use crate::payload::Payload;
+use crate::payload::{Payload, PayloadError};
 use crate::response_body::{ResponseBody, problem_response};
 use crate::response_journal::JournalEntry;
-use crate::sanitize::{Origin, ValidRequest, line};
+use crate::sanitize::{FORWARDED_FOR, FORWARDED_PROTO, Origin, Scheme, ValidRequest, line};
 use crate::trace::{self, TraceContext};
 use crate::worker::Worker;
 use crate::{cutover, grpc, problem};
@@ -48,6 +49,7 @@ pub(crate) async fn serve(
     let mut context = RequestContext {
         worker: &worker,
         client: &client,
+        address: forwarded_address(&client, &parts).unwrap_or(client.peer),
         started,
         trace,
         route: None,
@@ -74,6 +76,27 @@ pub(crate) async fn serve(
     Ok(response)
 }
 
+/// The address of the client for which a DMZ gateway sends a request, with port 0.
+fn forwarded_address(client: &ClientState, request: &request::Parts) -> Option<SocketAddr> {
+    if !client.is_dmz_gateway() {
+        return None;
+    }
+
+    let address = request.headers.get(FORWARDED_FOR)?.to_str().ok()?;
+    Some(SocketAddr::new(address.parse().ok()?, 0))
+}
+
+/// Whether only the platform may request a path.
+fn is_reserved(route: &Route, path: &str) -> bool {
+    let Some(application) = route.application() else {
+        return is_internal_path(path);
+    };
+    let metrics = application.metrics.as_deref();
+
+    application.has_internal_paths() && is_internal_path(path)
+        || metrics.is_some_and(|metrics| may_resolve_to(path, metrics))
+}
+
 impl RequestContext<'_> {
     async fn handle(
         &mut self,
@@ -87,14 +110,7 @@ impl RequestContext<'_> {
         let mut response = if request.is_grpc() {
             Box::pin(self.forward_grpc(request, &route, body)).await
         } else {
-            match Payload::read(
-                body,
-                &self.worker.budget,
-                self.body_bytes_max(),
-                self.worker.limits.body_read_max,
-            )
-            .await
-            {
+            match self.read_payload(&route, body).await {
                 Ok(payload) => {
                     self.forward(&mut self.outgoing(request, &route, payload))
                         .await
@@ -113,15 +129,49 @@ impl RequestContext<'_> {
         response
     }
 
+    async fn read_payload(&self, route: &Route, body: Incoming) -> Result<Payload, PayloadError> {
+        let worker = self.worker;
+        let payload = Payload::read(
+            body,
+            &worker.budget,
+            self.body_bytes_max(),
+            worker.limits.body_read_max,
+        )
+        .await?;
+
+        match payload {
+            Payload::Stream(stream) if route.has_sidecars() && self.owns_retries() => {
+                Box::pin(stream.spool(
+                    &worker.spool_dir,
+                    &worker.spool_budget,
+                    worker.limits.stall_max,
+                ))
+                .await
+            }
+            payload => Ok(payload),
+        }
+    }
+
     /// Routes the request, and applies the checks that are not repeated for a retry.
     fn admit(&mut self, request: &ValidRequest<'_>) -> Result<Route, Problem> {
         let route = self.route(request)?;
-        if (self.client.is_external || route.grant.is_some())
-            && is_internal_path(request.parts.uri.path())
+        if (self.client.is_external() || route.grant.is_some())
+            && is_reserved(&route, request.parts.uri.path())
         {
             return Err(Problem::new(
                 Code::RouteUnknown,
                 "This path is not served on the client port.",
+            ));
+        }
+
+        // A tunnel would let the DMZ gateway send requests that the subscription does not cover.
+        if self.client.is_dmz_gateway()
+            && route.grant.is_some()
+            && request.upgrade(true) == Some(UPGRADE_TUNNEL)
+        {
+            return Err(Problem::new(
+                Code::RouteUnknown,
+                "A DMZ gateway does not serve gRPC under the hostname of an API.",
             ));
         }
 
@@ -188,29 +238,46 @@ impl RequestContext<'_> {
         }
     }
 
+    fn origin(&self, request: &ValidRequest<'_>, route: &Route) -> Origin {
+        if self.client.is_gateway() {
+            return Origin::Gateway;
+        }
+
+        let is_external = self.client.is_external();
+        let has_sidecars = route.has_sidecars();
+        Origin::Client {
+            address: self.address.ip().to_string(),
+            is_external,
+            has_api_key: is_external && route.grant.is_some(),
+            scheme: (is_external && has_sidecars).then(|| self.scheme(request)),
+            // A grant covers some paths only, and `X-Original-URL` could name another.
+            is_strict: !has_sidecars || route.grant.is_some(),
+        }
+    }
+
+    /// Unless this gateway has terminated the client's TLS, the proxy before it tells whether there was any.
+    fn scheme(&self, request: &ValidRequest<'_>) -> Scheme {
+        let has_tls = self.worker.tls.clients.is_some() && !self.client.is_dmz_gateway();
+
+        if has_tls || request.text(FORWARDED_PROTO) == Some("https") {
+            Scheme::Https
+        } else {
+            Scheme::Http
+        }
+    }
+
     pub(crate) fn outgoing<'m>(
         &self,
         request: &'m ValidRequest<'m>,
         route: &Route,
         payload: Payload,
     ) -> UpstreamRequest<'m> {
-        let origin = if self.client.is_gateway() {
-            Origin::Gateway
-        } else {
-            let address = self.client.peer.ip().to_string();
-            let is_external = self.client.is_external;
-            Origin::Client {
-                address,
-                is_external,
-                has_api_key: is_external && route.grant.is_some(),
-            }
-        };
-
+        let origin = self.origin(request, route);
         let mut head = Vec::with_capacity(HEAD_BYTES_TYPICAL);
         request.write(&mut head, &origin, &self.trace, route.customer.as_ref());
 
         let upgrade = request
-            .upgrade(self.client.is_gateway())
+            .upgrade(self.client.is_gateway() || self.client.is_dmz_gateway())
             .filter(|_| matches!(payload, Payload::None));
         let caller = route
             .grant()
@@ -280,7 +347,7 @@ impl RequestContext<'_> {
             let anonymous = || {
                 Some(
                     &route.view.applications
-                        [route.application.filter(|_| self.client.is_external)?]
+                        [route.application.filter(|_| self.client.is_external())?]
                     .anonymous,
                 )
             };
@@ -307,7 +374,7 @@ impl RequestContext<'_> {
             .as_ref()
             .and_then(|route| route.view.compiled.applications.get(route.application?));
         let entry = Entry {
-            client: self.client.peer,
+            client: self.address,
             mesh: self.client.is_gateway(),
             method: request.method.clone(),
             path: request.uri.path().to_owned(),

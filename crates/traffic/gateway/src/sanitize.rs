@@ -13,11 +13,13 @@ use dujiang_routing::{HeaderText, RoutingRejection};
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Method, Version, request};
 
-use crate::boundary::is_proxy_header;
+use crate::boundary::{is_forwarding_header, is_proxy_header};
 use crate::trace::{TRACEPARENT, TraceContext};
 
 /// The header of W3C Baggage.
 pub(crate) const BAGGAGE: &str = "baggage";
+pub(crate) const FORWARDED_FOR: &str = "x-forwarded-for";
+pub(crate) const FORWARDED_PROTO: &str = "x-forwarded-proto";
 
 /// Whether the header is hop-by-hop (RFC 9110, section 7.6.1).
 pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
@@ -203,9 +205,33 @@ impl<'r> ValidRequest<'r> {
             line(out, BAGGAGE.as_bytes(), baggage.as_bytes());
         }
 
-        if let Origin::Client { address, .. } = origin {
-            line(out, b"x-forwarded-for", address.as_bytes());
+        if let Origin::Client {
+            address, scheme, ..
+        } = origin
+        {
+            line(out, FORWARDED_FOR.as_bytes(), address.as_bytes());
+            if let Some(scheme) = scheme {
+                self.write_forwarded(out, address, *scheme);
+            }
         }
+    }
+
+    /// Writes the headers from which web frameworks reconstruct the URL that the client has requested.
+    fn write_forwarded(&self, out: &mut Vec<u8>, address: &str, scheme: Scheme) {
+        let (name, default_port) = match scheme {
+            Scheme::Http => ("http", "80"),
+            Scheme::Https => ("https", "443"),
+        };
+        let host = self.text("host").unwrap_or_default();
+        let port = match host.rsplit_once(':') {
+            Some((_, port)) if port.parse::<u16>().is_ok() => port,
+            _ => default_port,
+        };
+
+        line(out, b"x-real-ip", address.as_bytes());
+        line(out, FORWARDED_PROTO.as_bytes(), name.as_bytes());
+        line(out, b"x-forwarded-host", host.as_bytes());
+        line(out, b"x-forwarded-port", port.as_bytes());
     }
 
     fn drops(&self, name: &HeaderName, origin: &Origin, trace: &TraceContext) -> bool {
@@ -218,22 +244,7 @@ impl<'r> ValidRequest<'r> {
             text,
             HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | HEADER_SERVICE | TRACEPARENT
         ) || text == "tracestate" && !trace.is_remote
-            || matches!(origin, Origin::Client { .. })
-                && (is_proxy_header(text) || text == HEADER_CALLER)
-            || matches!(
-                origin,
-                Origin::Client {
-                    has_api_key: true,
-                    ..
-                }
-            ) && text == HEADER_API_KEY
-            || matches!(
-                origin,
-                Origin::Client {
-                    is_external: true,
-                    ..
-                }
-            ) && text.starts_with("dujiang-");
+            || origin.must_not_set(text);
 
         reserved || self.nominated.contains(name)
     }
@@ -241,7 +252,7 @@ impl<'r> ValidRequest<'r> {
 
 /// Where a request comes from.
 pub(crate) enum Origin {
-    /// A client or an application. Its proxy headers are dropped, and `X-Forwarded-For` is set to its address.
+    /// A client or an application. Its forwarding headers are dropped, and `X-Forwarded-For` is set to its address.
     Client {
         /// The peer's IP address.
         address: String,
@@ -249,9 +260,40 @@ pub(crate) enum Origin {
         is_external: bool,
         /// True if the gateway has checked its API key, which the application must not see.
         has_api_key: bool,
+        /// The client's scheme, if the application gets all `X-Forwarded-` headers.
+        scheme: Option<Scheme>,
+        /// True if the headers of other proxies, such as `X-Original-URL`, are dropped as well.
+        is_strict: bool,
     },
     /// Another gateway, which has already set `X-Forwarded-For`.
     Gateway,
+}
+
+impl Origin {
+    fn must_not_set(&self, name: &str) -> bool {
+        let Self::Client {
+            is_external,
+            has_api_key,
+            is_strict,
+            ..
+        } = *self
+        else {
+            return false;
+        };
+
+        name == HEADER_CALLER
+            || is_forwarding_header(name)
+            || is_strict && is_proxy_header(name)
+            || has_api_key && name == HEADER_API_KEY
+            || is_external && name.starts_with("dujiang-")
+    }
+}
+
+/// The scheme of the URL that a client has requested.
+#[derive(Clone, Copy)]
+pub(crate) enum Scheme {
+    Http,
+    Https,
 }
 
 pub(crate) fn line(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {

@@ -63,7 +63,7 @@ pub(crate) fn spawn(
 /// Spawns a worker with its client and mesh listeners.
 pub(crate) fn worker(
     config: worker::WorkerConfig,
-    listeners: [TcpListener; 2],
+    listeners: (TcpListener, Option<TcpListener>),
     events: &Sender<Event>,
 ) -> Result<JoinHandle<()>, Error> {
     let name = format!("gateway-{}", config.number);

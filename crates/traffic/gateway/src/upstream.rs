@@ -24,7 +24,7 @@ use crate::health::Health;
 use crate::limits::{
     POOL_FRESH_MAX, POOL_IDLE_MAX, POOL_IDLE_PER_TARGET_MAX, READ_BYTES, READ_BYTES_MIN,
 };
-use crate::payload::{Payload, PayloadError, PayloadStream};
+use crate::payload::{Payload, PayloadError};
 use crate::response_head::{ResponseError, ResponseHead, take_head};
 
 /// A Unix domain socket, mutual TLS, or plain TCP to an external system.
@@ -185,7 +185,10 @@ pub(crate) struct Exchange<'a> {
     /// Bytes to send next.
     out: &'a mut Vec<u8>,
     out_from: usize,
-    stream: Option<&'a mut PayloadStream>,
+    /// The length of the request head in `out`, which is kept for a retry.
+    head_len: usize,
+    /// The body, while more of it must be read.
+    stream: Option<&'a mut Payload>,
     /// Bytes accepted by the transport. If non-zero, the upstream may have received the request.
     pub(crate) sent: u64,
     /// Total bytes sent and received, for stall detection.
@@ -205,12 +208,17 @@ impl<'a> Exchange<'a> {
         payload: &'a mut Payload,
     ) -> Self {
         let stream = match payload {
-            Payload::Stream(stream) => Some(stream),
+            Payload::Spooled { file, .. } => {
+                file.rewind();
+                Some(payload)
+            }
+            Payload::Stream(_) => Some(payload),
             Payload::None | Payload::Buffered { .. } => None,
         };
         Self {
             connection,
             method,
+            head_len: out.len(),
             out,
             out_from: 0,
             stream,
@@ -290,9 +298,9 @@ impl<'a> Exchange<'a> {
             let data = ready!(stream.poll_data(cx)).map_err(ExchangeError::Payload)?;
             self.starved = false;
 
-            let chunked = stream.length.is_none();
-            self.out.clear();
-            self.out_from = 0;
+            let chunked = matches!(&**stream, Payload::Stream(stream) if stream.length.is_none());
+            self.out.truncate(self.head_len);
+            self.out_from = self.head_len;
             match data {
                 Some(data) if chunked => {
                     self.out

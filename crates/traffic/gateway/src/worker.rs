@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +22,7 @@ use crate::canary::CanaryCounts;
 use crate::cutover;
 use crate::downstream::{ClientState, Clock};
 use crate::health::HealthRegistry;
-use crate::limits::{DRAIN_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, TICK};
+use crate::limits::{DRAIN_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, SPOOLED_BYTES_MAX, TICK};
 use crate::options::Limits;
 use crate::payload::BufferBudget;
 use crate::response_journal::JournalQueue;
@@ -35,6 +36,8 @@ pub(crate) struct WorkerConfig {
     pub(crate) limits: Limits,
     pub(crate) tls: TlsConfig,
     pub(crate) threads: usize,
+    pub(crate) is_dmz: bool,
+    pub(crate) spool_dir: PathBuf,
     pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) counts: Arc<Counts>,
@@ -63,6 +66,10 @@ pub(crate) struct Worker {
     pub(crate) limits: Limits,
     pub(crate) tls: TlsConfig,
     pub(crate) budget: BufferBudget,
+    pub(crate) spool_budget: BufferBudget,
+    pub(crate) spool_dir: PathBuf,
+    /// Whether this is a DMZ gateway.
+    pub(crate) is_dmz: bool,
     pub(crate) counts: Arc<ThreadCounts>,
     pub(crate) log: Option<AccessLogQueue>,
     log_limiter: RefCell<RateLimiter>,
@@ -146,6 +153,9 @@ impl Worker {
         let now = Instant::now();
         Rc::new(Self {
             budget: BufferBudget::new(per_thread(config.limits.buffered_bytes_max)),
+            spool_budget: BufferBudget::new(SPOOLED_BYTES_MAX),
+            spool_dir: config.spool_dir,
+            is_dmz: config.is_dmz,
             connections_max: per_thread(config.limits.connections_max).max(1),
             limits: config.limits,
             tls: config.tls,

@@ -1,7 +1,5 @@
 //! `/v1/identities` and `/v1/keyring`: give an agent the certificates and database passwords of its own host.
 
-use std::collections::BTreeSet;
-
 use axum::extract::{Extension, State};
 use dujiang_api::host::HostSpec;
 use dujiang_api::protocol::{
@@ -70,22 +68,11 @@ pub(super) async fn issue(
 
 /// A gateway also presents its certificate to clients, which connect by the applications' DNS names.
 fn dns_names(app: &App, name: &SpiffeId) -> Vec<String> {
-    if name.role() != Role::Gateway {
+    if !matches!(name.role(), Role::Gateway | Role::DmzGateway) {
         return Vec::new();
     }
 
-    let cache = app.cache();
-    let apis = cache
-        .apis
-        .values()
-        .filter_map(|api| api.spec.hostname.clone());
-    let names: BTreeSet<String> = cache
-        .applications
-        .values()
-        .flat_map(|application| application.spec.dns_names())
-        .chain(apis)
-        .collect();
-
+    let names = app.cache().dns_names(name.role() == Role::DmzGateway);
     names.into_iter().collect()
 }
 
@@ -173,9 +160,12 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
 
     match name.role() {
         Role::Store if !host.control => deny("only a control host runs an etcd member"),
-        Role::Agent | Role::Gateway | Role::Telemetry | Role::Postgres | Role::Store => {
-            Ok(name.clone())
-        }
+        Role::Agent
+        | Role::Gateway
+        | Role::DmzGateway
+        | Role::Telemetry
+        | Role::Postgres
+        | Role::Store => Ok(name.clone()),
         Role::Application => {
             let cache = app.cache();
             let application = name.subject().and_then(|name| AppId::new(name).ok());

@@ -239,6 +239,10 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         ),
         ("spec.services", !spec.services.is_empty()),
         ("spec.cache", spec.cache.is_some()),
+        (
+            "spec.routes.key",
+            spec.routes.iter().any(|route| route.key == KeySource::Home),
+        ),
         ("spec.jobs", !spec.jobs.is_empty()),
         ("spec.autoscale", spec.autoscale.is_some()),
     ] {
@@ -561,7 +565,10 @@ fn validate_dns(dns: &DnsSpec, others: &ResourceSet, errors: &mut FieldErrors) {
     let field = "spec.dns.port";
     let port = dns.port;
     errors.check(field, HostSpec::check_port(port, 0));
-    if let Some(dc) = data_centers.iter().find(|dc| dc.spec.gateway.port == port) {
+    if let Some(dc) = data_centers
+        .iter()
+        .find(|dc| dc.spec.gateway.uses_port(port))
+    {
         errors.add(
             field,
             format!("{port} is used by the gateway of {}", dc.name()),

@@ -12,6 +12,8 @@ use crate::validation::{UrlError, check_url, join, suggestion};
 use crate::{AccessClass, AuthzAttributes, DcId, FieldErrors, Kind, ResourceSet};
 
 const GATEWAY_THREADS_MAX: u64 = 64;
+/// A DMZ gateway runs without privileges.
+const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 const SEVERITIES: [&str; 3] = ["critical", "warning", HEARTBEAT];
 
 /// Why alerts cannot be sent to a receiver.
@@ -79,7 +81,7 @@ impl Kind for DataCenterSpec {
         errors: &mut FieldErrors,
     ) {
         let network = new.spec.network;
-        let port = new.spec.gateway.port;
+        let ports = client_ports(&new.spec.gateway);
         validate_gateway(&new.spec.gateway, errors);
         validate_telemetry(&new.spec.telemetry, errors);
         for other in others
@@ -104,18 +106,18 @@ impl Kind for DataCenterSpec {
             .iter()
             .filter(|unit| unit.spec.replicas.iter().any(is_this))
         {
-            let message = format!("{port} is used by the database of {}", unit.path());
-            errors.require(unit.spec.port != Some(port), "spec.gateway.port", message);
+            for &(field, port) in &ports {
+                let message = format!("{port} is used by the database of {}", unit.path());
+                errors.require(unit.spec.port != Some(port), field, message);
+            }
             users.push(unit.key());
         }
 
         for application in others.list::<ApplicationSpec>() {
-            let message = format!("{port} is the DNS port of {}", application.path());
-            errors.require(
-                application.spec.dns_port() != Some(port),
-                "spec.gateway.port",
-                message,
-            );
+            for &(field, port) in &ports {
+                let message = format!("{port} is the DNS port of {}", application.path());
+                errors.require(application.spec.dns_port() != Some(port), field, message);
+            }
 
             users.extend(
                 application
@@ -161,6 +163,18 @@ impl Kind for DataCenterSpec {
     }
 }
 
+/// The ports of the gateway and the DMZ gateway, each with its field.
+fn client_ports(gateway: &GatewaySpec) -> Vec<(&'static str, u16)> {
+    let mut ports = vec![("spec.gateway.port", gateway.port)];
+    ports.extend(
+        gateway
+            .dmz
+            .as_ref()
+            .map(|dmz| ("spec.gateway.dmz.port", dmz.port)),
+    );
+    ports
+}
+
 fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
     errors.check("spec.gateway.port", HostSpec::check_port(gateway.port, 1));
     errors.range(
@@ -168,17 +182,43 @@ fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
         gateway.threads,
         1..=GATEWAY_THREADS_MAX,
     );
+    validate_certificates(
+        "spec.gateway.certificates",
+        &gateway.certificates,
+        gateway,
+        errors,
+    );
 
-    let field = "spec.gateway.certificates";
-    for file in gateway
-        .certificates
-        .iter()
-        .filter(|file| !file.starts_with('/') || file.contains('\0'))
-    {
-        errors.add(field, format!("{file:?} must be an absolute path"));
+    if let Some(dmz) = &gateway.dmz {
+        let field = "spec.gateway.dmz.port";
+        errors.check(field, HostSpec::check_port(dmz.port, UNPRIVILEGED_PORT_MIN));
+        errors.require(
+            dmz.port != gateway.port,
+            field,
+            "must differ from the gateway's port",
+        );
+        validate_certificates(
+            "spec.gateway.dmz.certificates",
+            &dmz.certificates,
+            gateway,
+            errors,
+        );
+    }
+}
+
+fn validate_certificates(
+    field: &str,
+    files: &[String],
+    gateway: &GatewaySpec,
+    errors: &mut FieldErrors,
+) {
+    for file in files {
+        if !file.starts_with('/') || file.contains('\0') {
+            errors.add(field, format!("{file:?} must be an absolute path"));
+        }
     }
 
-    if gateway.plain_http && !gateway.certificates.is_empty() {
+    if gateway.plain_http && !files.is_empty() {
         errors.add(field, "conflicts with plain_http; remove one of them");
     }
 }

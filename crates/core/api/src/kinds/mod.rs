@@ -177,6 +177,8 @@ mod tests {
             [{}],
             [{"gateway": {"port": 7200, "threads": 1}}, "spec.gateway.port"],
             [{"gateway": {"port": 5401, "threads": 1}}, "spec.gateway.port"],
+            [{"gateway": {"port": 8080, "threads": 1, "dmz": {"port": 8080}}}, "spec.gateway.dmz.port"],
+            [{"gateway": {"port": 8080, "threads": 1, "dmz": {"port": 5401}}}, "spec.gateway.dmz.port"],
             [{"gateway": {"port": 8080, "threads": 0}}, "spec.gateway.threads"],
             [{"network": "127.0.14.0/24"}, "spec.network: cannot change"],
             [{"telemetry": {"logs": {"loki": "ftp://x"}}}, "spec.telemetry.logs.loki"],

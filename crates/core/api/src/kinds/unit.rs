@@ -281,16 +281,12 @@ fn validate_port(new: &Unit, others: &ResourceSet, errors: &mut FieldErrors) {
     };
 
     errors.check(field, HostSpec::check_port(port, 1024));
-    let gateway_port = |dc: &DcId| {
+    let is_gateway_port = |dc: &DcId| {
         others
             .get::<DataCenterSpec>(dc.as_str())
-            .map(|dc| dc.spec.gateway.port)
+            .is_some_and(|dc| dc.spec.gateway.uses_port(port))
     };
-    let gateways = join(
-        spec.replicas
-            .iter()
-            .filter(|dc| gateway_port(dc) == Some(port)),
-    );
+    let gateways = join(spec.replicas.iter().filter(|dc| is_gateway_port(dc)));
     errors.require(
         gateways.is_empty(),
         field,

@@ -165,6 +165,7 @@ impl HostView<'_> {
             gateway: self.host.gateway_admin_address(),
             mesh: self.host.mesh_address(),
             has_durable_cache: spec.has_durable_cache(),
+            timeout_s: spec.longest_timeout_s(),
             cache: spec
                 .cache
                 .and(self.placement(name))

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use dujiang_api::HostId;
 use dujiang_api::loss::RESPONSES_FILE;
-use dujiang_gateway::{AccessLog, Options};
+use dujiang_gateway::{AccessLog, HostGateway, Options};
 use dujiang_install::Failure;
 use dujiang_service::logging;
 
@@ -33,18 +33,21 @@ pub struct Args {
     /// Serve clients without TLS
     #[arg(long, conflicts_with = "certificates")]
     plain_http: bool,
-    /// Listen address for the gateways of other hosts
+    /// Listen address for the gateways of other hosts; with --dmz, that of the host's gateway
     #[arg(long, value_name = "ADDR")]
     mesh: SocketAddr,
     /// Listen address for health checks and metrics
     #[arg(long, value_name = "ADDR")]
     admin: SocketAddr,
+    /// Run as a DMZ gateway, which gets its routes from this admin address of the host's gateway
+    #[arg(long, value_name = "ADDR")]
+    dmz: Option<SocketAddr>,
     /// Worker threads, each with its own listeners
     #[arg(long, default_value_t = 1)]
     threads: u16,
     /// Cache file for the routing table
-    #[arg(long, value_name = "FILE")]
-    cache: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "dmz")]
+    cache: Option<PathBuf>,
     /// Access log destination: stdout, off, or a file
     #[arg(long, value_name = "DEST", default_value = "stdout")]
     access_log: AccessLogArg,
@@ -79,17 +82,28 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             .cloned()
             .chain(default_certificate)
             .collect(),
-        control: context.required_controls()?,
+        control: if args.dmz.is_some() {
+            Vec::new()
+        } else {
+            context.required_controls()?
+        },
+        host_gateway: args.dmz.map(|admin| HostGateway {
+            mesh: args.mesh,
+            admin,
+        }),
         listen: args.listen,
         mesh: args.mesh,
         admin: args.admin,
         threads: usize::from(args.threads),
         access_log: args.access_log.0.clone(),
-        response_journal: Some(args.cache.with_file_name(RESPONSES_FILE)),
+        response_journal: args
+            .cache
+            .as_ref()
+            .map(|cache| cache.with_file_name(RESPONSES_FILE)),
         ..Options::new(
             args.host.clone(),
             context.required_identity()?,
-            args.cache.clone(),
+            args.cache.clone().unwrap_or_default(),
         )
     };
 

@@ -281,6 +281,14 @@ impl Manifest {
                 "gateway",
                 &[spec.mesh_address(), spec.gateway_admin_address()],
             );
+            let gateway = self.data_centers.get(dc).map(|dc| &dc.gateway);
+            if let Some(dmz) = gateway.and_then(|gateway| spec.dmz_gateway(gateway)) {
+                add(
+                    dc,
+                    "DMZ gateway",
+                    &[spec.socket(dmz.port), spec.dmz_gateway_admin_address()],
+                );
+            }
             add(dc, "telemetry collector", &[spec.telemetry_address()]);
             add(dc, "Prometheus or Alertmanager", &spec.engine_addresses());
 

@@ -29,6 +29,8 @@ fn client() -> Origin {
         address: "10.0.0.9".to_owned(),
         is_external: true,
         has_api_key: false,
+        scheme: None,
+        is_strict: true,
     }
 }
 

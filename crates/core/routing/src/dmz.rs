@@ -1,0 +1,91 @@
+//! Derives the routing table of a DMZ gateway. This file decides what such a gateway may learn.
+
+use dujiang_api::platform::{KeySource, RouteLimits, RouteRule};
+
+use crate::decision::{CompiledApplication, CompiledTable};
+use crate::table::{ApplicationRoute, RoutingTable};
+
+/// Longer than a gateway holds a request.
+const HOLD_ALLOWANCE_S: u32 = 45;
+
+impl CompiledTable {
+    /// The hostnames and routes of the applications in the DMZ, and the hostnames of the APIs that are published to it.
+    /// The result has no address, unit, caller or API key.
+    pub fn dmz_table(&self) -> RoutingTable {
+        let mut table = RoutingTable {
+            version: self.version,
+            ..RoutingTable::default()
+        };
+
+        for application in &self.applications {
+            if application.is_in_dmz {
+                table
+                    .applications
+                    .insert(application.id.clone(), exposed_route(application));
+            }
+        }
+
+        for (hostname, &(index, needs_api_key)) in &self.hostnames {
+            let application = &self.applications[index];
+            if application.is_in_dmz || needs_api_key {
+                let route = table
+                    .applications
+                    .entry(application.id.clone())
+                    .or_insert_with(|| exposed_route(application));
+
+                // The host's gateway checks API keys.
+                route.hostnames.push(hostname.clone());
+            }
+        }
+
+        table
+    }
+}
+
+fn exposed_route(application: &CompiledApplication) -> ApplicationRoute {
+    let limits = outer_limits(application);
+    let rule = |prefix: &str| RouteRule {
+        prefix: prefix.to_owned(),
+        key: KeySource::None,
+        limits: Some(limits),
+        aliases: false,
+        deduplicates: false,
+    };
+
+    let routes = if application.is_in_dmz {
+        application
+            .routes
+            .iter()
+            .map(|own| rule(&own.prefix))
+            .collect()
+    } else {
+        vec![rule("/")]
+    };
+
+    ApplicationRoute {
+        routes,
+        is_private: application.is_private || !application.is_in_dmz,
+        has_sidecars: application.has_sidecars,
+        ..ApplicationRoute::default()
+    }
+}
+
+/// Limits that are wider than those of any route, so that the host's gateway is the one that enforces them.
+fn outer_limits(application: &CompiledApplication) -> RouteLimits {
+    let mut timeout_s = RouteLimits::TIMEOUT_S;
+    let mut idle_timeout_s = RouteLimits::STREAM_IDLE_TIMEOUT_S;
+    let mut body_bytes = RouteLimits::BODY_BYTES;
+
+    for limits in application.routes.iter().filter_map(|rule| rule.limits) {
+        timeout_s = timeout_s.max(limits.timeout_s.unwrap_or_default());
+        idle_timeout_s = idle_timeout_s.max(limits.idle_timeout_s.unwrap_or_default());
+        body_bytes = body_bytes.max(limits.body_bytes.unwrap_or_default());
+    }
+
+    RouteLimits {
+        // A request can wait for a busy instance as long as for its response.
+        timeout_s: Some(timeout_s.saturating_mul(2).saturating_add(HOLD_ALLOWANCE_S)),
+        idle_timeout_s: Some(idle_timeout_s),
+        body_bytes: Some(body_bytes),
+    }
+}

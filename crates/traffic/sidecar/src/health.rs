@@ -1,0 +1,301 @@
+//! Decides whether the program is ready, busy or hung.
+//!
+//! From outside, a hung program looks like one whose only worker is in a long request. Either gets no further requests. It
+//! counts as hung only when it has been silent for longer than any request may take.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::pin::Pin;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dujiang_api::bindings::POD_LIVENESS_PORT;
+use dujiang_service::lock;
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::context::accept;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const UNREADY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Silence is counted in these steps, so that a stall of the whole machine counts as one.
+const SILENCE_STEP: Duration = Duration::from_secs(5);
+/// Steps after which an unanswered check is replaced by a new one.
+const STEPS_PER_CHECK: u32 = 4;
+/// Longer than a scheduled job may take.
+const HUNG_AFTER_MIN: Duration = Duration::from_secs(30);
+/// For how long an answer of the program makes a check before the next request unnecessary.
+const ANSWER_VALIDITY: Duration = Duration::from_millis(50);
+/// Time without any answer after which a request is left to other instances.
+const BUSY_AFTER: Duration = Duration::from_secs(1);
+/// Covers three of the kubelet's liveness probes, which are two seconds apart.
+const LIVENESS_OUTAGE: Duration = Duration::from_secs(8);
+
+/// Resolves to whether the program is ready, once it has answered or has refused the connection.
+pub(crate) type Check<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
+
+/// The program, as [`Health::monitor`] sees it.
+pub(crate) trait Monitored: Sync {
+    fn check(&self) -> Check<'_>;
+
+    /// The longest time that a request may take; `None` while the sidecar itself holds the program's statements.
+    fn request_timeout(&self) -> Option<Duration>;
+}
+
+#[derive(Default)]
+pub(crate) struct Health {
+    state: Mutex<State>,
+    answered: Notify,
+    /// Lets concurrent requests share one check.
+    checking: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The result of the last check that was answered.
+    is_ready: bool,
+    is_busy: bool,
+    /// Whether it has sent part of a response in the current step.
+    has_progressed: bool,
+    answered_at: Option<Instant>,
+    silence: Duration,
+}
+
+impl Health {
+    pub(crate) fn is_ready(&self) -> bool {
+        lock(&self.state).is_ready
+    }
+
+    /// Whether it has answered neither a check nor a request for several seconds.
+    pub(crate) fn is_silent(&self) -> bool {
+        !lock(&self.state).silence.is_zero()
+    }
+
+    /// Records the head of a response.
+    pub(crate) fn record_response(&self) {
+        self.record_progress();
+        self.record_answer();
+    }
+
+    /// Records a part of a response, which shows that the program is alive but not that it has a free worker.
+    pub(crate) fn record_progress(&self) {
+        lock(&self.state).has_progressed = true;
+    }
+
+    fn record_answer(&self) {
+        let mut state = lock(&self.state);
+        state.is_busy = false;
+        state.answered_at = Some(Instant::now());
+        self.answered.notify_waiters();
+    }
+
+    /// Whether the program takes a request now. A write cannot go to another instance once it is sent, so a program that
+    /// has not just answered must first answer `ping`.
+    pub(crate) async fn admits(&self, ping: Check<'_>) -> bool {
+        let answered = self.answered.notified();
+        {
+            let state = lock(&self.state);
+            if state.is_busy {
+                return false;
+            }
+            if state
+                .answered_at
+                .is_some_and(|at| at.elapsed() < ANSWER_VALIDITY)
+            {
+                return true;
+            }
+        }
+
+        let check = async {
+            let _turn = self.checking.lock().await;
+            ping.await;
+            self.record_answer();
+        };
+        tokio::select! {
+            biased;
+            () = answered => true,
+            () = check => true,
+            () = sleep(BUSY_AFTER) => {
+                lock(&self.state).is_busy = true;
+                false
+            }
+        }
+    }
+
+    /// Checks the program until it is hung, and returns that as an error. One that has never been ready is still starting.
+    pub(crate) async fn monitor(&self, program: &dyn Monitored) -> io::Error {
+        let mut has_started = false;
+
+        loop {
+            let mut check = program.check();
+            for _ in 0..STEPS_PER_CHECK {
+                lock(&self.state).has_progressed = false;
+
+                if let Ok(is_ready) = timeout(SILENCE_STEP, &mut check).await {
+                    has_started |= is_ready;
+                    self.record_check(is_ready);
+                    sleep(if is_ready {
+                        CHECK_INTERVAL
+                    } else {
+                        UNREADY_CHECK_INTERVAL
+                    })
+                    .await;
+                    break;
+                }
+
+                if let Some(silence) =
+                    self.record_silence(program.request_timeout().filter(|_| has_started))
+                {
+                    return io::Error::other(format!(
+                        "the program is hung and is restarted: it has answered nothing for {} s; if a request takes longer, raise `limits.timeout_s` of its route",
+                        silence.as_secs()
+                    ));
+                }
+            }
+        }
+    }
+
+    fn record_check(&self, is_ready: bool) {
+        self.record_answer();
+
+        let mut state = lock(&self.state);
+        state.is_ready = is_ready;
+        state.silence = Duration::ZERO;
+    }
+
+    /// Records a step without an answer to the check. Returns the whole silence if the program is hung.
+    fn record_silence(&self, request_timeout: Option<Duration>) -> Option<Duration> {
+        let mut state = lock(&self.state);
+        let Some(limit) = request_timeout.filter(|_| !state.has_progressed) else {
+            state.silence = Duration::ZERO;
+            return None;
+        };
+
+        state.is_busy = true;
+        state.silence += SILENCE_STEP;
+        if state.silence <= limit.max(HUNG_AFTER_MIN) {
+            return None;
+        }
+
+        state.is_ready = false;
+        Some(state.silence)
+    }
+
+    /// Monitors a program in another container, which only the kubelet can restart. Returns only if it cannot listen.
+    pub(crate) async fn monitor_for_kubelet(&self, program: &dyn Monitored) -> io::Error {
+        loop {
+            let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, POD_LIVENESS_PORT)).await
+            {
+                Ok(listener) => listener,
+                Err(error) => return error,
+            };
+
+            tokio::select! {
+                error = self.monitor(program) => tracing::error!(%error, "failing the liveness probe"),
+                () = accept(listener, |_| std::future::ready(())) => {}
+            }
+            sleep(LIVENESS_OUTAGE).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+    use std::ops::Range;
+
+    use tokio::time::sleep_until;
+
+    use super::*;
+
+    const END_S: u64 = 400;
+
+    /// Times are seconds since `started`.
+    struct Program {
+        started: Instant,
+        silent: Range<u64>,
+        held: Range<u64>,
+    }
+
+    impl Program {
+        fn new(silent: Range<u64>, held: Range<u64>) -> Self {
+            Self {
+                started: Instant::now(),
+                silent,
+                held,
+            }
+        }
+
+        fn now(&self) -> u64 {
+            self.started.elapsed().as_secs()
+        }
+
+        async fn restarted_at(&self, health: &Health) -> Option<u64> {
+            let result = timeout(Duration::from_secs(END_S), health.monitor(self)).await;
+            result.ok().map(|_| self.now())
+        }
+    }
+
+    impl Monitored for Program {
+        fn check(&self) -> Check<'_> {
+            Box::pin(async move {
+                if self.silent.contains(&self.now()) {
+                    sleep_until(self.started + Duration::from_secs(self.silent.end)).await;
+                }
+                true
+            })
+        }
+
+        fn request_timeout(&self) -> Option<Duration> {
+            (!self.held.contains(&self.now())).then_some(Duration::from_secs(60))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restarts_only_a_hung_program() {
+        for (case, silent, held, expected) in [
+            ("hung", 10..END_S, 0..0, Some(75)),
+            ("in a long request", 10..70, 0..0, None),
+            ("starting slowly", 0..300, 0..0, None),
+            ("held by a move", 10..200, 10..190, None),
+        ] {
+            let program = Program::new(silent, held);
+            assert_eq!(
+                program.restarted_at(&Health::default()).await,
+                expected,
+                "{case}"
+            );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn program_that_sends_a_response_is_alive() {
+        let health = Health::default();
+        let program = Program::new(10..END_S, 0..0);
+        let download = async {
+            while program.now() < END_S {
+                sleep(Duration::from_secs(43)).await;
+                health.record_progress();
+            }
+        };
+
+        assert_eq!(
+            tokio::join!(program.restarted_at(&health), download).0,
+            None
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refuses_requests_until_the_program_answers() {
+        let health = Health::default();
+        assert!(health.admits(Box::pin(ready(true))).await);
+
+        sleep(ANSWER_VALIDITY).await;
+        assert!(!health.admits(Box::pin(pending())).await);
+        assert!(!health.admits(Box::pin(ready(true))).await);
+
+        health.record_response();
+        assert!(health.admits(Box::pin(pending())).await);
+    }
+}
