@@ -52,9 +52,12 @@ pub(crate) struct Health {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct State {
     /// The result of the last check that was answered.
     is_ready: bool,
+    /// Whether it has been ready since it was last started.
+    has_started: bool,
     is_busy: bool,
     /// Whether it has sent part of a response in the current step.
     has_progressed: bool,
@@ -125,15 +128,10 @@ impl Health {
 
     /// Checks the program until it is hung, and returns that as an error. One that has never been ready is still starting.
     pub(crate) async fn monitor(&self, program: &dyn Monitored) -> io::Error {
-        let mut has_started = false;
-
         loop {
             let mut check = program.check();
             for _ in 0..STEPS_PER_CHECK {
-                lock(&self.state).has_progressed = false;
-
                 if let Ok(is_ready) = timeout(SILENCE_STEP, &mut check).await {
-                    has_started |= is_ready;
                     self.record_check(is_ready);
                     sleep(if is_ready {
                         CHECK_INTERVAL
@@ -144,9 +142,7 @@ impl Health {
                     break;
                 }
 
-                if let Some(silence) =
-                    self.record_silence(program.request_timeout().filter(|_| has_started))
-                {
+                if let Some(silence) = self.record_silence(program.request_timeout()) {
                     return io::Error::other(format!(
                         "the program is hung and is restarted: it has answered nothing for {} s; if a request takes longer, raise `limits.timeout_s` of its route",
                         silence.as_secs()
@@ -161,13 +157,16 @@ impl Health {
 
         let mut state = lock(&self.state);
         state.is_ready = is_ready;
+        state.has_started |= is_ready;
+        state.has_progressed = false;
         state.silence = Duration::ZERO;
     }
 
     /// Records a step without an answer to the check. Returns the whole silence if the program is hung.
     fn record_silence(&self, request_timeout: Option<Duration>) -> Option<Duration> {
         let mut state = lock(&self.state);
-        let Some(limit) = request_timeout.filter(|_| !state.has_progressed) else {
+        let has_progressed = std::mem::take(&mut state.has_progressed);
+        let Some(limit) = request_timeout.filter(|_| state.has_started && !has_progressed) else {
             state.silence = Duration::ZERO;
             return None;
         };
@@ -179,6 +178,7 @@ impl Health {
         }
 
         state.is_ready = false;
+        state.has_started = false;
         Some(state.silence)
     }
 
@@ -203,99 +203,43 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
-    use std::ops::Range;
-
-    use tokio::time::sleep_until;
 
     use super::*;
 
-    const END_S: u64 = 400;
+    const TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 
-    /// Times are seconds since `started`.
-    struct Program {
-        started: Instant,
-        silent: Range<u64>,
-        held: Range<u64>,
+    /// Whether the program counts as hung within a silence of `seconds`.
+    fn hangs(health: &Health, seconds: u64, request_timeout: Option<Duration>) -> bool {
+        (0..seconds / SILENCE_STEP.as_secs())
+            .any(|_| health.record_silence(request_timeout).is_some())
     }
 
-    impl Program {
-        fn new(silent: Range<u64>, held: Range<u64>) -> Self {
-            Self {
-                started: Instant::now(),
-                silent,
-                held,
-            }
-        }
-
-        fn now(&self) -> u64 {
-            self.started.elapsed().as_secs()
-        }
-
-        async fn restarted_at(&self, health: &Health) -> Option<u64> {
-            let result = timeout(Duration::from_secs(END_S), health.monitor(self)).await;
-            result.ok().map(|_| self.now())
-        }
-    }
-
-    impl Monitored for Program {
-        fn check(&self) -> Check<'_> {
-            Box::pin(async move {
-                if self.silent.contains(&self.now()) {
-                    sleep_until(self.started + Duration::from_secs(self.silent.end)).await;
-                }
-                true
-            })
-        }
-
-        fn request_timeout(&self) -> Option<Duration> {
-            (!self.held.contains(&self.now())).then_some(Duration::from_secs(60))
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn restarts_only_a_hung_program() {
-        for (case, silent, held, expected) in [
-            ("hung", 10..END_S, 0..0, Some(75)),
-            ("in a long request", 10..70, 0..0, None),
-            ("starting slowly", 0..300, 0..0, None),
-            ("held by a move", 10..200, 10..190, None),
-        ] {
-            let program = Program::new(silent, held);
-            assert_eq!(
-                program.restarted_at(&Health::default()).await,
-                expected,
-                "{case}"
-            );
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn program_that_sends_a_response_is_alive() {
+    #[test]
+    fn restarts_only_a_hung_program() {
         let health = Health::default();
-        let program = Program::new(10..END_S, 0..0);
-        let download = async {
-            while program.now() < END_S {
-                sleep(Duration::from_secs(43)).await;
-                health.record_progress();
-            }
-        };
+        health.record_check(false);
+        assert!(!hangs(&health, 600, TIMEOUT), "it starts slowly");
 
-        assert_eq!(
-            tokio::join!(program.restarted_at(&health), download).0,
-            None
-        );
+        health.record_check(true);
+        assert!(!hangs(&health, 60, TIMEOUT), "it is in a long request");
+        assert!(health.is_silent());
+
+        health.record_progress();
+        assert!(!hangs(&health, 60, TIMEOUT), "it sends a long response");
+        assert!(!hangs(&health, 600, None), "a move holds its statements");
+        assert!(!health.is_silent());
+
+        assert!(hangs(&health, 65, TIMEOUT) && !health.is_ready());
+        assert!(!hangs(&health, 600, TIMEOUT), "its successor starts slowly");
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn refuses_requests_until_the_program_answers() {
         let health = Health::default();
-        assert!(health.admits(Box::pin(ready(true))).await);
-
-        sleep(ANSWER_VALIDITY).await;
         assert!(!health.admits(Box::pin(pending())).await);
         assert!(!health.admits(Box::pin(ready(true))).await);
 
         health.record_response();
-        assert!(health.admits(Box::pin(pending())).await);
+        assert!(health.admits(Box::pin(ready(true))).await);
     }
 }

@@ -7,31 +7,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
-use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
+use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use dujiang_api::canary::HEADER_STABLE;
 use dujiang_api::error::chain;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::protocol::{
-    HEADER_EPOCH, HEADER_PROGRAM_ERROR, HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL,
+    HEADER_EPOCH, HEADER_PROGRAM_BUSY, HEADER_PROGRAM_ERROR, HEADER_SERVICE, HEADER_UNIT,
+    UPGRADE_TUNNEL,
 };
 use dujiang_api::{Code, Epoch, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, Stream, problem_response};
 use dujiang_service::metrics;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};
-use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
+use crate::health::{Check, Health, Monitored};
 use crate::metrics::Metrics;
 
 const LIMITS: Limits = Limits {
@@ -42,9 +46,9 @@ const LIMITS: Limits = Limits {
     max_age: None,
     drain_timeout: Duration::from_secs(6),
 };
-/// Shorter than the keep-alive timeouts of common servers, for the same reason.
-const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
+/// Short, because an idle connection can occupy one of the program's workers.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
+const SCRAPE_TIMEOUT: Duration = Duration::from_millis(900);
 const METRICS_BYTES_MAX: usize = 1 << 20;
 const RESERVED_METRICS: [&str; 6] = ["dujiang_", "etcd_", "node_", "pg_", "process_", "ALERTS"];
 /// Longest wait until the routes include a request's epoch.
@@ -58,7 +62,11 @@ pub(crate) struct Upstream(Arc<Inner>);
 
 struct Inner {
     context: Arc<Context>,
+    /// Opens a connection for each request.
     client: Client<HttpConnector, Body>,
+    pooled_client: Client<HttpConnector, Body>,
+    health: Health,
+    is_in_pod: bool,
     port: u16,
     probe: Option<String>,
     metrics_path: Option<String>,
@@ -85,11 +93,11 @@ pub(crate) async fn serve(
     upstream: Upstream,
     shutdown: impl Future<Output = ()>,
 ) {
-    let admin = Router::new()
+    let admin: Router = Router::new()
         .route("/readyz", get(ready))
-        .route("/metrics", get(scrape));
-    let [admin, all] =
-        [admin.clone(), admin.fallback(forward)].map(|router| router.with_state(upstream.clone()));
+        .route("/metrics", get(scrape))
+        .with_state(upstream.clone());
+    let all: Router = Router::new().fallback(serve_gateway).with_state(upstream);
     let select = move |extensions: &mut Extensions| {
         let is_gateway = extensions
             .remove::<Peer>()
@@ -117,6 +125,9 @@ impl Upstream {
         connector.set_nodelay(true);
 
         let client = Client::builder(TokioExecutor::new())
+            .pool_max_idle_per_host(0)
+            .build(connector.clone());
+        let pooled_client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .build(connector);
@@ -127,6 +138,9 @@ impl Upstream {
         Self(Arc::new(Inner {
             context,
             client,
+            pooled_client,
+            health: Health::default(),
+            is_in_pod,
             port,
             probe,
             metrics_path,
@@ -181,19 +195,53 @@ impl Upstream {
         stream.set_nodelay(true).map(|()| stream)
     }
 
-    pub(crate) async fn is_ready(&self) -> bool {
-        let probe = async {
-            match self.0.probe.as_deref().and_then(|path| self.uri(path)) {
-                Some(uri) => self
-                    .0
-                    .client
-                    .get(uri)
-                    .await
-                    .is_ok_and(|response| response.status().is_success()),
-                None => self.connect().await.is_ok(),
-            }
+    pub(crate) fn is_ready(&self) -> bool {
+        self.0.health.is_ready() && !self.0.health.is_silent()
+    }
+
+    /// Keeps the program's readiness current. Returns when the sidecar must exit, so that a hung program is restarted.
+    pub(crate) async fn monitor(&self) -> io::Error {
+        if self.0.is_in_pod {
+            self.0.health.monitor_for_kubelet(self).await
+        } else {
+            self.0.health.monitor(self).await
+        }
+    }
+
+    /// Closes a connection without a request, and waits for the program's reaction. The kernel accepts connections even for
+    /// a hung program, and a request would run its code and fill its log.
+    async fn ping(&self) -> bool {
+        let Ok(mut stream) = self.connect().await else {
+            return false;
         };
-        timeout(PROBE_TIMEOUT, probe).await == Ok(true)
+        let has_answered = stream.shutdown().await.is_ok() && stream.read(&mut [0]).await.is_ok();
+
+        // A reset is an answer too, unless the program has exited.
+        has_answered || self.connect().await.is_ok()
+    }
+
+    /// The program may close an idle connection at any moment, so only a request that gateways can resend uses one.
+    fn request(&self, mut request: Request) -> ResponseFuture {
+        if matches!(*request.method(), Method::GET | Method::HEAD) && request.body().is_end_stream()
+        {
+            return self.0.pooled_client.request(request);
+        }
+
+        request
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
+        self.0.client.request(request)
+    }
+
+    /// Records a response, and each part of its body, as a sign of life.
+    fn observe(&self, body: Incoming) -> Body {
+        let inner = self.0.clone();
+        inner.health.record_response();
+
+        Body::new(body.map_frame(move |frame| {
+            inner.health.record_progress();
+            frame
+        }))
     }
 
     /// Sends a request to the program. One for a unit waits until the sidecar knows its epoch.
@@ -207,7 +255,7 @@ impl Upstream {
         })?;
 
         let result = match unit_of(request.headers()) {
-            None => self.0.client.request(request).await,
+            None => self.request(request).await,
             Some((unit, epoch)) => {
                 let mut routes = self.0.context.routes.subscribe();
                 let is_known = routes
@@ -219,7 +267,7 @@ impl Upstream {
 
                 // The program goes on working when the gateway hangs up, so a task of its own waits for it.
                 let guard = self.0.context.track(unit, epoch);
-                let response = self.0.client.request(request);
+                let response = self.request(request);
                 let (mut sender, receiver) = oneshot::channel();
                 tokio::spawn(async move {
                     let abandoned = async {
@@ -239,7 +287,7 @@ impl Upstream {
         };
 
         result
-            .map(|response| response.map(Body::new))
+            .map(|response| response.map(|body| self.observe(body)))
             .map_err(|error| {
                 tracing::warn!(error = chain(&error), "the application did not respond");
                 let code = if error.is_connect() {
@@ -252,15 +300,6 @@ impl Upstream {
     }
 
     async fn forward(&self, mut request: Request) -> Result<Response, Problem> {
-        // The address of a Pod is soon reused.
-        if request
-            .headers()
-            .get(HEADER_SERVICE)
-            .is_none_or(|service| *service != self.0.context.name)
-        {
-            return Err(not_executed("this instance belongs to another application"));
-        }
-
         let protocol = request.headers().get(header::UPGRADE).cloned();
         let upgrade = protocol.as_ref().map(|_| upgrade::on(&mut request));
         if protocol.is_some_and(|protocol| protocol == UPGRADE_TUNNEL) {
@@ -299,6 +338,42 @@ impl Upstream {
     }
 }
 
+impl Monitored for Upstream {
+    fn check(&self) -> Check<'_> {
+        Box::pin(async move {
+            let Some(uri) = self.0.probe.as_deref().and_then(|path| self.uri(path)) else {
+                return self.ping().await;
+            };
+            let Ok(response) = self.0.client.get(uri).await else {
+                return false;
+            };
+
+            // Many servers log an error if their client leaves early.
+            let is_ready = response.status().is_success();
+            let body = axum::body::to_bytes(Body::new(response.into_body()), METRICS_BYTES_MAX);
+            drop(timeout(SCRAPE_TIMEOUT, body).await);
+
+            is_ready
+        })
+    }
+
+    fn request_timeout(&self) -> Option<Duration> {
+        let context = &self.0.context;
+        if context
+            .routes
+            .borrow()
+            .values()
+            .any(|route| route.database.is_none())
+        {
+            return None;
+        }
+
+        Some(Duration::from_secs(
+            context.bindings().ok()?.timeout_s.into(),
+        ))
+    }
+}
+
 fn not_executed(detail: &str) -> Problem {
     Problem::new(Code::UnitUnavailable, detail)
 }
@@ -321,12 +396,12 @@ async fn splice(
         .ok()
 }
 
-async fn ready(State(upstream): State<Upstream>, headers: HeaderMap) -> StatusCode {
-    upstream
-        .0
-        .is_stable
-        .fetch_or(headers.contains_key(HEADER_STABLE), Ordering::Relaxed);
-    if upstream.is_ready().await {
+async fn ready(State(upstream): State<Upstream>) -> StatusCode {
+    readiness(upstream.is_ready())
+}
+
+fn readiness(is_ready: bool) -> StatusCode {
+    if is_ready {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
@@ -335,7 +410,7 @@ async fn ready(State(upstream): State<Upstream>, headers: HeaderMap) -> StatusCo
 
 async fn scrape(State(upstream): State<Upstream>) -> Response {
     match metrics::encode_text(upstream.0.metrics.collect()) {
-        Ok(text) => match timeout(PROBE_TIMEOUT, upstream.program_metrics()).await {
+        Ok(text) => match timeout(SCRAPE_TIMEOUT, upstream.program_metrics()).await {
             // The older format accepts both parts.
             Ok(Some(own)) => (
                 [(header::CONTENT_TYPE, "text/plain; version=0.0.4")],
@@ -348,7 +423,42 @@ async fn scrape(State(upstream): State<Upstream>) -> Response {
     }
 }
 
-async fn forward(State(upstream): State<Upstream>, request: Request) -> Response {
+/// Serves a gateway. Every path belongs to the program, because only the gateway's own probe names no application.
+async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Response {
+    let Inner {
+        context,
+        health,
+        is_stable,
+        ..
+    } = &*upstream.0;
+
+    match request.headers().get(HEADER_SERVICE) {
+        Some(service) if *service == context.name => {}
+        None if request.uri().path() == "/readyz" => {
+            is_stable.fetch_or(
+                request.headers().contains_key(HEADER_STABLE),
+                Ordering::Relaxed,
+            );
+
+            // A silent program counts as ready, or the gateway would abandon the long request that it may be working on.
+            return readiness(health.is_ready()).into_response();
+        }
+        // The address of a Pod is soon reused.
+        _ => {
+            return problem_response(&not_executed(
+                "this instance belongs to another application",
+            ));
+        }
+    }
+
+    if !health.admits(Box::pin(upstream.ping())).await {
+        let problem = Problem::new(
+            Code::Overloaded,
+            "the application is busy, or does not respond",
+        );
+        return ([(HEADER_PROGRAM_BUSY, "1")], problem_response(&problem)).into_response();
+    }
+
     let response = upstream
         .forward(request)
         .await

@@ -13,6 +13,7 @@ mod cache;
 mod context;
 mod database;
 mod egress;
+mod health;
 mod ingress;
 mod metrics;
 mod program;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use dujiang_api::bindings::Ports;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_pki::Identity;
+use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -113,25 +115,31 @@ async fn serve(
     let (stop, mut stopping) = watch::channel(false);
     let serve = async {
         let Some(listener) = listener else {
-            return shutdown.await;
+            shutdown.await;
+            return Ok(());
         };
 
         let outbox = database::relay_outbox(&context, &upstream, stopping.clone());
         let requests = ingress::serve(listener, upstream.clone(), async {
             drop(stopping.wait_for(|stop| *stop).await);
         });
-        tokio::join!(requests, outbox, async {
-            shutdown.await;
+        let stopped = async {
+            tokio::select! {
+                () = shutdown => {}
+                error = upstream.monitor() => return Err(error),
+            }
             stop.send_replace(true);
-        });
+            Ok(())
+        };
+        tokio::try_join!(requests.map(Ok), outbox.map(Ok), stopped).map(drop)
     };
     let Some(program) = &mut program else {
-        serve.await;
+        serve.await?;
         return Ok(None);
     };
     tokio::select! {
         status = program.wait() => return status.map(Some),
-        () = serve => {}
+        result = serve => result?,
     }
     program.stop().await.map(|()| None)
 }

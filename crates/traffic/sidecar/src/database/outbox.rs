@@ -71,7 +71,7 @@ pub(crate) async fn relay_outbox(
                 .map(|index| previous.swap_remove(index).1);
 
             // Neither a canary nor a revision that has never been ready takes jobs.
-            if session.is_none() && !(upstream.is_stable() && upstream.is_ready().await) {
+            if session.is_none() && !(upstream.is_stable() && upstream.is_ready()) {
                 continue;
             }
 
