@@ -48,6 +48,7 @@ test-engines: ## short tests that need root or Incus
 	@scripts/install-deps test
 	@scripts/install-deps incus
 	@scripts/install-deps kubernetes
+	@scripts/install-deps nginx
 	@scripts/test engines $(ARGS)
 
 test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing and the guides

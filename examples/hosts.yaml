@@ -97,3 +97,5 @@ units:
     durability: synchronous
     # version: "15.18"        # a PostgreSQL release; see docs/guides/upgrade.md
     # failure_domain: region  # survives the loss of a region, but blocks commits while the other region is unreachable
+
+# To expose the DMZ's applications, add `dmz: { port: 9443 }` to each `gateway`. See docs/concepts/traffic.md.

@@ -16,15 +16,15 @@ regions:
     data_centers:
       - name: chengdu-1
         network: 127.0.11.0/24
-        gateway: { port: 8080, threads: 1 }
+        gateway: { port: 8080, threads: 1, dmz: { port: 8443 } }
       - name: chengdu-2
         network: 127.0.12.0/24
-        gateway: { port: 8080, threads: 1 }
+        gateway: { port: 8080, threads: 1, dmz: { port: 8443 } }
   - name: guiyang
     data_centers:
       - name: guiyang-1
         network: 127.0.21.0/24
-        gateway: { port: 8080, threads: 1 }
+        gateway: { port: 8080, threads: 1, dmz: { port: 8443 } }
 
 # Without a `scope`, applications and units belong to the built-in environment, union/core/production.
 applications:

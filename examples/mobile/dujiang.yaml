@@ -7,7 +7,7 @@ files: [app.py, index.html]
 probe: /health
 cpu_millis: 250
 memory_mib: 256
-hostnames: ["*"]  # shares the gateways' addresses with the bank
+hostnames: ["*"]  # at the address of every DMZ gateway, such as https://127.0.11.1:8443/mobile/
 routes:
   - prefix: /mobile/
     deduplicates: true  # it passes Idempotency-Key on to the bank, and records each posting once

@@ -14,7 +14,7 @@ WORKSPACE = tempfile.TemporaryDirectory(prefix="dujiang-runtime-")
 MEMORY_MIB = 256
 DMZ_INSTANCES_MAX = 2
 LIMITED_BODY_BYTES = 1024
-LARGE_BODY_BYTES = 9 << 20
+LARGE_BODY_BYTES = 129 << 20
 INDEX_PAGE = "<h1>Dujiang</h1>\n"
 
 
@@ -101,7 +101,7 @@ def stock():
     """The callee and subscriber of `shop`, outside its home. Has routes with limits."""
     routes = [
         {"prefix": "/strict/", "limits": {"timeout_s": 1, "body_bytes": LIMITED_BODY_BYTES}},
-        {"prefix": "/lenient/", "limits": {"timeout_s": 60, "body_bytes": LARGE_BODY_BYTES}},
+        {"prefix": "/lenient/", "limits": {"timeout_s": 80, "body_bytes": LARGE_BODY_BYTES}},
         {"prefix": "/message", "deduplicates": True},
         {"prefix": "/"},
     ]

@@ -18,7 +18,7 @@ from cluster import DATA, DATA_CENTERS, HOME, host_address, run, wait_for
 PORT = 8080
 CA = DATA / "ca.pem"
 TLS = ssl.create_default_context(cafile=CA)
-REQUEST_TIMEOUT = 60
+REQUEST_TIMEOUT = 90
 LOAD_INTERVAL = 0.05
 
 

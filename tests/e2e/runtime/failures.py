@@ -126,6 +126,24 @@ class Failures(RuntimeTestCase):
         wait_for("an empty outbox", pending_messages, lambda rows: not rows)
         self.assertCountEqual([key for key, _, _ in receipts(tag)], keys)
 
+    def test_hung_instance_is_bypassed_and_restarted(self):
+        routes = [{"prefix": "/", "limits": {"timeout_s": 30}}]
+        application = applications.Application("orders", data_centers=DATA_CENTERS, database=True, probe=None, routes=routes).start()
+        self.addCleanup(dujiang, "delete", "application", "orders", "--yes")
+
+        def instances():
+            return [application.via(dc).invoke("describe")["instance"] for dc in DATA_CENTERS]
+
+        def is_ready():
+            reports = json.loads(dujiang("status", "-A", "-o", "json"))["agents"][HOME]["instances"]
+            return reports[f"{application.id}-0"]["ready"]
+
+        before = wait_for("each data center to serve", instances, lambda seen: len(set(seen)) == len(DATA_CENTERS))
+        application.invoke("hang")
+        wait_for("the status to show it", is_ready, lambda ready: not ready)
+        with Load(lambda dc: application.via(dc).sql("SELECT 1")):
+            wait_for("the restart of only that instance", instances, lambda seen: seen[0] not in before and seen[1:] == before[1:])
+
     def test_failed_probe_shows_cause_and_log(self):
         output = self.failed_rollout(probe="/unhealthy")
         self.assertIn("is not ready", output)
@@ -140,7 +158,7 @@ class Failures(RuntimeTestCase):
     def test_route_can_exceed_default_limits(self):
         application, size = stock(), applications.LARGE_BODY_BYTES
         self.assertEqual(application.request("/lenient/upload", b"x" * size).json()["body_bytes"], size)
-        self.assertEqual(application.request("/lenient/sleep", b'{"seconds": 17}').status, 200)
+        self.assertEqual(application.request("/lenient/sleep", b'{"seconds": 62}').status, 200)
 
     def test_autoscaling_stops_at_quota(self):
         application, limit = rates(), applications.DMZ_INSTANCES_MAX

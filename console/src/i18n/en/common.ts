@@ -163,6 +163,7 @@ export const messages = {
     dc: 'Data center',
     deduplicates: 'Deduplicates writes',
     deleted: 'Deleted',
+    dmz: 'DMZ gateway',
     durable: 'Durable',
     lag_s: 'Replication lag (s)',
     ready: 'Ready',

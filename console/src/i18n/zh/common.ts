@@ -163,6 +163,7 @@ export const messages = {
     dc: '数据中心',
     deduplicates: '写请求幂等去重',
     deleted: '删除时间',
+    dmz: 'DMZ 网关',
     durable: '持久化',
     lag_s: '复制延迟（秒）',
     ready: '就绪',

@@ -119,6 +119,13 @@ mod tests {
     }
 
     #[test]
+    fn dmz_gateway_must_be_allowed_explicitly() {
+        let own = "spiffe://p/control".parse().unwrap();
+        let dmz = "spiffe://p/dc/a/dmz-gateway".parse().unwrap();
+        assert!(AllowedPeers::any().rejection(&own, &dmz).is_some());
+    }
+
+    #[test]
     fn alternatives_are_independent() {
         let name = |text: &str| text.parse::<SpiffeId>().unwrap();
         let own = name("spiffe://p/dc/a/gateway");

@@ -18,6 +18,7 @@ use crate::jwks::JwksCache;
 use crate::options::Options;
 use crate::runtime::{
     Caches, DriverContext, HostView, LocalServices, Pods, Processes, Releases, Runtime as _,
+    dmz_gateway,
 };
 use crate::supervised::{DesiredProcess, ProcessSet};
 use crate::units_file;
@@ -31,6 +32,7 @@ const TELEMETRY: &str = "telemetry";
 pub(crate) struct Instances {
     options: Options,
     system: ProcessSet,
+    dmz: ProcessSet,
     caches: Caches,
     processes: Processes,
     pods: Pods,
@@ -52,6 +54,7 @@ impl Instances {
         Self {
             options,
             system: ProcessSet::new(client.clone()),
+            dmz: ProcessSet::new(client.clone()),
             caches: Caches::new(client.clone(), drivers),
             processes: Processes::new(client.clone(), releases),
             pods: Pods::new(client),
@@ -127,6 +130,9 @@ impl Instances {
             keyring,
             units: &units,
         };
+        self.dmz
+            .apply(dmz_gateway(&view).into_iter().collect())
+            .await;
         self.caches.apply(&view).await;
 
         let services = LocalServices {
@@ -149,6 +155,7 @@ impl Instances {
     pub(crate) fn report(&self) -> BTreeMap<String, InstanceReport> {
         let all = [
             self.system.report(),
+            self.dmz.report(),
             self.caches.report(),
             self.pods.report(),
             self.processes.report(),
@@ -181,6 +188,7 @@ impl Instances {
     pub(crate) async fn stop(&mut self) {
         tokio::join!(
             self.system.apply(Vec::new()),
+            self.dmz.apply(Vec::new()),
             self.processes.stop(),
             self.pods.stop()
         );

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::bindings::{BINDINGS_FILE, Ports};
+use dujiang_api::bindings::{BINDINGS_FILE, POD_LIVENESS_PORT, Ports};
 use dujiang_api::canary::ENV_SUPERVISED;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceSet, InstanceTemplate};
 use dujiang_api::platform::{Application, KubernetesSpec, Network};
@@ -278,6 +278,12 @@ impl DesiredState {
             )
             .collect();
         container["volumeMounts"] = mounts.into();
+
+        // The sidecar decides whether the program is hung.
+        if !workload.application.spec.sdk {
+            container["livenessProbe"] = json!({"tcpSocket": {"port": POD_LIVENESS_PORT},
+                "periodSeconds": 2, "failureThreshold": 3, "terminationGracePeriodSeconds": 1});
+        }
 
         // Gateways and the sidecar finish their requests first.
         container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 3}}});

@@ -214,10 +214,18 @@ impl Upstream {
         let Ok(mut stream) = self.connect().await else {
             return false;
         };
-        let has_answered = stream.shutdown().await.is_ok() && stream.read(&mut [0]).await.is_ok();
+        let answer = async {
+            stream.shutdown().await?;
+            stream.read_u8().await
+        };
 
-        // A reset is an answer too, unless the program has exited.
-        has_answered || self.connect().await.is_ok()
+        match answer.await {
+            // A reset is an answer too, unless the program has exited.
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                self.connect().await.is_ok()
+            }
+            _ => true,
+        }
     }
 
     /// The program may close an idle connection at any moment, so only a request that gateways can resend uses one.

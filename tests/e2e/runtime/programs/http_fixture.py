@@ -9,6 +9,7 @@ import http.client
 import itertools
 import json
 import os
+import signal
 import threading
 import time
 import uuid
@@ -96,6 +97,10 @@ class Actions:
     def sleep(self, seconds):
         time.sleep(seconds)
         return {}
+
+    def hang(self):
+        self.request.respond(200, {})
+        os.kill(os.getpid(), signal.SIGSTOP)
 
     def log(self, line):
         print(line, flush=True)

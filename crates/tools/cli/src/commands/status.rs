@@ -279,8 +279,12 @@ fn replica_state(replica: &ReplicaView) -> Cell {
 fn data_centers(status: &Status) -> Table {
     let mut table = Table::new(&["DATA CENTER", "AGENT", "GATEWAY", "APPLICATION INSTANCES"]);
     for (dc, agent) in &status.agents {
-        let instances = agent.instances.iter().filter(|(name, _)| {
-            !["gateway", "telemetry"].contains(&name.split('@').next().unwrap_or_default())
+        let instances = agent.instances.iter().filter(|(name, instance)| {
+            match name.split('@').next().unwrap_or_default() {
+                "gateway" | "telemetry" => false,
+                "dmz-gateway" => !instance.ready,
+                _ => true,
+            }
         });
         let instances = instances
             .map(|(id, instance)| (instance_name(id), instance))

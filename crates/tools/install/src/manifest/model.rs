@@ -131,6 +131,15 @@ impl Manifest {
         self.hosts().into_iter().filter_map(url).collect()
     }
 
+    /// The base URL of each DMZ gateway, by host.
+    pub fn dmz_gateway_urls(&self) -> BTreeMap<HostId, String> {
+        let url = |(name, host): (_, HostSpec)| {
+            let gateway = &self.data_centers.get(&host.dc)?.gateway;
+            Some((name, host.dmz_gateway_url(gateway)?))
+        };
+        self.hosts().into_iter().filter_map(url).collect()
+    }
+
     /// URLs of the control servers, starting with the one in `preferred`.
     pub fn control_urls(&self, preferred: Option<&DcId>) -> Vec<String> {
         if let ControlPlane::Single(address) = self.control {

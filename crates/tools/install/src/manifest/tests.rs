@@ -136,7 +136,7 @@ const INVALID: &[(&str, &str, usize, &str, &str)] = &[
     ("port: 5402", "port: 70000", 1, "units[1].port", "70000"),
     ("port: 8080", "port: 7200", 1, "regions[0].data_centers[0].gateway.port", "7200"),
     ("threads: 1", "threads: 0", 1, "regions[0].data_centers[0].gateway.threads", "between 1 and 64"),
-    ("{ port: 8080, threads: 1 }", "8080", 1, "regions[0].data_centers[0].gateway", "invalid type"),
+    ("{ port: 8080, threads: 1, dmz: { port: 8443 } }", "8080", 1, "regions[0].data_centers[0].gateway", "invalid type"),
     ("127.0.12.0/24", "127.0.11.0/24", 1, "regions[0].data_centers[1].network", "overlaps 127.0.11.0/24 of chengdu-1"),
     ("127.0.12.0/24", "127.0.12.0/28", 1, "regions[0].data_centers[1].network", "8 to 24"),
     ("127.0.12.0/24", "10.1.12.0/24", 1, "regions[0].data_centers[1].network", "allow_non_loopback"),

@@ -2,11 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+mod active_active;
 mod client_port;
+mod dmz;
 mod hold;
 mod hostile_clients;
 mod http;
 mod mtls;
+mod nginx;
 mod retry;
 mod routing;
 mod support;

@@ -198,6 +198,7 @@ async fn summarize(
             .into_iter()
             .map(|(host, url)| (host.to_string(), url))
             .collect(),
+        dmz_gateways: manifest.dmz_gateway_urls().into_values().collect(),
         data: data.path().to_owned(),
         serving_ms,
         smoke_test_error: smoke_test.as_ref().err().map(ToString::to_string),

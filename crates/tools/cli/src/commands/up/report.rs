@@ -32,6 +32,7 @@ pub(super) struct Summary {
     pub(super) first_user: Option<FirstUser>,
     /// Pairs of data center and URL.
     pub(super) gateways: Vec<(String, String)>,
+    pub(super) dmz_gateways: Vec<String>,
     pub(super) data: PathBuf,
     pub(super) serving_ms: u64,
     pub(super) smoke_test: Option<String>,
@@ -163,6 +164,10 @@ impl Summary {
                 if index == 0 { "gateways" } else { "" },
                 &format!("{}  {dc}", paint.cyan(url)),
             );
+        }
+
+        if !self.dmz_gateways.is_empty() {
+            add("DMZ", &self.dmz_gateways.join(" "));
         }
 
         add(

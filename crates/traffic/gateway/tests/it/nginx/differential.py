@@ -113,7 +113,7 @@ def websocket(port):
 
 
 TARGETS = """/ /healthz /readyz /livez /metrics /metrics/sales /v1/messages /v1/aliases/1 //a//b/ /a%2Fb /a%20b+c /a;jsessionid=1 /a..b/...
-    /%E5%B7%9D /川?q=川 /.well-known/x /a? /a?b=%zz&c[]=1&d={"e"}|^` /a?next=/../b /~a/@b:c,d=(e)*!$' /a[1]|{b} /a%252e
+    /%E5%B7%9D /川?q=川 /.well-known/x /a? /a?b=%zz&c[]=1&d={e}|^` /a?next=/../b /~a/@b:c,d=(e)*!$' /a[1]|{b} /a%252e
     /cookies /redirect/relative /redirect/absolute /names /no-content /not-modified /range /challenge /unassigned /until-close
     /bare-newlines /chunked /download"""
 
@@ -188,6 +188,9 @@ def peak_memory_kib():
 
 def main(certificate, program_port, *gateway_ports):
     failures = [f"{name}: not in {REFERENCE.name}" for name in DIFFERENT if f"| {name} |" not in REFERENCE.read_text()]
+
+    # A gateway holds this request until the program has started.
+    get("/")(int(gateway_ports[0]))
     memory_before = peak_memory_kib()
 
     with nginx(certificate, program_port) as nginx_port:

@@ -82,7 +82,7 @@ class Handler(socketserver.StreamRequestHandler):
         else:
             if target == "/release":
                 released.release()
-            body = json.dumps({"method": method, "target": target, "headers": headers, "body": digest, "pid": os.getpid()}).encode()
+            body = json.dumps({"method": method, "target": target, "headers": headers, "body": digest}).encode()
             head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
             send(head if method == "HEAD" else head + body)
             return True

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_api::platform::{CheckDigit, KeyForm, KeySource, RouteRule};
 use dujiang_api::{AppId, Code, Epoch, HostId, Problem, Revision, UnitId};
-use dujiang_gateway::{Gateway, Options};
+use dujiang_gateway::{Gateway, HostGateway, Options};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
 use dujiang_routing::table::ApplicationRoute;
@@ -115,6 +115,35 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
     }
 }
 
+/// A route without a key that does not deduplicate.
+pub(crate) fn plain_rule(prefix: &str) -> RouteRule {
+    RouteRule {
+        prefix: prefix.to_owned(),
+        key: KeySource::None,
+        limits: None,
+        aliases: false,
+        deduplicates: false,
+    }
+}
+
+/// A table in which `shop` runs behind sidecars, and has only `unit-1`.
+pub(crate) fn sidecar_table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
+    let mut table = table(version, instances);
+    table.units.truncate(1);
+
+    let route = shop(&mut table);
+    route.has_sidecars = true;
+    route.routes = vec![plain_rule("/")];
+    table
+}
+
+pub(crate) fn shop(table: &mut RoutingTable) -> &mut ApplicationRoute {
+    table
+        .applications
+        .get_mut(&AppId::new("shop").unwrap())
+        .unwrap()
+}
+
 /// A customer of `unit-1` (`true`) or `unit-2`.
 pub(crate) fn customer(of_unit_1: bool) -> String {
     (0..100)
@@ -176,6 +205,27 @@ impl Fixture {
 
     pub(crate) fn clients(&self) -> SocketAddr {
         self.gateway().addresses().clients
+    }
+
+    /// Starts a DMZ gateway in front of the gateway, and waits until it has its table.
+    pub(crate) async fn start_dmz_gateway(&self) -> Gateway {
+        let addresses = self.gateway().addresses();
+        let gateway = Gateway::start(Options {
+            identity: authority().identity("dc/a/dmz-gateway"),
+            control: Vec::new(),
+            host_gateway: Some(HostGateway {
+                mesh: addresses.mesh,
+                admin: addresses.admin,
+            }),
+            ..self.options.clone()
+        })
+        .unwrap();
+
+        wait_until("the DMZ gateway has the table", || {
+            gateway.table_version() == self.gateway().table_version()
+        })
+        .await;
+        gateway
     }
 
     /// Publishes a table and waits until all workers have adopted it.

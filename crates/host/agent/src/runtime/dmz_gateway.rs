@@ -1,0 +1,91 @@
+//! Runs the host's DMZ gateway in a sandbox, in which it can read no credentials besides its own.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use dujiang_pki::Role;
+use dujiang_service::files;
+use dujiang_service::process::Priority;
+use dujiang_service::sandbox::{Mount, NetworkMode, Spec};
+
+use super::processes::{UID_BASE, create_group_dir, update_file};
+use super::{HostView, sandboxed};
+use crate::supervised::DesiredProcess;
+
+/// The name of the process and of its directory.
+const NAME: &str = "dmz-gateway";
+
+/// The process, if the host runs one. Each call also passes renewed certificates on to it.
+pub(crate) fn dmz_gateway(view: &HostView<'_>) -> Option<DesiredProcess> {
+    let options = view.options;
+    let gateway = &view.dc.gateway;
+    let dmz = view.host.dmz_gateway(gateway)?;
+    let address = view.host.socket(dmz.port);
+    let admin = view.host.dmz_gateway_admin_address();
+    let uid = UID_BASE + u32::from(admin.port());
+    let dir = options.dir().join(NAME);
+    let keys = dir.join("keys");
+
+    let mut args = vec![
+        "gateway".to_owned(),
+        "--data=/nonexistent".to_owned(),
+        format!("--host={}", options.host),
+        format!("--listen={address}"),
+        format!("--admin={admin}"),
+        format!("--dmz={}", view.host.gateway_admin_address()),
+        format!("--mesh={}", view.host.mesh_address()),
+        format!("--threads={}", gateway.threads),
+    ];
+    if gateway.plain_http {
+        args.push("--plain-http".to_owned());
+    }
+
+    let identity = options.role_identity_file(Role::DmzGateway);
+    let can_start = identity.exists();
+    let certificates = dmz
+        .certificates
+        .iter()
+        .map(|file| ("certificate", PathBuf::from(file)));
+    for (number, (flag, source)) in [("identity", identity)]
+        .into_iter()
+        .chain(certificates)
+        .enumerate()
+    {
+        let copy = keys.join(format!("{flag}-{number}.pem"));
+        if can_start && let Err(error) = copy_key(&source, &copy, uid) {
+            tracing::error!(path = %source.display(), %error, "cannot give a certificate to the DMZ gateway");
+        }
+        args.push(format!("--{flag}={}", copy.display()));
+    }
+
+    let sandbox = Spec {
+        uid,
+        dir: dir.join("sandbox"),
+        mounts: vec![Mount::read_only(&options.program), Mount::read_only(&keys)],
+        hidden: vec![options.data.clone()],
+        workdir: keys,
+        network: NetworkMode::Host,
+        is_required: view.resources.is_production,
+        ..Spec::default()
+    };
+    let spec = options.process(
+        NAME,
+        options.program.clone(),
+        sandboxed::arguments(&sandbox, &options.program, &args),
+        format!("https://{admin}/readyz"),
+        Priority::Serving,
+    );
+
+    Some(DesiredProcess {
+        spec,
+        address,
+        can_start,
+        revision: 0,
+    })
+}
+
+/// The copy is protected by its directory, which only the group `gid` can enter.
+fn copy_key(source: &Path, copy: &Path, gid: u32) -> io::Result<()> {
+    create_group_dir(files::parent(copy), gid)?;
+    update_file(copy, &fs::read_to_string(source)?, files::MODE_PUBLIC)
+}
