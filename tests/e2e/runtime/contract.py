@@ -66,7 +66,7 @@ class Contract(RuntimeTestCase):
         if not IMAGE:
 
             def is_site(directory, arguments):
-                return arguments[1:3] == ["-m", "http.server"] and (directory / "cwd").readlink().is_relative_to(DATA)
+                return arguments[1:3] == ["-m", "http.server"] and f"CONFIG_FILE={DATA}/" in (directory / "environ").read_text()
 
             [process] = cluster.find_processes(is_site)
             self.assert_unprivileged(int((process / "status").read_text().split("Uid:")[1].split()[0]))

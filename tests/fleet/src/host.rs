@@ -310,6 +310,7 @@ impl HostState {
                         waiting: false,
                         failure: crashes.then(|| "exited with status 1".to_owned()),
                         log_tail: None,
+                        isolation: None,
                     };
                     reports.insert(format!("{id}-{number}"), report);
                 }

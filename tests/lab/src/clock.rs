@@ -42,7 +42,22 @@ impl Clock {
         let settings = self
             .environment()
             .map(|(name, value)| format!("{name}={value}"));
-        ["env".to_owned()].into_iter().chain(settings).collect()
+
+        // Instances must read the same clock in their sandboxes.
+        let names = self.environment().map(|(name, _)| name).join(",");
+        let shared = [
+            format!("DUJIANG_SANDBOX_ENV={names}"),
+            format!(
+                "DUJIANG_SANDBOX_PATHS={}",
+                files::parent(&self.file).display()
+            ),
+        ];
+
+        ["env".to_owned()]
+            .into_iter()
+            .chain(settings)
+            .chain(shared)
+            .collect()
     }
 
     fn environment(&self) -> [(&'static str, String); 4] {

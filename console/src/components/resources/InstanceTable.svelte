@@ -23,6 +23,9 @@
       <td>
         <StatusLabel tone={INSTANCE_TONES[state]}>{t().instances.states[state]}</StatusLabel>
         {#if idle}<p class="small muted">{t().instances.idle}</p>{/if}
+        {#if report?.isolation?.state === 'not-enforced'}
+          <p class="small muted">{t().instances.notIsolated} <span lang="en">{report.isolation.reason}</span></p>
+        {/if}
         {#if state === 'unready'}<p class="small muted" lang="en">{report?.note}</p>{/if}
       </td>
       <td><code>{report?.address}</code></td>

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 
 use dujiang_api::DcId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect};
 use tokio_postgres::{Client, Config, Socket};
@@ -21,7 +22,7 @@ use crate::error::Error;
 use crate::identity::Identity;
 
 /// The future that drives a database connection.
-pub type Connection = tokio_postgres::Connection<Socket, Stream<Socket>>;
+pub type Connection<S = Socket> = tokio_postgres::Connection<S, Stream<S>>;
 
 /// TLS connector for the databases of one data center. Cheap to clone; always presents the current
 /// certificate.
@@ -43,6 +44,23 @@ pub async fn connect(
     let mut config = config.clone();
     config.ssl_mode(SslMode::Require);
     config.connect(tls.clone()).await
+}
+
+/// Like [`connect`], over an open connection to `address`. The TCP settings of `config` do not apply.
+pub async fn connect_over(
+    stream: TcpStream,
+    address: IpAddr,
+    config: &Config,
+    tls: &Tls,
+) -> Result<(Client, Connection<TcpStream>), tokio_postgres::Error> {
+    let mut config = config.clone();
+    config.ssl_mode(SslMode::Require);
+
+    let handshake = Handshake {
+        connector: tls.0.clone(),
+        address,
+    };
+    config.connect_raw(stream, handshake).await
 }
 
 /// A pending TLS handshake.

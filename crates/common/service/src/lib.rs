@@ -1,5 +1,5 @@
 //! Building blocks of the platform's long-running processes: HTTP serving, atomic files, process supervision,
-//! logging and metrics.
+//! sandboxes, logging and metrics.
 
 pub mod clock;
 pub mod files;
@@ -11,6 +11,7 @@ pub mod metrics;
 pub mod ports;
 pub mod proc;
 pub mod process;
+pub mod sandbox;
 mod sync;
 
 pub use isolation::{isolated, isolated_with_stack};

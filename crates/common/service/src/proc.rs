@@ -1,5 +1,6 @@
 //! Process lookups in `/proc`. A process that has exited or is inaccessible has no attributes.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -141,13 +142,16 @@ pub fn listening_addresses(pid: i32) -> Vec<SocketAddr> {
         return Vec::new();
     }
 
-    let sockets = [process.tcp(), process.tcp6()]
+    // A sandboxed process can hold a socket of this process's network namespace.
+    let sockets = [process.tcp(), process.tcp6(), procfs::net::tcp()]
         .into_iter()
         .flatten()
         .flatten();
     let listening =
         sockets.filter(|socket| socket.state == TcpState::Listen && inodes.contains(&socket.inode));
-    listening.map(|socket| socket.local_address).collect()
+    let addresses: BTreeSet<_> = listening.map(|socket| socket.local_address).collect();
+
+    addresses.into_iter().collect()
 }
 
 /// The host name; empty if it cannot be read.

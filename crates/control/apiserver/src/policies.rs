@@ -119,7 +119,7 @@ impl PolicyLoader {
     }
 
     /// The manifest's `production` flag, or the reason why it is unknown.
-    pub(crate) fn is_production(&self) -> Result<bool, PolicyFileError> {
+    pub fn is_production(&self) -> Result<bool, PolicyFileError> {
         let current = lock(&self.current);
         current
             .0

@@ -119,7 +119,7 @@ pub async fn zones(app: &App, applications: &[&str]) -> ApiResult<Inventory> {
 /// What a change of an application can need beyond the permission to write it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Privilege {
-    /// New code on the SDK, which runs as the platform's user.
+    /// New code on the SDK, which holds its certificate and database passwords itself.
     Sdk,
     /// New code in a process that the agents cannot give a user of its own.
     Unisolated,

@@ -161,6 +161,7 @@ fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
     ApplicationStatus {
         observed_generation: application.metadata.generation,
         last_revision: application.status.last_revision,
+        flows: application.status.flows.clone(),
         conditions: vec![Condition {
             kind: UPDATED.to_owned(),
             status: ConditionStatus::False,
@@ -432,6 +433,7 @@ mod tests {
                         note: "probe failed".to_owned(),
                         revision: set.revision,
                         log_tail: None,
+                        isolation: None,
                         waiting: false,
                         failure: (self.command(set) == "crash")
                             .then(|| format!("exited at {}", self.now)),

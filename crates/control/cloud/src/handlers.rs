@@ -11,7 +11,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::scopes::RequestScope;
 use dujiang_apiserver::{App, authz};
-use dujiang_iaas::flow::{self, FlowVerdict};
+use dujiang_iaas::flow::FlowVerdict;
 use dujiang_iaas::kinds::{Endpoint, FlowRuleSpec, MachineSpec, Protocol, ProvisionState};
 use dujiang_iaas::requests::{ExecRequest, ExecResponse};
 use reqwest::Method;
@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
+use crate::application_flows;
 use crate::incus::{self, Engines, Incus, text};
 use crate::inventory::inventory;
 
@@ -162,8 +163,8 @@ async fn check_flow(
     let from = parse("from", from)?;
     let to = parse("to", to)?;
 
-    let verdict = flow::check(&inventory(&app).await?, &from, &to, *protocol, *port);
-    verdict.map(axum::Json).map_err(ApiError)
+    let inventory = inventory(&app).await?;
+    application_flows::check(&app, &inventory, &from, &to, *protocol, *port).map(axum::Json)
 }
 
 /// Returns the client certificate, in PEM, that a pool's Incus must trust.

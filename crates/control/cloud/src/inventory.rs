@@ -8,7 +8,9 @@ use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_cache::{Reader, Record};
 use dujiang_iaas::Inventory;
-use dujiang_iaas::kinds::{EnvironmentSpec, ProjectSpec, TenantSpec, ZoneSpec};
+use dujiang_iaas::kinds::{
+    Endpoint, EnvironmentSpec, FlowRuleSpec, ProjectSpec, TenantSpec, ZoneSpec,
+};
 
 /// The kinds that take nothing from a pool, so that only their own tenant's matter.
 const HOSTED_KINDS: [&str; 2] = [ApplicationSpec::PLURAL, UnitSpec::PLURAL];
@@ -126,6 +128,14 @@ pub(crate) async fn inventory_for(app: &App, resource: &Document) -> ApiResult<I
             loader.load(&[plural], &Scope::PLATFORM);
         }
         loader.load_tenant(&tenant);
+    }
+
+    // The source of a rule may be another tenant's application.
+    if resource.kind == FlowRuleSpec::KIND
+        && let Some(from) = resource.spec["from"].as_str()
+        && let Some(id) = Endpoint::parse(resource.scope(), from).and_then(|source| source.id())
+    {
+        loader.load_key(&ApplicationSpec::key(&id));
     }
 
     Ok(loader.inventory)

@@ -3,6 +3,7 @@
 //! Decisions come from the pure model in `dujiang-iaas`; this crate connects it to the API server and the engines.
 
 mod admission;
+mod application_flows;
 mod controller;
 mod handlers;
 mod incus;
@@ -25,6 +26,9 @@ pub fn register(extensions: &mut Extensions, identity: EngineIdentity) {
     handlers::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);
     extensions.state(incus::Engines::new(identity));
+    extensions.controller(Settings::new("application-flows"), |_| {
+        application_flows::FlowCompiler
+    });
     extensions.controller(Settings::new(controller::NAME), |app| {
         controller::Cloud::new(&app.cluster)
     });

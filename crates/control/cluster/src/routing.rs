@@ -157,7 +157,8 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
     }
 }
 
-/// The subscribers of the application's APIs, and the applications of its environment that declare it as a service.
+/// The subscribers of the application's APIs, the applications of its environment that declare it as a service, and those
+/// that a flow rule admits.
 fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
     let name = application.id();
     let environment = application.scope();
@@ -204,14 +205,15 @@ fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
         );
     }
 
-    let everything = |other: &Application| Grant {
-        caller: other.id().to_owned(),
+    let everything = |caller: &str| Grant {
+        caller: caller.to_owned(),
         prefixes: vec!["/".to_owned()],
         ..Grant::default()
     };
-    subscribers
-        .chain(neighbors.into_iter().map(everything))
-        .collect()
+    let admitted = application.status.flows.callers.iter().map(String::as_str);
+    let callers = neighbors.into_iter().map(Application::id).chain(admitted);
+
+    subscribers.chain(callers.map(everything)).collect()
 }
 
 /// Builds the DNS table. Validation allows only one application to have DNS names.

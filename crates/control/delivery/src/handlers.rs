@@ -27,7 +27,6 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use crate::support::{rejected, result_of};
-use crate::tenant_code::require_staff_in_production;
 use crate::{artifacts, source};
 
 /// The header of Gitea and GitHub: `sha256=` and the HMAC of the body in hexadecimal.
@@ -110,8 +109,6 @@ async fn upload_release(
     Path(name): Path<String>,
     body: Body,
 ) -> ApiResult<Response> {
-    require_staff_in_production(&app, &caller)?;
-
     let pipeline = app.require::<PipelineSpec>(&name).await?;
     if !pipeline.spec.allow_uploads {
         return Err(rejected(format!(

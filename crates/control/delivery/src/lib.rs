@@ -5,12 +5,12 @@
 mod admission;
 mod artifacts;
 mod controller;
+mod git_servers;
 mod handlers;
 mod host_inputs;
 mod privileges;
 mod source;
 mod support;
-mod tenant_code;
 mod workflows;
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     // First, so that no other step suggests a remedy that would then be refused.
     extensions
         .admission
-        .insert(0, Box::new(tenant_code::TenantCode));
+        .insert(0, Box::new(git_servers::GitServers));
     extensions
         .admission
         .push(Box::new(admission::DeliveryAdmission));

@@ -8,6 +8,7 @@ use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::instances::ApplicationStatus;
+use dujiang_api::isolation::ApplicationFlows;
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
 use dujiang_api::protocol::Secret;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
@@ -39,6 +40,8 @@ pub(crate) struct Catalog {
     pub(crate) cache: Arc<ResourceCache>,
     /// The host of each data center's telemetry collector.
     pub(crate) collectors: BTreeMap<DcId, HostId>,
+    /// See [`PlatformSummary::is_production`].
+    pub(crate) is_production: bool,
     keyring: Keyring,
     platform: Arc<PlatformSummary>,
     data_centers: Section<DcId, DataCenter>,
@@ -52,6 +55,7 @@ impl Catalog {
         let mut catalog = Self {
             cache: Arc::clone(cache),
             collectors: BTreeMap::new(),
+            is_production: true,
             keyring,
             platform: Arc::default(),
             data_centers: Section::new(),
@@ -80,6 +84,7 @@ impl Catalog {
             dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),
             purged_units: purged_units(cache),
+            is_production: self.is_production,
         });
         self.collectors = cache.datacenters.keys().filter_map(collector).collect();
         self.data_centers = cache
@@ -381,6 +386,10 @@ pub(crate) fn share_of(application: &Application, host: Option<&HostId>) -> Appl
             revisions: status.revisions.clone(),
             data_centers: status.data_centers.clone(),
             placement: own.into_iter().collect(),
+            flows: ApplicationFlows {
+                egress: status.flows.egress.clone(),
+                callers: BTreeSet::new(),
+            },
             ..ApplicationStatus::default()
         },
     }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use dujiang_api::host::HostSpec;
 use dujiang_api::{HostId, Kind as _};
+use dujiang_apiserver::App;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::{Assignment, AssignmentPatch};
 use dujiang_cache::Change;
@@ -77,7 +78,8 @@ impl AssignmentFeed {
     }
 
     /// Serves the subscriptions. It runs on every server, and outside the controller runtime, because failovers wait for it.
-    pub(crate) async fn run(&self, cluster: &Cluster, keyring: Keyring) -> Infallible {
+    pub(crate) async fn run(&self, app: &App, keyring: Keyring) -> Infallible {
+        let cluster: &Cluster = app;
         let mut subscription = cluster.cache.subscribe();
         let mut catalog = Catalog::new(&subscription.snapshot(), keyring);
         let mut watchers = BTreeMap::<HostId, Vec<Watcher>>::new();
@@ -95,7 +97,17 @@ impl AssignmentFeed {
             };
 
             let old = std::mem::replace(&mut catalog.cache, subscription.snapshot());
-            let interest = Interest::of(&mut catalog, &old, &changes);
+            let mut interest = Interest::of(&mut catalog, &old, &changes);
+
+            // The access settings are a file, so their change is noticed with the next one in the store.
+            if let Ok(is_production) = app.policies.is_production()
+                && is_production != catalog.is_production
+            {
+                catalog.is_production = is_production;
+                catalog.load_platform();
+                interest.is_global = true;
+            }
+
             publish(&catalog, interest, &mut watchers);
             forget_removed_hosts(cluster, &changes, &mut watchers);
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::canary::Canary;
+use crate::isolation::ApplicationFlows;
 use crate::{AppId, Condition, DcId, HostId};
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
@@ -170,6 +171,9 @@ pub struct ApplicationStatus {
     /// The ready Pods, whose addresses cannot be derived.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<Endpoint>,
+    /// What the flow policy allows it.
+    #[serde(skip_serializing_if = "ApplicationFlows::is_empty")]
+    pub flows: ApplicationFlows,
     /// The `Updated` condition: `Unknown` while a rollout progresses, and `False` if it fails.
     pub conditions: Vec<Condition>,
 }

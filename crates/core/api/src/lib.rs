@@ -28,6 +28,7 @@ pub mod host;
 pub mod ids;
 pub mod import;
 pub mod instances;
+pub mod isolation;
 pub mod join;
 pub mod kind;
 pub mod kinds;

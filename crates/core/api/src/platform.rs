@@ -107,6 +107,9 @@ pub struct KubernetesSpec {
     pub kubeconfig: String,
     /// An image with `dujiang` in its `PATH`.
     pub sidecar_image: String,
+    /// Declares that the cluster's network plugin enforces network policies. In production, no Pod runs otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub enforces_network_policy: bool,
 }
 
 /// Settings of the gateway on each host of a data center.

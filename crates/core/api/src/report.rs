@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use crate::canary::CanarySample;
 use crate::health::ReplicaHealth;
+use crate::isolation::Isolation;
 use crate::unit::{SyncSet, UnverifiedInterval};
 use crate::{AppId, DcId, Epoch, Lsn, OperationId, Position, Revision, UnitId};
 
@@ -168,6 +169,9 @@ pub struct InstanceReport {
     /// The last log lines of an application's instance that is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_tail: Option<String>,
+    /// The isolation of a running instance. Absent if unknown, and for the platform's own processes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
 }
 
 impl InstanceReport {
@@ -179,6 +183,7 @@ impl InstanceReport {
             Dependency::Database => "its database",
             Dependency::Cache => "its cache",
             Dependency::Release => "its release",
+            Dependency::Sandbox => "a host that enforces isolation",
         };
 
         Self {
@@ -192,6 +197,7 @@ impl InstanceReport {
             failure: None,
             // Any log under its name is that of an earlier instance.
             log_tail: Some(String::new()),
+            isolation: None,
         }
     }
 }
@@ -209,6 +215,8 @@ pub enum Dependency {
     Cache,
     /// The downloaded files of its release.
     Release,
+    /// The isolation that production requires.
+    Sandbox,
 }
 
 /// One gateway's view of the routing table.

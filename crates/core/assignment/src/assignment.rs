@@ -38,6 +38,8 @@ pub struct PlatformSummary {
     pub revoked_hosts: usize,
     /// The names of the tombstones of recently purged units and durable caches, whose files any host may still have.
     pub purged_units: BTreeSet<String>,
+    /// Whether hosts must refuse to run a program that they cannot isolate.
+    pub is_production: bool,
 }
 
 macro_rules! sections {

@@ -13,6 +13,7 @@ use dujiang_api::{
 use jiff::Timestamp;
 
 use crate::allocation::{Allocation, Quota};
+use crate::application_flows::{application_at, obstacle};
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
     DEFAULT_NETWORK, Endpoint, EnvironmentSpec, ExternalSystemSpec, FlowRuleSpec, ImageSpec,
@@ -583,20 +584,38 @@ impl<'a> Plan<'a> {
         new: &mut Object<FlowRuleSpec>,
         _: Option<&Object<FlowRuleSpec>>,
     ) -> Result<(), Problem> {
-        let environment = |field, text: &str| {
+        let endpoint = |field, text: &str| {
             Endpoint::parse(new.scope(), text)
-                .filter(|endpoint| flow::resolve(&self.inventory, endpoint).is_some())
-                .map(|endpoint| endpoint.environment)
+                .filter(|endpoint| {
+                    flow::resolve(&self.inventory, endpoint).is_some()
+                        || application_at(&self.inventory, endpoint).is_some()
+                })
                 .ok_or_else(|| {
                     invalid(
                         field,
-                        format!("{text} is not an environment, machine or external system"),
+                        format!(
+                            "{text} is not an environment, application, machine or external system"
+                        ),
                     )
                 })
         };
 
-        let from = environment("spec.from", &new.spec.from)?;
-        let to = environment("spec.to", &new.spec.to)?;
+        let source = endpoint("spec.from", &new.spec.from)?;
+        let destination = endpoint("spec.to", &new.spec.to)?;
+        for port in &new.spec.ports {
+            if let Some(cause) = obstacle(
+                &self.inventory,
+                &source,
+                &destination,
+                new.spec.protocol,
+                *port,
+            ) {
+                return Err(invalid("spec.to", cause.to_owned()));
+            }
+        }
+
+        let from = source.environment;
+        let to = destination.environment;
         if from == to {
             return Err(invalid(
                 "spec.from",
@@ -615,12 +634,10 @@ impl<'a> Plan<'a> {
         new: &mut Object<ExternalSystemSpec>,
         _: Option<&Object<ExternalSystemSpec>>,
     ) -> Result<(), Problem> {
-        match self
-            .inventory
-            .pools
-            .values()
-            .find(|pool| pool.spec.address_range.net().contains(&new.spec.address))
-        {
+        match self.inventory.pools.values().find(|pool| {
+            let range = pool.spec.address_range.net();
+            range.contains(&new.spec.address) || new.spec.network().contains(&range)
+        }) {
             Some(pool) => Err(invalid(
                 "spec.address",
                 format!("belongs to pool {}", pool.name()),

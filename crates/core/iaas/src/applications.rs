@@ -33,7 +33,7 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
         );
     }
 
-    // The built-in environment is permanent, and its applications may be on the SDK, which has no limits.
+    // The built-in environment is permanent, and its applications need no limits.
     if new.kind != ApplicationSpec::KIND || new.scope().is_built_in() {
         return Ok(());
     }

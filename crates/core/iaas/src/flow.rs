@@ -75,8 +75,8 @@ pub fn resolve(inventory: &Inventory, endpoint: &Endpoint) -> Option<Vec<Ipv4Net
     }
 
     let Some(id) = endpoint.id() else {
-        let systems = within(&inventory.external_systems, environment)
-            .map(|system| Ipv4Net::from(system.spec.address));
+        let systems =
+            within(&inventory.external_systems, environment).map(|system| system.spec.network());
         let subnets = within(&inventory.networks, environment)
             .filter_map(|network| address_of(&network.status));
         return Some(systems.chain(subnets).collect());
@@ -85,7 +85,7 @@ pub fn resolve(inventory: &Inventory, endpoint: &Endpoint) -> Option<Vec<Ipv4Net
     let system = inventory
         .external_systems
         .get(&id)
-        .map(|system| Ipv4Net::from(system.spec.address));
+        .map(|system| system.spec.network());
     let machine = inventory
         .machines
         .get(&id)
@@ -105,7 +105,7 @@ pub(crate) fn environment_uid<'a>(inventory: &'a Inventory, scope: &Scope) -> &'
 }
 
 /// The rules whose source is still the environment that they were approved for, each with its source and destination.
-fn active_rules(
+pub(crate) fn active_rules(
     inventory: &Inventory,
 ) -> impl Iterator<Item = (&Object<FlowRuleSpec>, Endpoint, Endpoint)> {
     inventory.flow_rules.values().filter_map(|rule| {
@@ -173,7 +173,7 @@ pub struct FlowVerdict {
     pub rule: Option<String>,
     /// The explanation.
     pub reason: String,
-    /// Whether the engines were observed to have the current ACLs for both ends. False if neither end is in a pool.
+    /// Whether the engines, sandboxes and gateways of both ends were observed to have the current rules.
     pub enforced: bool,
 }
 
@@ -191,7 +191,7 @@ pub fn check(
     {
         return Err(Problem::new(
             Code::NotFound,
-            format!("{missing} is not an environment, machine or external system"),
+            format!("{missing} is not an environment, application, machine or external system"),
         ));
     }
 

@@ -5,6 +5,7 @@
 
 pub mod admission;
 pub mod allocation;
+pub mod application_flows;
 pub mod applications;
 pub mod billing;
 pub mod flow;

@@ -16,7 +16,7 @@ use dujiang_api::platform::{Application, DataCenter};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
 use dujiang_api::{AppId, HostId, Resource, Scope, UnitId};
-use dujiang_assignment::{Assignment, PodQuota, ScrapeJob, Section, UnitSummary};
+use dujiang_assignment::{Assignment, PlatformSummary, PodQuota, ScrapeJob, Section, UnitSummary};
 use dujiang_service::files;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -43,6 +43,7 @@ struct CacheFile {
     caches: Section<AppId, CacheStatus>,
     pod_quotas: Section<Scope, PodQuota>,
     scrape_jobs: Section<AppId, ScrapeJob>,
+    is_production: bool,
 }
 
 impl CacheFile {
@@ -61,6 +62,7 @@ impl CacheFile {
             caches: assignment.caches.clone(),
             pod_quotas: assignment.pod_quotas.clone(),
             scrape_jobs: assignment.scrape_jobs.clone(),
+            is_production: assignment.platform.is_production,
         }
     }
 }
@@ -94,6 +96,10 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
         caches: file.caches,
         pod_quotas: file.pod_quotas,
         scrape_jobs: file.scrape_jobs,
+        platform: Arc::new(PlatformSummary {
+            is_production: file.is_production,
+            ..PlatformSummary::default()
+        }),
         ..Assignment::default()
     })
 }

@@ -16,6 +16,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use crate::cache::ResourceCache;
+use crate::runtime::sandboxed;
 use crate::shared::Shared;
 use crate::{builds, faults, preflight};
 
@@ -64,6 +65,13 @@ impl Executor for HostExecutor {
         work: &'a Work,
         task: &'a TaskHandle,
     ) -> BoxFuture<'a, Result<Value, TaskError>> {
+        if matches!(work, Work::ResolveBranch { .. } | Work::Build { .. }) {
+            let resources = self.resources.borrow().clone();
+            if let Some(refusal) = sandboxed::refusal(&resources) {
+                return Box::pin(async move { Err(refusal.into()) });
+            }
+        }
+
         match work {
             Work::Database { unit, command } => Box::pin(self.run_command(unit, command, task)),
             Work::ResolveBranch { pipeline } => {

@@ -40,6 +40,8 @@ pub enum Kind {
     Collector,
     /// Prometheus or Alertmanager.
     Prometheus,
+    /// `dujiang sandbox` or bubblewrap, which an instance runs under.
+    Sandbox,
     /// An application instance, or any unrecognized process.
     Application,
     /// A PostgreSQL postmaster.
@@ -227,6 +229,7 @@ fn classify(pid: i32, parent: i32) -> Kind {
         "up" => Some(Kind::Supervisor),
         "control" => Some(Kind::Control),
         "agent" => Some(Kind::Agent),
+        "sandbox" => Some(Kind::Sandbox),
         "guard" => Some(Kind::Guard),
         "gateway" => Some(Kind::Gateway),
         "telemetry" => Some(Kind::Collector),
@@ -246,6 +249,7 @@ fn classify(pid: i32, parent: i32) -> Kind {
 
     match proc::name(pid).unwrap_or_default().as_str() {
         "postgres" if proc::name(parent).as_deref() != Some("postgres") => Kind::Postmaster,
+        "bwrap" => Kind::Sandbox,
         "etcd" => Kind::Etcd,
         name if name.starts_with("prometheus") => Kind::Prometheus,
         name if name.starts_with("pg_") || matches!(name, "postgres" | "initdb") => Kind::Other,

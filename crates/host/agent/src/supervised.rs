@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::report::InstanceReport;
 use dujiang_service::process::{ProcessSupervisor, Spec};
+use dujiang_service::sandbox::read_isolation;
 use futures_util::future::join_all;
 
 /// Time for a process to finish in-flight requests.
@@ -84,6 +85,9 @@ impl ProcessSet {
                 waiting: false,
                 failure: status.failure,
                 log_tail: None,
+                isolation: status
+                    .pid
+                    .and_then(|_| read_isolation(&process.spec.record)),
             }
         };
         self.running

@@ -124,8 +124,8 @@ impl DesiredState {
         let own = workloads().flat_map(|workload| {
             let may_apply =
                 |object: &Value| workload.waits_for.is_none() || object["kind"] != "Deployment";
-            self.workload_objects(workload)
-                .into_iter()
+            std::iter::once(self.egress_policy(workload))
+                .chain(self.workload_objects(workload))
                 .filter(may_apply)
         });
         shared.chain(own).collect()
@@ -157,6 +157,24 @@ impl DesiredState {
                 "podSelector": {}, "policyTypes": ["Ingress", "Egress"],
                 "ingress": [{"from": hosts, "ports": [{"port": POD_PORT}]}], "egress": [{"to": hosts}]}}),
         ]
+    }
+
+    /// Adds the application's flows to the policy of its namespace.
+    fn egress_policy(&self, workload: &Workload) -> Value {
+        let labels = json!({PLATFORM_LABEL: self.platform, HOST_LABEL: self.host, APPLICATION_LABEL: workload.name});
+        let metadata = json!({"name": self.name_of(workload), "namespace": namespace_of(&workload.application), "labels": labels});
+
+        let mut egress = Vec::new();
+        for rule in &workload.application.status.flows.egress {
+            let mut port = json!({"protocol": "TCP"});
+            if let Some(number) = rule.port {
+                port["port"] = number.into();
+            }
+            egress.push(json!({"to": [{"ipBlock": {"cidr": rule.network}}], "ports": [port]}));
+        }
+
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata,
+            "spec": {"podSelector": {"matchLabels": labels}, "policyTypes": ["Egress"], "egress": egress}})
     }
 
     fn workload_objects(&self, workload: &Workload) -> [Value; 3] {

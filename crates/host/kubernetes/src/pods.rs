@@ -47,6 +47,7 @@ pub(crate) fn without_pod(note: String, revision: u64) -> InstanceReport {
         waiting: false,
         failure: None,
         log_tail: None,
+        isolation: None,
     }
 }
 

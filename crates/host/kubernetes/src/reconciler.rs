@@ -330,7 +330,7 @@ async fn remove_outdated(cluster: &Cluster, state: &DesiredState) -> Result<(), 
         .iter()
         .map(|workload| state.name_of(workload))
         .collect();
-    for kind in ["Deployment", "Secret", "ConfigMap"] {
+    for kind in ["Deployment", "Secret", "ConfigMap", "NetworkPolicy"] {
         for object in cluster.list(kind, &state.selector()).await? {
             if !desired.contains(text(&object, "/metadata/name")) {
                 cluster.delete(kind, &object).await?;

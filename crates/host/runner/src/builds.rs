@@ -11,12 +11,13 @@ use std::thread;
 
 use dujiang_api::{AppId, OperationId};
 use dujiang_release::build::{BuildLog, BuildProgress, BuildRequest, Repository};
-use dujiang_service::process::sandbox;
+use dujiang_service::sandbox::Sandbox;
 use dujiang_service::{files, lock};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, Task};
+use crate::sandbox;
 
 /// Pipelines get user IDs from here, above those of applications.
 const UID_BASE: u32 = 600_000;
@@ -47,6 +48,9 @@ impl Builds {
         program: PathBuf,
         env: BTreeMap<String, String>,
     ) -> Self {
+        // Runs end with their agent. A directory that cannot be removed harms no later run.
+        let _ = files::remove_dir(&dir.join(sandbox::SCRATCH_DIR));
+
         Self {
             dir,
             data,
@@ -79,49 +83,39 @@ impl Builds {
         fs::write(marker, uid)
     }
 
-    fn prepare(&self, pipeline: &AppId, task: Task) -> io::Result<(Command, Job)> {
+    fn prepare(&self, pipeline: &AppId, task: Task) -> io::Result<(Command, Job, Sandbox)> {
         let dir = self.dir.join(pipeline.as_str());
-        let is_sandboxed = sandbox::is_available();
-        let mut command = sandbox::command();
         fs::create_dir_all(&dir)?;
-        if is_sandboxed {
-            sandbox::enter_namespaces(&mut command, &self.data, &dir, &dir);
-        }
 
+        let hash = pipeline
+            .as_str()
+            .bytes()
+            .fold(0, |hash, byte| (hash * 131 + u32::from(byte)) % UID_COUNT);
+        let job = Job {
+            uid: UID_BASE + hash,
+            dir,
+            task,
+        };
+        let sandbox = sandbox::create(&job, &self.program, &self.data)?;
+
+        let mut command = sandbox.privileged_command(&self.program);
         command
-            .args(["--no-new-privs", "--"])
-            .arg(&self.program)
-            .arg("runner")
-            .arg("--data")
+            .args(["runner", "--data"])
             .arg(&self.data)
-            .envs(&self.env)
-            .current_dir(&dir);
+            .envs(&self.env);
         command
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
 
-        let uid = UID_BASE
-            + pipeline
-                .as_str()
-                .bytes()
-                .fold(0, |hash, byte| (hash * 131 + u32::from(byte)) % UID_COUNT);
-        Ok((
-            command,
-            Job {
-                uid,
-                is_sandboxed,
-                dir,
-                task,
-            },
-        ))
+        Ok((command, job, sandbox))
     }
 
     /// The commit at the head of a pipeline's branch.
     pub fn resolve(&self, pipeline: &AppId, repository: Repository) -> io::Result<String> {
         self.claim_dir(pipeline, &repository.pipeline_uid)?;
-        let (command, job) = self.prepare(pipeline, Task::Resolve(repository))?;
+        let (command, job, _sandbox) = self.prepare(pipeline, Task::Resolve(repository))?;
         finish(spawn(command, &job)?)
     }
 
@@ -142,7 +136,8 @@ impl Builds {
         }
 
         self.claim_dir(pipeline, &request.repository.pipeline_uid)?;
-        let (command, job) = self.prepare(pipeline, Task::Build(dir.clone(), Box::new(request)))?;
+        let (command, job, sandbox) =
+            self.prepare(pipeline, Task::Build(dir.clone(), Box::new(request)))?;
         files::create_private_dir(&dir)?;
         files::sync_dir(files::parent(&dir))?;
         prune(files::parent(&dir))?;
@@ -160,6 +155,7 @@ impl Builds {
                 if let Err(error) = child.and_then(finish) {
                     let _ = fs::write(dir.join("error"), error.to_string());
                 }
+                drop(sandbox);
                 lock(&registry).remove(&id);
             })?;
         running.extend(

@@ -15,8 +15,7 @@ pub(crate) const PACKAGE_FILE: &str = "package.tar";
 pub(crate) struct Job {
     /// The user and group ID to take on under root.
     pub(crate) uid: u32,
-    /// Whether the runner has a mount namespace of its own.
-    pub(crate) is_sandboxed: bool,
+
     /// The pipeline's directory.
     pub(crate) dir: PathBuf,
     pub(crate) task: Task,

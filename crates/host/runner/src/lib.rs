@@ -9,6 +9,7 @@ mod git;
 mod job;
 mod log;
 mod run;
+mod sandbox;
 mod step;
 mod throwaway;
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{PermissionsExt as _, lchown};
+use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -104,20 +104,6 @@ fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
     fs::write(job.dir.join("gitconfig"), "[safe]\ndirectory = *\n")?;
     if geteuid().is_root() {
         lchown(&work, Some(uid), Some(uid))?;
-        // `initdb` and `ssh` need a user name.
-        if job.is_sandboxed {
-            let users = fs::read_to_string("/etc/passwd")?
-                + &format!("pipeline:x:{uid}:{uid}::{}/home:/bin/sh\n", work.display());
-            let path = job.dir.join("passwd");
-            fs::write(&path, users)?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(files::MODE_PUBLIC))?;
-            Command::new("/usr/bin/mount")
-                .arg("--bind")
-                .arg(path)
-                .arg("/etc/passwd")
-                .output()?;
-        }
-
         setrlimit(Resource::RLIMIT_NPROC, TASKS_MAX, TASKS_MAX).or(Ok::<_, io::Error>(()))?;
         setgroups(&[])
             .and_then(|()| setgid(Gid::from_raw(uid)))

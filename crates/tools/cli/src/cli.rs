@@ -150,6 +150,7 @@ register! {
         Agent => agent,
         Gateway => gateway,
         Sidecar => sidecar,
+        Sandbox => sandbox,
         Runner => runner,
         Telemetry => telemetry,
     }

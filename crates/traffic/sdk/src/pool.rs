@@ -1,5 +1,7 @@
 //! Per-unit PostgreSQL connection pool with slow start.
 
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -14,6 +16,9 @@ use dujiang_api::{Code, UnitId};
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::lock;
+use dujiang_service::sandbox::broker;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_postgres::Config;
@@ -134,6 +139,8 @@ impl SlowStart {
 }
 
 pub(crate) struct SessionManager {
+    host: String,
+    port: u16,
     /// Without the password.
     config: Config,
     keyring: Keyring,
@@ -151,22 +158,51 @@ impl SessionManager {
         config.password(self.keyring.reloaded().password(unit, name));
         config
     }
+
+    async fn open_socket(&self) -> io::Result<(TcpStream, IpAddr)> {
+        let address: IpAddr = self.host.parse().map_err(io::Error::other)?;
+        let stream = timeout(
+            TCP_CONNECT_MAX,
+            broker::connect(SocketAddr::new(address, self.port)),
+        )
+        .await??;
+        stream.set_nodelay(true)?;
+
+        let keepalive = TcpKeepalive::new()
+            .with_time(KEEPALIVE_IDLE)
+            .with_interval(KEEPALIVE_INTERVAL)
+            .with_retries(KEEPALIVE_RETRIES);
+        let socket = SockRef::from(&stream);
+        socket.set_tcp_keepalive(&keepalive)?;
+        socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
+
+        Ok((stream, address))
+    }
+
+    async fn connect(&self) -> Result<Session, Failure> {
+        let (stream, address) = self.open_socket().await.map_err(|error| {
+            Failure::unavailable(
+                &format!("the unit's database cannot be reached: {}", error.kind()),
+                None,
+            )
+        })?;
+
+        Session::connect(stream, address, &self.config(), &self.tls)
+            .await
+            .map_err(not_connected)
+    }
 }
 
 impl managed::Manager for SessionManager {
     type Type = Session;
-    type Error = tokio_postgres::Error;
+    type Error = Failure;
 
-    async fn create(&self) -> Result<Session, tokio_postgres::Error> {
+    async fn create(&self) -> Result<Session, Failure> {
         // Boxed: connecting is rare, and its large future would be part of every request's.
-        Box::pin(async { Session::connect(&self.config(), &self.tls).await }).await
+        Box::pin(self.connect()).await
     }
 
-    async fn recycle(
-        &self,
-        session: &mut Session,
-        _: &Metrics,
-    ) -> RecycleResult<tokio_postgres::Error> {
+    async fn recycle(&self, session: &mut Session, _: &Metrics) -> RecycleResult<Failure> {
         // No health check: a dead session fails at BEGIN, which is retried.
         if session.is_closed() {
             self.limiter.reset();
@@ -185,18 +221,10 @@ impl Pool {
     ) -> Self {
         let mut config = Config::new();
         config
-            .host(&entry.host)
-            .port(entry.port)
             .dbname(&entry.database)
             .user(&entry.role)
             .application_name(application_name)
-            .options(SETTINGS)
-            .connect_timeout(TCP_CONNECT_MAX)
-            .tcp_user_timeout(TCP_USER_TIMEOUT)
-            .keepalives(true)
-            .keepalives_idle(KEEPALIVE_IDLE)
-            .keepalives_interval(KEEPALIVE_INTERVAL)
-            .keepalives_retries(KEEPALIVE_RETRIES);
+            .options(SETTINGS);
 
         let timeouts = Timeouts {
             wait: Some(WAIT_MAX),
@@ -210,6 +238,8 @@ impl Pool {
         );
 
         let manager = SessionManager {
+            host: entry.host.clone(),
+            port: entry.port,
             config,
             keyring: secret.clone(),
             credential,
@@ -238,7 +268,7 @@ impl Pool {
         let permit = self.limiter.acquire().await.ok_or_else(in_use)?;
         let session = self.sessions.get().await.map_err(|error| match error {
             PoolError::Timeout(TimeoutType::Wait) => in_use(),
-            PoolError::Backend(error) => not_connected(error),
+            PoolError::Backend(failure) => failure,
             // A new units file replaced the pool after this request was admitted.
             PoolError::Closed => {
                 Failure::not_executed(Code::UnitMoved, "the unit's database has moved")
@@ -264,7 +294,7 @@ impl Pool {
         )
         .await
         {
-            Ok(session) => session.map_err(not_connected),
+            Ok(session) => session,
             Err(_) => Err(Failure::unavailable(
                 "timed out connecting to the database",
                 None,

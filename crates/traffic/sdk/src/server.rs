@@ -16,10 +16,10 @@ use dujiang_api::canary::{ENV_SUPERVISED, HEADER_STABLE};
 use dujiang_pki::{Acceptor, AllowedPeers, Identity, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server as HttpServer};
 use dujiang_service::metrics::MEDIA_TYPE;
+use dujiang_service::sandbox::broker;
 use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
 use http::{Extensions, HeaderMap, Method, StatusCode};
-use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
@@ -79,9 +79,7 @@ impl<A: Application> Server<A> {
             source,
         };
 
-        let listener = TcpListener::bind(options.listen)
-            .await
-            .map_err(listen_error)?;
+        let listener = broker::listen(options.listen).await.map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
 
         // The local gateway, the agent (readiness probes) and the telemetry collector (metrics only).

@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use dujiang_pki::postgres::{Connection, Tls};
 use dujiang_service::lock;
 use futures_util::future::join_all;
+use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_postgres::error::Severity;
 use tokio_postgres::types::ToSql;
@@ -48,8 +50,14 @@ impl Drop for Session {
 }
 
 impl Session {
-    pub(crate) async fn connect(config: &Config, tls: &Tls) -> Result<Self, Error> {
-        let (client, connection) = dujiang_pki::postgres::connect(config, tls).await?;
+    pub(crate) async fn connect(
+        stream: TcpStream,
+        address: IpAddr,
+        config: &Config,
+        tls: &Tls,
+    ) -> Result<Self, Error> {
+        let (client, connection) =
+            dujiang_pki::postgres::connect_over(stream, address, config, tls).await?;
         let warnings = Arc::new(AtomicU64::new(0));
         let driver = tokio::spawn(drive(connection, Arc::clone(&warnings)));
         Ok(Self {
@@ -129,7 +137,7 @@ impl Session {
     }
 }
 
-async fn drive(mut connection: Connection, warnings: Arc<AtomicU64>) {
+async fn drive(mut connection: Connection<TcpStream>, warnings: Arc<AtomicU64>) {
     while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
         match message {
             Ok(AsyncMessage::Notice(notice)) => {

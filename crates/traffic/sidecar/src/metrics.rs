@@ -8,7 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 pub(crate) struct Metrics {
     /// Responses by the first digit of their status, minus one.
     responses: [Counter; 5],
-    /// Whether every visible process belongs to the instance, and not only those of this process group.
+    /// Whether every visible process belongs to the instance, and not only the descendants of this one.
     is_in_pod: bool,
 }
 
@@ -48,11 +48,13 @@ impl Metrics {
 
     fn cpu_ticks(&self) -> u64 {
         let own = nix::unistd::getpid().as_raw();
+        let descendants = dujiang_service::proc::descendants_of(own).unwrap_or_default();
         let all = procfs::process::all_processes()
             .into_iter()
             .flatten()
             .filter_map(|process| process.ok()?.stat().ok());
-        let program = all.filter(|stat| stat.pid != own && (self.is_in_pod || stat.pgrp == own));
+        let program = all
+            .filter(|stat| stat.pid != own && (self.is_in_pod || descendants.contains(&stat.pid)));
         program
             .map(|stat| (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime))
             .sum()

@@ -30,6 +30,8 @@ use crate::{files, proc};
 /// Environment variable with the path of the process record. Identifies a process whose parent died before
 /// writing the record.
 pub const ENV_RECORD: &str = "DUJIANG_RECORD";
+/// The extension of the file beside the record in which the supervisor of a sandbox reports its isolation.
+pub(crate) const ISOLATION_EXTENSION: &str = "isolation";
 /// Time to exit after `SIGKILL`; exceeded only in uninterruptible sleep.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -199,6 +201,9 @@ impl Process {
         for dir in [files::parent(&spec.log), files::parent(&spec.record)] {
             fs::create_dir_all(dir).map_err(fail(format!("create {}", dir.display())))?;
         }
+
+        files::remove_file(&spec.record.with_extension(ISOLATION_EXTENSION))
+            .map_err(fail("remove its last isolation report".to_owned()))?;
 
         let log = log::open(&spec.log).map_err(fail(format!("open {}", spec.log.display())))?;
         let stderr = log.try_clone().map_err(fail("share the log".to_owned()))?;

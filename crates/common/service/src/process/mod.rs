@@ -2,9 +2,9 @@
 
 mod handle;
 mod log;
-pub mod sandbox;
 mod supervisor;
 
+pub(crate) use handle::ISOLATION_EXTENSION;
 pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
 pub use log::{rotate, tail};
 pub use supervisor::{ProcessSupervisor, Status};

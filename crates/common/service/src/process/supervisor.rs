@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::handle::{Process, Spec};
+use super::handle::{ISOLATION_EXTENSION, Process, Spec};
 use super::log;
 
 /// First restart delay; doubles after each early exit.
@@ -134,7 +134,10 @@ impl Worker {
             tracing::error!(process = self.spec.name, %error, source = %error.source, "cannot stop the process");
         }
 
-        if let Err(error) = crate::files::remove_file(&self.spec.record) {
+        let isolation = self.spec.record.with_extension(ISOLATION_EXTENSION);
+        if let Err(error) =
+            crate::files::remove_file(&self.spec.record).and(crate::files::remove_file(&isolation))
+        {
             tracing::warn!(process = self.spec.name, %error, "a process record cannot be removed");
         }
 

@@ -4,5 +4,6 @@
 
 mod http;
 mod process;
+mod sandbox;
 mod supervision;
 mod support;

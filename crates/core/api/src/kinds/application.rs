@@ -233,10 +233,6 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         ("spec.files", !spec.files.is_empty()),
         ("spec.probe", spec.probe.is_some()),
         ("spec.metrics", spec.metrics.is_some()),
-        (
-            "spec.memory_mib",
-            spec.memory_mib.is_some() && spec.image.is_none(),
-        ),
         ("spec.services", !spec.services.is_empty()),
         ("spec.cache", spec.cache.is_some()),
         (

@@ -12,6 +12,7 @@ use dujiang_api::{
     AccessClass, AuthzAttributes, Condition, DcId, FieldError, FieldErrors, Kind, Object,
     ResourceSet, Scope, ScopeLevel,
 };
+use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -68,6 +69,9 @@ pub struct ExternalSystemSpec {
     /// Its IPv4 address.
     #[schema(value_type = String, example = "10.9.0.7")]
     pub address: Ipv4Addr,
+    /// Extends its flows to the network of this prefix length around the address, from 8 to 32.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix_length: Option<u8>,
     /// The TCP port to which the control plane connects as a health check.
     pub health_port: u16,
     /// Makes it a backend of the gateways.
@@ -76,6 +80,15 @@ pub struct ExternalSystemSpec {
     /// Free text for operators.
     #[serde(default)]
     pub description: String,
+}
+
+impl ExternalSystemSpec {
+    /// The addresses to which its flows apply.
+    pub fn network(&self) -> Ipv4Net {
+        self.prefix_length
+            .and_then(|length| Ipv4Net::new(self.address, length).ok())
+            .map_or_else(|| self.address.into(), |network| network.trunc())
+    }
 }
 
 /// The status of an external system.
@@ -130,6 +143,9 @@ impl Kind for ExternalSystemSpec {
         validate_in_environment(&new.metadata, others, errors);
         validate_text("spec.description", &new.spec.description, errors);
         errors.range("spec.health_port", new.spec.health_port, 1..=65_535);
+        if let Some(length) = new.spec.prefix_length {
+            errors.range("spec.prefix_length", u16::from(length), 8..=32);
+        }
         if let Some(backend) = &new.spec.backend {
             backend.validate(new.spec.address.into(), others, errors);
         }
@@ -155,12 +171,12 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// One end of a flow: a whole environment, or one machine or external system in it.
+/// One end of a flow: a whole environment, or one application, machine or external system in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// The environment.
     pub environment: Scope,
-    /// The name of the machine or external system.
+    /// The name of the application, machine or external system.
     pub name: Option<String>,
 }
 
@@ -191,7 +207,7 @@ impl Endpoint {
         Self::parse(rule.scope(), &rule.spec.from).zip(Self::parse(rule.scope(), &rule.spec.to))
     }
 
-    /// The id of the machine or external system.
+    /// The id of the application, machine or external system.
     pub fn id(&self) -> Option<String> {
         self.name.as_ref().map(|name| self.environment.id_of(name))
     }
@@ -215,14 +231,14 @@ impl fmt::Display for Endpoint {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FlowRuleSpec {
-    /// The source: the scope of an environment, or `SCOPE/NAME` of a machine or external system.
+    /// The source: the scope of an environment, or `SCOPE/NAME` of an application, machine or external system.
     pub from: String,
-    /// The destination: the rule's own scope, or the name of a machine or external system in it.
+    /// The destination: the rule's own scope, or the name of an application, machine or external system in it.
     pub to: String,
     /// The protocol.
     #[serde(default)]
     pub protocol: Protocol,
-    /// The destination ports.
+    /// The destination ports. Service calls to an application count as port 443.
     pub ports: BTreeSet<u16>,
     /// The business reason, for approvers and auditors.
     pub reason: String,

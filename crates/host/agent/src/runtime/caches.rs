@@ -246,7 +246,7 @@ impl LocalCache {
                 ..Limits::default()
             },
             network: NetworkMode::Host,
-            is_required: view.resources.is_production,
+            is_required: sandboxed::is_required(view),
             ..sandbox::Spec::default()
         };
         let mut process = view.options.process(

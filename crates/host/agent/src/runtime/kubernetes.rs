@@ -2,16 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::report::InstanceReport;
+use dujiang_api::isolation::Isolation;
+use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::{DesiredState, KubernetesRuntime, Workload};
 
 use super::{HostView, Runtime};
+
+const NO_NETWORK_POLICY: &str =
+    "the data center does not declare `kubernetes.enforces_network_policy`";
 
 #[derive(Debug)]
 pub(crate) struct Pods {
     client: reqwest::Client,
     /// `None` while the data center has no cluster.
     runtime: Option<KubernetesRuntime>,
+    /// That of every Pod.
+    isolation: Option<Isolation>,
+    /// The instances that production does not run.
+    refused: BTreeMap<String, InstanceReport>,
 }
 
 impl Pods {
@@ -19,18 +27,46 @@ impl Pods {
         Self {
             client,
             runtime: None,
+            isolation: None,
+            refused: BTreeMap::new(),
         }
     }
 }
 
 impl Runtime for Pods {
-    async fn apply(&mut self, view: &HostView<'_>, workloads: Vec<Workload>) {
+    async fn apply(&mut self, view: &HostView<'_>, mut workloads: Vec<Workload>) {
         let HostView {
             options, resources, ..
         } = view;
+        self.refused.clear();
         let Some(cluster) = view.dc.kubernetes.clone() else {
             return self.stop().await;
         };
+
+        self.isolation = Some(if cluster.enforces_network_policy {
+            Isolation::Delegated
+        } else {
+            Isolation::NotEnforced {
+                reason: NO_NETWORK_POLICY.to_owned(),
+            }
+        });
+        if resources.platform.is_production && !cluster.enforces_network_policy {
+            for workload in workloads.drain(..) {
+                let mut report = InstanceReport::waiting_for(
+                    Dependency::Sandbox,
+                    view.host.socket(0),
+                    workload.set.revision,
+                );
+                report.failure = Some(format!(
+                    "production requires isolation, but {NO_NETWORK_POLICY}"
+                ));
+
+                for number in workload.set.numbers(workload.application.spec.instances) {
+                    self.refused
+                        .insert(format!("{}-{number}", workload.name), report.clone());
+                }
+            }
+        }
 
         let state = DesiredState {
             cluster,
@@ -58,10 +94,17 @@ impl Runtime for Pods {
     }
 
     fn report(&self) -> BTreeMap<String, InstanceReport> {
-        self.runtime
+        let mut reports = self
+            .runtime
             .as_ref()
             .map(KubernetesRuntime::report)
-            .unwrap_or_default()
+            .unwrap_or_default();
+        for report in reports.values_mut() {
+            report.isolation.clone_from(&self.isolation);
+        }
+
+        reports.extend(self.refused.clone());
+        reports
     }
 
     async fn stop(&mut self) {

@@ -7,6 +7,7 @@ mod dmz_gateway;
 mod kubernetes;
 mod processes;
 mod releases;
+pub(crate) mod sandboxed;
 mod workloads;
 
 use std::collections::BTreeMap;

@@ -9,16 +9,15 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_api::bindings::BINDINGS_FILE;
-use dujiang_api::canary::ENV_SUPERVISED;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
 use dujiang_api::report::{Dependency, InstanceReport};
-use dujiang_kubernetes::{KEYRING_FILE, Workload};
+use dujiang_kubernetes::Workload;
 use dujiang_service::files;
 use dujiang_service::process::Priority;
 use nix::unistd::geteuid;
 use serde_json::json;
 
-use super::{HostView, Releases, Runtime};
+use super::{HostView, Releases, Runtime, sandboxed};
 use crate::supervised::{DesiredProcess, ProcessSet};
 
 /// A user ID is this plus a port of the application, which is unique on a host. The range is above the default subordinate IDs.
@@ -56,8 +55,7 @@ impl Runtime for Processes {
 
             let uid = UID_BASE + u32::from(first_port);
             let dir = root.join(workload.name.as_str());
-            let has_files = !workload.credentials.is_empty()
-                && write_files(&dir, workload, uid)
+            let has_files = write_files(view, &dir, workload, uid)
                     .inspect_err(|error| tracing::error!(path = %dir.display(), %error, "cannot write an application's files"))
                     .is_ok();
             let can_start = has_files && workload.waits_for.is_none();
@@ -67,9 +65,13 @@ impl Runtime for Processes {
                 .as_ref()
                 .map(|release| (release, release.dir(&dir)));
 
-            let pending = release
-                .as_ref()
-                .and_then(|(release, dir)| self.releases.ensure(release, dir).err());
+            let pending = match sandboxed::refusal(view.resources) {
+                Some(refusal) => Some((Dependency::Sandbox, Some(refusal))),
+                None => release
+                    .as_ref()
+                    .and_then(|(release, dir)| self.releases.ensure(release, dir).err())
+                    .map(|failure| (Dependency::Release, failure)),
+            };
             releases.extend(release.map(|(_, dir)| dir));
             for number in workload.set.numbers(workload.application.spec.instances) {
                 // An added instance gets its port a moment later, if the host has room for it.
@@ -83,12 +85,12 @@ impl Runtime for Processes {
                 };
                 if let Some(dependency) = pending
                     .as_ref()
-                    .map(|_| Dependency::Release)
+                    .map(|(dependency, _)| *dependency)
                     .or(workload.waits_for)
                 {
                     let mut report =
                         InstanceReport::waiting_for(dependency, process.address, process.revision);
-                    report.failure = pending.clone().flatten();
+                    report.failure = pending.clone().and_then(|(_, failure)| failure);
                     self.waiting.insert(process.spec.name.clone(), report);
                 }
 
@@ -155,14 +157,16 @@ pub(super) fn update_file(path: &Path, content: &str, mode: u32) -> io::Result<(
     files::write_atomically(path, content.as_bytes(), mode)
 }
 
-fn write_files(dir: &Path, workload: &Workload, uid: u32) -> io::Result<()> {
+fn write_files(view: &HostView<'_>, dir: &Path, workload: &Workload, uid: u32) -> io::Result<()> {
     create_group_dir(dir, uid)?;
-    for (name, content) in workload
-        .credentials
-        .iter()
-        .filter(|(name, _)| [BINDINGS_FILE, KEYRING_FILE].contains(name))
-    {
-        update_file(&dir.join(name), &content.0, files::MODE_SECRET)?;
+    sandboxed::write_files(view, workload, dir, uid)?;
+
+    // Without its keys, the application's secrets would look empty.
+    if workload.credentials.is_empty() {
+        return Ok(());
+    }
+    if let Some(bindings) = workload.credentials.get(BINDINGS_FILE) {
+        update_file(&dir.join(BINDINGS_FILE), &bindings.0, files::MODE_SECRET)?;
     }
 
     workload.settings.iter().try_for_each(|(name, content)| {
@@ -182,13 +186,6 @@ fn instance(
     let template = &workload.template;
     let address = view.host.socket(port);
     let flag = |name: &str, path: PathBuf| format!("--{name}={}", path.display());
-    let mut args = vec![
-        format!("--listen={address}"),
-        flag(
-            "identity",
-            options.application_identity_file(&workload.name),
-        ),
-    ];
 
     let packaged = template
         .release
@@ -196,35 +193,27 @@ fn instance(
         .map(|release| release.dir(dir).join(&template.command))
         .filter(|path| path.is_file());
     let command = packaged.unwrap_or_else(|| resolve_command(&template.command, &options.program));
-    let (program, env) = if workload.application.spec.sdk {
-        args.extend([
-            flag("units", options.dir().join("units.json")),
-            flag("secret", dir.join(KEYRING_FILE)),
-        ]);
-        args.extend(template.args.iter().cloned());
-        (
-            command,
-            template
-                .env
-                .clone()
-                .into_iter()
-                .chain([(ENV_SUPERVISED.to_owned(), "1".to_owned())])
-                .collect::<BTreeMap<_, _>>(),
-        )
+    let (args, env) = if workload.application.spec.sdk {
+        sandboxed::sdk_instance(workload, &command, dir, address, uid)
     } else {
-        args.insert(0, "sidecar".to_owned());
-        args.extend([
+        let args = vec![
+            "sidecar".to_owned(),
+            format!("--listen={address}"),
+            flag(
+                "identity",
+                options.application_identity_file(&workload.name),
+            ),
             flag("bindings", dir.join(BINDINGS_FILE)),
             flag("workdir", dir.join(number.to_string())),
-        ]);
-        args.push(format!("--uid={uid}"));
+            format!("--uid={uid}"),
+        ];
 
         let template = InstanceTemplate {
             command: command.display().to_string(),
             ..template.clone()
         };
         (
-            options.program.clone(),
+            args,
             [(ENV_TEMPLATE.to_owned(), json!(template).to_string())].into(),
         )
     };
@@ -232,7 +221,7 @@ fn instance(
     let name = format!("{}-{number}", workload.name);
     let mut spec = options.process(
         &name,
-        program,
+        options.program.clone(),
         args,
         format!("https://{address}/readyz"),
         Priority::Serving,

@@ -22,11 +22,11 @@ enum Command {
         after_help = "Example:\n  dujiang flow check emei/loans/dev/web emei/loans/prod/db 5432"
     )]
     Check {
-        /// The source: an environment's scope, or a machine or external system as NAME or SCOPE/NAME
+        /// The source: an environment's scope, or an application, machine or external system as NAME or SCOPE/NAME
         from: String,
         /// The destination
         to: String,
-        /// The destination port
+        /// The destination port; 443 for a service call
         port: u16,
         /// Check UDP instead of TCP
         #[arg(long)]
@@ -67,10 +67,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         };
         output::line(format_args!("{result}: {}", verdict.reason))?;
         output::line(if verdict.enforced {
-            "enforced: the engine has the current ACLs".to_owned()
+            "enforced: both ends have the current rules".to_owned()
         } else {
             format!(
-                "{}: neither end is in a pool, or an ACL is not applied yet",
+                "{}: an end is in neither a pool nor a sandbox, or a rule is not applied yet",
                 paint.yellow("not enforced")
             )
         })?;

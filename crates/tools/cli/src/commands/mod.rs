@@ -51,6 +51,7 @@ pub mod release;
 pub mod report;
 pub mod rollout;
 pub mod runner;
+pub mod sandbox;
 pub mod secret;
 pub mod sidecar;
 pub mod slo;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
+use std::process::ExitStatus;
 
 use dujiang_api::instances::ENV_TEMPLATE;
 use dujiang_install::Failure;
@@ -66,8 +67,11 @@ pub(super) async fn serve(options: Options, on_start: impl FnOnce(u16)) -> Resul
         return Ok(());
     };
 
+    Err(exit_like(status))
+}
+
+/// Exits with a program's status, or as a shell does after a signal.
+pub(super) fn exit_like(status: ExitStatus) -> Failure {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
-    Err(Failure::silent(
-        code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1),
-    ))
+    Failure::silent(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }

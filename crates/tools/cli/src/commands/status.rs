@@ -1,10 +1,12 @@
 //! `dujiang status`: the health of units, replicas and data centers, within 100 columns.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use dujiang_api::health::ReplayMode;
 use dujiang_api::host::HostPhase;
+use dujiang_api::isolation::Isolation;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
@@ -419,11 +421,37 @@ fn notes(status: &Status) -> Vec<Cell> {
         );
     }
 
+    for warning in isolation_warnings(status) {
+        add(Tone::Warning, warning);
+    }
+
     for (key, error) in &status.unreadable {
         add(Tone::Bad, format!("unreadable record {key}: {error}"));
     }
 
     notes
+}
+
+/// One line for each reason why instances are not isolated.
+fn isolation_warnings(status: &Status) -> Vec<String> {
+    let mut affected = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for (dc, agent) in &status.agents {
+        for instance in agent.instances.values() {
+            if let Some(Isolation::NotEnforced { reason }) = &instance.isolation {
+                affected.entry(reason).or_default().insert(dc.as_str());
+            }
+        }
+    }
+
+    affected
+        .into_iter()
+        .map(|(reason, data_centers)| {
+            format!(
+                "isolation is not enforced in {}: {reason}",
+                format::join(data_centers)
+            )
+        })
+        .collect()
 }
 
 fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, String)) {

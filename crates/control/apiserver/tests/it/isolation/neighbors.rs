@@ -215,8 +215,8 @@ async fn references_and_errors_stay_within_the_tenant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tenant_chooses_no_local_source_and_in_production_no_code() {
-    const REFUSAL: &str = "programs share their hosts' network";
+async fn tenant_chooses_no_local_source_and_in_production_no_git_server() {
+    const REFUSAL: &str = "choosing a Git server";
 
     let (mut server, li, _) = start().await;
     let key = |plural: &str| format!("{plural}/web?scope=emei/web/dev");
@@ -246,18 +246,13 @@ async fn tenant_chooses_no_local_source_and_in_production_no_code() {
     };
 
     for (plural, spec, is_allowed) in [
-        ("applications", changed("image", json!("web:2")), false),
-        ("applications", changed("args", json!(["-c"])), false),
+        ("applications", changed("image", json!("web:2")), true),
+        ("applications", changed("args", json!(["-c"])), true),
         ("applications", changed("instances", json!(2)), true),
         ("applications", changed("suspended", json!(true)), true),
-        ("applications", changed("suspended", json!(false)), false),
+        ("applications", changed("suspended", json!(false)), true),
         ("configs", json!({"values": {"tenant": "other"}}), true),
         ("pipelines", pipeline("https://git.example/web"), false),
-        (
-            "pipelinesecrets",
-            json!({"secrets": {"key": "other"}}),
-            false,
-        ),
     ] {
         let (status, body) = put(&li, &key(plural), spec.clone()).await;
         let expected = if is_allowed {
@@ -272,17 +267,16 @@ async fn tenant_chooses_no_local_source_and_in_production_no_code() {
         );
     }
 
-    let run = json!({"type": "pipeline-run", "params": {"pipeline": "web"}});
-    for (method, path) in [
-        (Method::POST, "operations"),
-        (Method::PUT, "pipelines/web/content"),
-    ] {
-        let (status, text) = send(&li, method, &format!("/v1/{path}?scope=emei/web"), &run).await;
-        assert!(status == 403 && text.contains(REFUSAL), "{path}: {text}");
-    }
-
-    let by_staff = json!({"spec": changed("image", json!("web:2"))});
+    let by_staff = json!({"spec": pipeline("https://git.example/web")});
     server
-        .put(&format!("/v1/{}", key("applications")), &by_staff)
+        .put(&format!("/v1/{}", key("pipelines")), &by_staff)
         .await;
+
+    let (status, body) = put(
+        &li,
+        &key("pipelines"),
+        pipeline("https://git.example/other"),
+    )
+    .await;
+    assert_eq!(status, 200, "{body}");
 }

@@ -1,0 +1,114 @@
+//! The options with which bubblewrap builds a sandbox's namespaces and its view of the file system.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs, io};
+
+use super::spec::{Mount, SYSTEM, Spec};
+use crate::files;
+
+pub(super) const PROGRAM: &str = "/usr/bin/bwrap";
+/// Further directories that all sandboxes of a host see, such as toolchains, separated by colons.
+const ENV_PATHS: &str = "DUJIANG_SANDBOX_PATHS";
+/// What it takes to enter the working directory and to become the program's user, which clears them.
+const CAPABILITIES: [&str; 4] = ["CAP_SETUID", "CAP_SETGID", "CAP_CHOWN", "CAP_DAC_OVERRIDE"];
+
+/// Adds the options for the namespaces and the operating system. Mounts and the command follow.
+pub(super) fn add_base(command: &mut Command, hidden: &[PathBuf]) {
+    command.args([
+        "--unshare-pid",
+        "--unshare-ipc",
+        "--unshare-uts",
+        "--hostname",
+        "localhost",
+    ]);
+    command.args(["--die-with-parent", "--new-session", "--cap-drop", "ALL"]);
+    for capability in CAPABILITIES {
+        command.args(["--cap-add", capability]);
+    }
+
+    for path in SYSTEM.map(Path::new) {
+        if let Ok(target) = fs::read_link(path) {
+            command.arg("--symlink").arg(target).arg(path);
+        } else if path.exists() {
+            add_mount(command, &Mount::read_only(path));
+        }
+    }
+
+    for path in hidden.iter().flat_map(fs::canonicalize) {
+        if SYSTEM.iter().any(|system| path.starts_with(system)) {
+            command.arg("--tmpfs").arg(path);
+        }
+    }
+
+    command.args(["--proc", "/proc", "--dev", "/dev"]);
+    command.args(["--perms", "1777", "--tmpfs", "/dev/shm"]);
+}
+
+pub(super) fn add_mount(command: &mut Command, mount: &Mount) {
+    // The parents that a bind mount creates by itself are accessible only to root.
+    command.arg("--dir").arg(files::parent(&mount.target));
+    command.arg(if mount.is_writable {
+        "--bind"
+    } else {
+        "--ro-bind"
+    });
+    command.arg(&mount.source).arg(&mount.target);
+}
+
+/// Fails unless bubblewrap works here. A container may allow namespaces, and yet forbid mounting `/proc`.
+pub(super) fn probe() -> io::Result<()> {
+    let mut command = Command::new(PROGRAM);
+    add_base(&mut command, &[]);
+
+    let output = command
+        .env_clear()
+        .arg("/bin/true")
+        .output()
+        .map_err(|error| io::Error::other(format!("cannot run {PROGRAM}: {error}")))?;
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(
+            String::from_utf8_lossy(&output.stderr).trim(),
+        ))
+    }
+}
+
+/// Writes the sandbox's own files of `/etc`, and returns the mounts that every sandbox has.
+pub(super) fn standard_mounts(spec: &Spec, tmp: &Path) -> io::Result<Vec<Mount>> {
+    let uid = spec.uid;
+    let users = format!("root:x:0:0::/root:/bin/sh\napp:x:{uid}:{uid}::/tmp:/bin/sh\n");
+    let groups = format!("root:x:0:\napp:x:{uid}:\n");
+    // Only TCP leaves the namespace.
+    let resolver =
+        fs::read_to_string("/etc/resolv.conf").unwrap_or_default() + "\noptions use-vc\n";
+    let mut hosts = "127.0.0.1 localhost\n".to_owned();
+    for (name, address) in &spec.hosts {
+        let _ = writeln!(hosts, "{address} {name}");
+    }
+
+    let mut mounts = vec![Mount::writable(tmp).at("/tmp")];
+    for (name, content) in [
+        ("passwd", users),
+        ("group", groups),
+        ("hosts", hosts),
+        ("resolv.conf", resolver),
+    ] {
+        // It may be a symbolic link into `/run`.
+        if let Ok(target) = fs::canonicalize(Path::new("/etc").join(name)) {
+            let source = spec.dir.join(name);
+            files::write_atomically(&source, content.as_bytes(), files::MODE_PUBLIC)?;
+            mounts.push(Mount::read_only(source).at(target));
+        }
+    }
+
+    let shared = env::var_os(ENV_PATHS).unwrap_or_default();
+    mounts.extend(
+        env::split_paths(&shared)
+            .filter(|path| path.is_absolute())
+            .map(Mount::read_only),
+    );
+    Ok(mounts)
+}

@@ -1,0 +1,342 @@
+//! Assembles a sandbox from the isolation that the host supports, and builds the command that enters it.
+//!
+//! The command is a chain of tools, each of which executes the next:
+//!
+//! ```text
+//! setpriv (dies with the supervisor) → sh (joins the cgroup) → nsenter (network) → bwrap (other namespaces, mounts)
+//!   → setpriv (user) → env (environment) → prlimit → the program
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fmt::Write as _;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, OnceLock};
+use std::{env, io};
+
+use dujiang_api::isolation::EgressRule;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, geteuid};
+
+use super::bubblewrap;
+use super::cgroup::{Cgroup, TASKS_MAX};
+use super::egress::Egress;
+use super::network::Network;
+use super::policy::{self, PolicyWatcher};
+use super::spec::{Limits, Mount, NetworkMode, Spec};
+use crate::{files, proc};
+
+/// The variables that all sandboxes of a host inherit from its agent, separated by commas.
+const ENV_INHERITED: &str = "DUJIANG_SANDBOX_ENV";
+/// Joins the cgroups whose process files precede `--`, and executes what follows.
+const JOIN_CGROUPS: &str =
+    r#"while [ "$1" != -- ]; do echo 0 > "$1" || exit 125; shift; done; shift; exec "$@""#;
+/// The program's PID in its namespace, after bubblewrap's init.
+const PROGRAM_PID: i32 = 2;
+
+/// The isolation that a host can provide.
+#[derive(Debug, Clone)]
+pub struct Support {
+    /// Whether programs get their own namespaces.
+    pub has_namespaces: bool,
+    has_cgroups: bool,
+    /// What is not enforced, and why.
+    pub missing: Option<String>,
+}
+
+impl Support {
+    const FULL: Self = Self {
+        has_namespaces: true,
+        has_cgroups: true,
+        missing: None,
+    };
+
+    /// Tries each mechanism, once in the life of this process.
+    pub fn of_host() -> &'static Self {
+        static SUPPORT: OnceLock<Support> = OnceLock::new();
+        SUPPORT.get_or_init(Self::probe)
+    }
+
+    fn probe() -> Self {
+        if !geteuid().is_root() {
+            return Self {
+                has_namespaces: false,
+                has_cgroups: false,
+                missing: Some("the agent is not root".to_owned()),
+            };
+        }
+
+        let namespaces = Network::create()
+            .and_then(|network| Egress::start(&network)?.allow(BTreeSet::new()))
+            .and_then(|()| bubblewrap::probe());
+        let cgroup = Cgroup::create(Limits::default());
+
+        let mut missing = Vec::new();
+        if let Err(error) = &namespaces {
+            missing.push(format!("no namespaces: {error}"));
+        }
+        if let Err(error) = &cgroup {
+            missing.push(format!("no CPU and memory limits: {error}"));
+        }
+
+        Self {
+            has_namespaces: namespaces.is_ok(),
+            has_cgroups: cgroup.is_ok(),
+            missing: (!missing.is_empty()).then(|| missing.join("; ")),
+        }
+    }
+
+    /// Why a production platform runs no program on this host, with the remedy.
+    pub fn refusal(&self) -> Option<String> {
+        let missing = self.missing.as_ref()?;
+        Some(format!(
+            "production requires isolation, which is not enforced on this host ({missing}); restart its agent as root, with \
+             bubblewrap, iproute2, nftables and a writable cgroup file system"
+        ))
+    }
+}
+
+/// The sandbox of one program. Dropping it kills the processes in its cgroup, and removes its directory.
+#[derive(Debug)]
+pub struct Sandbox {
+    spec: Spec,
+    support: Support,
+    /// Empty without namespaces.
+    mounts: Vec<Mount>,
+    network: Network,
+    egress: Option<Arc<Egress>>,
+    cgroup: Option<Cgroup>,
+}
+
+impl Sandbox {
+    /// Blocks for some milliseconds. If the spec requires isolation and any is missing, this or the command fails.
+    pub fn create(spec: Spec) -> io::Result<Self> {
+        Self::assemble(spec)
+            .map_err(|error| io::Error::other(format!("cannot create the sandbox: {error}")))
+    }
+
+    fn assemble(spec: Spec) -> io::Result<Self> {
+        let is_root = geteuid().is_root();
+        if spec.is_required && !is_root {
+            return Err(io::Error::other(
+                Support::of_host().refusal().unwrap_or_default(),
+            ));
+        }
+        let support = if spec.is_required {
+            Support::FULL
+        } else {
+            Support::of_host().clone()
+        };
+
+        let tmp = spec.dir.join("tmp");
+        files::remove_dir(&spec.dir)?;
+        fs::create_dir_all(&spec.dir)?;
+        files::create_private_dir(&tmp)?;
+
+        let cgroup = support
+            .has_cgroups
+            .then(|| Cgroup::create(spec.limits))
+            .transpose()?;
+        let mut mounts = Vec::new();
+        if support.has_namespaces {
+            fs::set_permissions(&spec.dir, Permissions::from_mode(0o700))?;
+            fs::set_permissions(&tmp, Permissions::from_mode(0o1777))?;
+            mounts = bubblewrap::standard_mounts(&spec, &tmp)?;
+            mounts.extend(cgroup.iter().flat_map(Cgroup::mounts));
+            mounts.extend_from_slice(&spec.mounts);
+        } else if is_root {
+            chown(&tmp, Some(spec.uid), Some(spec.uid))?;
+        }
+
+        let is_private = support.has_namespaces && spec.network == NetworkMode::Private;
+        let network = is_private.then(Network::create).transpose()?;
+        let egress = network.as_ref().map(Egress::start).transpose()?;
+
+        Ok(Self {
+            spec,
+            support,
+            mounts,
+            network: network.unwrap_or_default(),
+            egress: egress.map(Arc::new),
+            cgroup,
+        })
+    }
+
+    /// The program's network.
+    pub fn network(&self) -> &Network {
+        &self.network
+    }
+
+    /// A path of the host as the program sees it.
+    pub fn path(&self, path: impl AsRef<Path>) -> PathBuf {
+        let path = path.as_ref();
+        let mut visible = self.mounts.iter().filter_map(|mount| {
+            let rest = path.strip_prefix(&mount.source).ok()?;
+            Some(mount.target.iter().chain(rest).collect::<PathBuf>())
+        });
+
+        // `/tmp` comes first, although a later mount may contain its source.
+        let found = if path.starts_with(&self.spec.dir) {
+            visible.next()
+        } else {
+            visible.next_back()
+        };
+        found.unwrap_or_else(|| path.to_owned())
+    }
+
+    /// Replaces the outside addresses that the program can connect to. At first there are none.
+    pub fn allow(&self, rules: BTreeSet<EgressRule>) -> io::Result<()> {
+        self.egress
+            .as_ref()
+            .map_or(Ok(()), |egress| egress.allow(rules))
+    }
+
+    /// Reports the isolation to this process's agent, and keeps applying the `policy` file that the agent writes.
+    pub fn follow(&self, policy: Option<&Path>) -> io::Result<()> {
+        policy::report(self.support.missing.as_deref(), BTreeSet::new());
+        let Some((path, egress)) = policy.zip(self.egress.as_ref()) else {
+            return Ok(());
+        };
+
+        let watcher = PolicyWatcher {
+            path: path.to_owned(),
+            egress: Arc::downgrade(egress),
+            missing: self.support.missing.clone(),
+            applied: Some(BTreeSet::new()),
+        };
+        watcher.start()
+    }
+
+    /// The command that runs `program` as the sandbox's user. Add only arguments and standard streams.
+    ///
+    /// The program dies with the thread that spawns it. `variables` override the defaults of `PATH`, `LANG`, `HOME` and `TMPDIR`.
+    pub fn command(
+        &self,
+        program: impl AsRef<OsStr>,
+        variables: &BTreeMap<String, String>,
+    ) -> Command {
+        let is_root = geteuid().is_root();
+        let mut command = self.privileged_command(Path::new("/usr/bin/setpriv"));
+        if is_root {
+            let uid = self.spec.uid;
+            command.args([format!("--reuid={uid}"), format!("--regid={uid}")]);
+            command.args(["--clear-groups", "--inh-caps=-all"]);
+        }
+        // A change of the user clears it.
+        command.arg("--pdeathsig=KILL");
+
+        // Variables such as LD_PRELOAD must not affect the tools that run as root, and secrets must not be arguments, which
+        // all users can read. Each therefore travels under another name, until `env` restores it.
+        let mut assignments = "-i --".to_owned();
+        for (index, (name, value)) in self.environment(variables).iter().enumerate() {
+            command.env(format!("V{index}"), format!("{name}={value}"));
+            let _ = write!(assignments, " ${{V{index}}}");
+        }
+        command.args(["/usr/bin/env", "-S", &assignments]);
+
+        command.args(["/usr/bin/prlimit", "--core=0"]);
+        if is_root && self.cgroup.is_none() {
+            command.arg(format!("--nproc={TASKS_MAX}"));
+        }
+        command.arg("--").arg(program);
+
+        command
+    }
+
+    /// Like [`Self::command`], for a program of the platform that becomes the sandbox's user by itself. It has no environment.
+    pub fn privileged_command(&self, program: &Path) -> Command {
+        let mut command = Command::new("/usr/bin/setpriv");
+        command.env_clear().current_dir(&self.spec.workdir);
+        command.args(["--pdeathsig=KILL", "--no-new-privs", "--"]);
+
+        if let Some(cgroup) = &self.cgroup {
+            command.args(["/bin/sh", "-c", JOIN_CGROUPS, "sandbox"]);
+            command.args(cgroup.process_files()).arg("--");
+        }
+        if let Some(namespace) = self.network.path() {
+            command
+                .arg("/usr/bin/nsenter")
+                .arg(format!("--net={namespace}"));
+        }
+
+        if self.support.has_namespaces {
+            command.arg(bubblewrap::PROGRAM);
+            bubblewrap::add_base(&mut command, &self.spec.hidden);
+            for mount in &self.mounts {
+                bubblewrap::add_mount(&mut command, mount);
+            }
+            command
+                .arg("--chdir")
+                .arg(self.path(&self.spec.workdir))
+                .arg("--");
+        }
+
+        command.arg(program);
+        command
+    }
+
+    fn environment(&self, variables: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let tmp = self.path(self.spec.dir.join("tmp")).display().to_string();
+        let defaults = [
+            ("PATH", "/usr/local/bin:/usr/bin:/bin"),
+            ("LANG", "C.UTF-8"),
+            ("HOME", tmp.as_str()),
+            ("TMPDIR", tmp.as_str()),
+        ];
+        let mut all =
+            BTreeMap::from(defaults.map(|(name, value)| (name.to_owned(), value.to_owned())));
+
+        for name in env::var(ENV_INHERITED).unwrap_or_default().split(',') {
+            if let Ok(value) = env::var(name) {
+                all.insert(name.to_owned(), value);
+            }
+        }
+
+        all.extend(variables.clone());
+        all
+    }
+
+    /// Sends SIGTERM to the program's main process. `child` is the PID of the spawned command.
+    pub fn terminate(&self, child: u32) {
+        let child = child.cast_signed();
+        let is_program = |pid: &i32| {
+            let status = procfs::process::Process::new(*pid).and_then(|process| process.status());
+            status.is_ok_and(|status| status.nspid.unwrap_or_default().last() == Some(&PROGRAM_PID))
+        };
+
+        // bubblewrap forwards no signals.
+        let program = if self.support.has_namespaces {
+            proc::descendants_of(child)
+                .unwrap_or_default()
+                .into_iter()
+                .find(is_program)
+        } else {
+            None
+        };
+
+        // It fails only if the program has already exited.
+        let _ = kill(Pid::from_raw(program.unwrap_or(child)), Signal::SIGTERM);
+    }
+}
+
+impl Drop for Sandbox {
+    fn drop(&mut self) {
+        if self
+            .cgroup
+            .take()
+            .is_some_and(|cgroup| cgroup.has_oom_kill())
+        {
+            tracing::error!(
+                memory_mib = self.spec.limits.memory_mib,
+                "a process was killed for exceeding the memory limit"
+            );
+        }
+
+        if let Err(error) = files::remove_dir(&self.spec.dir) {
+            tracing::warn!(path = %self.spec.dir.display(), %error, "cannot remove a sandbox's directory");
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Runs untrusted programs with their own user, file system view, network namespace and cgroup (ADR 0081).
+//!
+//! The process that creates a [`Sandbox`] is its supervisor, and stays outside. The program has only a loopback interface,
+//! on which the supervisor provides whatever it may reach.
+
+pub mod broker;
+mod bubblewrap;
+mod cgroup;
+mod egress;
+mod launcher;
+mod network;
+mod policy;
+mod spec;
+
+pub use launcher::{Sandbox, Support};
+pub use network::{Connector, Network};
+pub use policy::{read_isolation, read_policy};
+pub use spec::{APP_DIR, Limits, Mount, NetworkMode, Spec};

@@ -1,0 +1,159 @@
+//! A sandbox's network namespace, and the supervisor's sockets in it.
+//!
+//! A socket stays in the namespace in which it was created. A thread therefore enters only for that one system call, and no
+//! proxy stands between the supervisor and the program.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd as _;
+use std::pin::Pin;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use hyper::Uri;
+use hyper_util::rt::TokioIo;
+use nix::sched::{CloneFlags, setns, unshare};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+const CURRENT_NAMESPACE: &str = "/proc/thread-self/ns/net";
+/// Every address is local, so a connection that no rule redirects is refused at once.
+const INTERFACES: &str = "link set lo up\nroute add local default dev lo src 127.0.0.1\n";
+const BACKLOG: u32 = 1_024;
+
+/// The network that a program is in. The default is the host's.
+#[derive(Debug, Clone, Default)]
+pub struct Network(Option<Arc<Namespaces>>);
+
+#[derive(Debug)]
+struct Namespaces {
+    host: File,
+    private: File,
+}
+
+/// Returns the thread to the host's namespace when dropped.
+struct Restore<'a>(&'a File);
+
+impl Drop for Restore<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = setns(self.0, CloneFlags::CLONE_NEWNET) {
+            // The thread's later connections would go to the untrusted program.
+            tracing::error!(%error, "cannot leave a sandbox's network namespace");
+            std::process::abort();
+        }
+    }
+}
+
+impl Network {
+    /// Creates a namespace, which ends with its last process, socket and handle.
+    pub(super) fn create() -> io::Result<Self> {
+        let host = File::open(CURRENT_NAMESPACE)?;
+        // The root of a user namespace may be allowed to leave, but not to return.
+        setns(&host, CloneFlags::CLONE_NEWNET)?;
+
+        let private = {
+            let _restore = Restore(&host);
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            File::open(CURRENT_NAMESPACE)?
+        };
+
+        let network = Self(Some(Arc::new(Namespaces { host, private })));
+        network.configure("ip", "-batch", INTERFACES)?;
+        Ok(network)
+    }
+
+    /// Whether it is a namespace of its own, in which fixed ports cannot collide.
+    pub fn is_private(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The path by which a child process can enter the namespace.
+    pub(super) fn path(&self) -> Option<String> {
+        let descriptor = self.0.as_ref()?.private.as_raw_fd();
+        Some(format!("/proc/{}/fd/{descriptor}", std::process::id()))
+    }
+
+    pub(super) fn within<T>(&self, create: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let Some(namespaces) = &self.0 else {
+            return create();
+        };
+
+        setns(&namespaces.private, CloneFlags::CLONE_NEWNET)?;
+        let _restore = Restore(&namespaces.host);
+        create()
+    }
+
+    /// Runs `TOOL FLAG -` in the namespace, with `script` as its input. It never configures the host's network.
+    pub(super) fn configure(&self, tool: &str, flag: &str, script: &str) -> io::Result<()> {
+        if !self.is_private() {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+
+        let mut command = Command::new(tool);
+        command
+            .args([flag, "-"])
+            .env_clear()
+            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+
+        let mut child = self
+            .within(|| command.spawn())
+            .map_err(|error| io::Error::other(format!("cannot run {tool}: {error}")))?;
+        let written = child
+            .stdin
+            .take()
+            .map(|mut stdin| stdin.write_all(script.as_bytes()));
+
+        let output = child.wait_with_output()?;
+        if !output.status.success() {
+            let cause = String::from_utf8_lossy(&output.stderr);
+            return Err(io::Error::other(format!("{tool}: {}", cause.trim())));
+        }
+        written.unwrap_or(Ok(()))
+    }
+
+    /// Listens on a port of the program's 127.0.0.1. Needs a Tokio runtime.
+    pub fn listen(&self, port: u16) -> io::Result<TcpListener> {
+        let socket = self.within(TcpSocket::new_v4)?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+        socket.listen(BACKLOG)
+    }
+
+    /// Connects to a port of the program's 127.0.0.1, with `TCP_NODELAY`.
+    pub async fn connect(&self, port: u16) -> io::Result<TcpStream> {
+        let socket = self.within(TcpSocket::new_v4)?;
+        let stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    /// [`Self::connect`] for hyper's client.
+    pub fn connector(&self) -> Connector {
+        Connector(self.clone())
+    }
+}
+
+/// Connects to a URI's port on the program's 127.0.0.1, whatever its host.
+#[derive(Debug, Clone)]
+pub struct Connector(Network);
+
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<TcpStream>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let network = self.0.clone();
+        let port = uri.port_u16().unwrap_or_default();
+        Box::pin(async move { network.connect(port).await.map(TokioIo::new) })
+    }
+}

@@ -1,0 +1,96 @@
+//! The files between an agent and a supervisor that outlives it: the policy to apply, and the isolation that is in force.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Weak;
+use std::time::Duration;
+use std::{env, io, thread};
+
+use dujiang_api::isolation::{EgressRule, Isolation, SandboxPolicy};
+
+use super::egress::Egress;
+use crate::files;
+use crate::process::{ENV_RECORD, ISOLATION_EXTENSION};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Reads a policy. A missing file is an error, because it might have required isolation.
+pub fn read_policy(path: &Path) -> io::Result<SandboxPolicy> {
+    files::read_json(path)?
+        .ok_or_else(|| io::Error::other(format!("{} does not exist", path.display())))
+}
+
+/// What the supervisor with this process record enforces; `None` if it has no sandbox.
+pub fn read_isolation(record: &Path) -> Option<Isolation> {
+    files::read_json(&record.with_extension(ISOLATION_EXTENSION)).ok()?
+}
+
+/// Writes the file for [`read_isolation`], if this process has a record.
+pub(super) fn report(missing: Option<&str>, egress: BTreeSet<EgressRule>) {
+    let Some(record) = env::var_os(ENV_RECORD) else {
+        return;
+    };
+
+    let path = Path::new(&record).with_extension(ISOLATION_EXTENSION);
+    let isolation = match missing {
+        Some(reason) => Isolation::NotEnforced {
+            reason: reason.to_owned(),
+        },
+        None => Isolation::Enforced { egress },
+    };
+
+    let content = serde_json::to_vec(&isolation).unwrap_or_default();
+    if let Err(error) = files::write_atomically(&path, &content, files::MODE_PUBLIC) {
+        tracing::warn!(path = %path.display(), %error, "cannot report the sandbox's isolation");
+        let _ = files::remove_file(&path);
+    }
+}
+
+/// Keeps a relay's rules equal to a policy file.
+pub(super) struct PolicyWatcher {
+    pub(super) path: PathBuf,
+    pub(super) egress: Weak<Egress>,
+    /// The isolation that the sandbox lacks.
+    pub(super) missing: Option<String>,
+    /// `None` after a failure, which may have applied a part.
+    pub(super) applied: Option<BTreeSet<EgressRule>>,
+}
+
+impl PolicyWatcher {
+    /// Applies the policy now, and then its changes until the relay is dropped.
+    pub(super) fn start(mut self) -> io::Result<()> {
+        self.apply()?;
+
+        let watch = move || {
+            while self.egress.strong_count() > 0 {
+                thread::sleep(POLL_INTERVAL);
+                if let Err(error) = self.apply() {
+                    tracing::warn!(%error, "cannot apply the sandbox's policy");
+                }
+            }
+        };
+        thread::Builder::new()
+            .name("policy".to_owned())
+            .spawn(watch)
+            .map(drop)
+    }
+
+    fn apply(&mut self) -> io::Result<()> {
+        let Some(egress) = self.egress.upgrade() else {
+            return Ok(());
+        };
+
+        let policy = read_policy(&self.path)?;
+        let mut rules = policy.egress.clone();
+        rules.extend(policy.mesh.and_then(EgressRule::only));
+
+        if self.applied.as_ref() != Some(&rules) {
+            self.applied = None;
+            egress.allow(rules.clone())?;
+            self.applied = Some(rules);
+            report(self.missing.as_deref(), policy.egress);
+        }
+
+        Ok(())
+    }
+}

@@ -1,0 +1,111 @@
+//! The description of a sandbox.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// Where an instance sees its release.
+pub const APP_DIR: &str = "/app";
+/// The operating system. File permissions still apply.
+pub(super) const SYSTEM: [&str; 8] = [
+    "/usr",
+    "/etc",
+    "/opt",
+    "/bin",
+    "/sbin",
+    "/lib",
+    "/lib64",
+    "/sys/devices/system/cpu",
+];
+
+/// What a sandbox contains. Paths are absolute and the host's, except for [`Mount::target`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Spec {
+    /// The program's user and group ID, if the supervisor is root.
+    pub uid: u32,
+    /// A directory for this sandbox alone, which holds its `/tmp`. It is emptied first, and removed afterwards.
+    pub dir: PathBuf,
+    /// What the program sees besides the operating system, parents first.
+    pub mounts: Vec<Mount>,
+    /// Directories that it does not see even if they are below `/usr`, `/etc` or `/opt`.
+    pub hidden: Vec<PathBuf>,
+    /// Its working directory, within one of the mounts.
+    pub workdir: PathBuf,
+    /// The limits of all its processes together.
+    pub limits: Limits,
+    /// Its network.
+    pub network: NetworkMode,
+    /// Entries of its `/etc/hosts`.
+    pub hosts: Vec<(String, IpAddr)>,
+    /// Whether missing isolation is an error. Otherwise the sandbox enforces what it can.
+    pub is_required: bool,
+}
+
+/// A file or directory of the host that a program sees.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    /// The path on the host. Root resolves it, so no untrusted user may be able to replace any of its components.
+    pub source: PathBuf,
+    /// The path in the sandbox.
+    pub target: PathBuf,
+    /// Whether the program can write where file permissions allow it.
+    pub is_writable: bool,
+}
+
+impl Mount {
+    /// A read-only mount at the same path.
+    pub fn read_only(path: impl Into<PathBuf>) -> Self {
+        let source: PathBuf = path.into();
+        Self {
+            target: source.clone(),
+            source,
+            is_writable: false,
+        }
+    }
+
+    /// A writable mount at the same path.
+    pub fn writable(path: impl Into<PathBuf>) -> Self {
+        Self {
+            is_writable: true,
+            ..Self::read_only(path)
+        }
+    }
+
+    /// The mount that an executable needs; `None` if it is part of the operating system, or no file at an absolute path.
+    pub fn executable(path: &Path) -> Option<Self> {
+        let is_visible = SYSTEM.iter().any(|system| path.starts_with(system));
+        (path.is_absolute() && path.is_file() && !is_visible).then(|| Self::read_only(path))
+    }
+
+    /// Moves the mount to another path in the sandbox.
+    #[must_use]
+    pub fn at(mut self, target: impl Into<PathBuf>) -> Self {
+        self.target = target.into();
+        self
+    }
+}
+
+/// Resource limits. `None` is unlimited.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Limits {
+    /// CPU time in thousandths of a core.
+    pub cpu_millis: Option<u32>,
+    /// Resident memory in MiB.
+    pub memory_mib: Option<u32>,
+    /// Whether it gets half the usual share of a busy CPU.
+    pub is_background: bool,
+}
+
+/// The network of a sandbox.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NetworkMode {
+    /// A namespace with only a loopback interface.
+    #[default]
+    Private,
+    /// The host's, for a server that the platform itself configures.
+    Host,
+}

@@ -1,0 +1,43 @@
+//! The admission step that lets only the platform's staff choose a pipeline's Git server in production.
+//!
+//! A build's sandbox can connect to that server, so choosing it opens a flow from the hosts to any address.
+
+use async_trait::async_trait;
+use dujiang_api::{Code, Document, Kind as _};
+use dujiang_apiserver::App;
+use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_release::pipeline::PipelineSpec;
+
+pub(crate) struct GitServers;
+
+#[async_trait]
+impl AdmissionStep for GitServers {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let new = request.new.as_ref().and_then(server);
+        let is_changed = new.is_some() && new != request.old.as_ref().and_then(server);
+
+        // An approved change passed this check when it was requested.
+        if !is_changed
+            || request.approved
+            || request.caller.is_staff()
+            || !app.policies.spec().production
+        {
+            return Ok(());
+        }
+
+        let detail = "spec.source.url: in production, choosing a Git server requires a role for the whole platform, because builds \
+            can connect to it; ask the platform's application team, or use `dujiang app deploy`";
+        Err(ApiError::new(Code::Forbidden, detail))
+    }
+}
+
+/// The scheme and authority of a pipeline's repository.
+fn server(document: &Document) -> Option<Vec<&str>> {
+    if document.kind != PipelineSpec::KIND {
+        return None;
+    }
+
+    let url = document.spec["source"]["url"].as_str()?;
+    Some(url.split('/').take(3).collect())
+}

@@ -1,0 +1,93 @@
+//! What an application's sandboxes may reach, and what they were observed to enforce.
+
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, SocketAddrV4};
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The file with an application's [`SandboxPolicy`], in its directory on a host.
+pub const POLICY_FILE: &str = "sandbox.json";
+/// The variable in which `dujiang sandbox` gets its program's environment, as a JSON object.
+pub const ENV_VARIABLES: &str = "DUJIANG_VARIABLES";
+
+/// Addresses to which a program may open TCP connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct EgressRule {
+    /// The destination addresses.
+    #[schema(value_type = String, example = "10.9.0.0/24")]
+    pub network: Ipv4Net,
+    /// The destination port; all ports if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+}
+
+impl EgressRule {
+    /// The rule for exactly one address; `None` for IPv6, which sandboxes do not route.
+    pub fn only(address: SocketAddr) -> Option<Self> {
+        let SocketAddr::V4(address) = address else {
+            return None;
+        };
+
+        Some(Self {
+            network: Ipv4Net::from(*address.ip()),
+            port: Some(address.port()),
+        })
+    }
+
+    /// Whether it allows a connection to `address`.
+    pub fn allows(&self, address: SocketAddrV4) -> bool {
+        self.network.contains(address.ip()) && self.port.is_none_or(|port| port == address.port())
+    }
+}
+
+/// The flow policy, compiled for one application.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ApplicationFlows {
+    /// The external systems that its programs may connect to.
+    pub egress: BTreeSet<EgressRule>,
+    /// The ids of the applications whose service calls a flow rule admits.
+    pub callers: BTreeSet<String>,
+}
+
+impl ApplicationFlows {
+    /// Whether it allows nothing.
+    pub fn is_empty(&self) -> bool {
+        self.egress.is_empty() && self.callers.is_empty()
+    }
+}
+
+/// The part of a sandbox's configuration that changes without a restart. The agent writes it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SandboxPolicy {
+    /// Whether a program must not start unless it is fully isolated.
+    pub is_required: bool,
+    /// See [`ApplicationFlows::egress`].
+    pub egress: BTreeSet<EgressRule>,
+    /// For a program on the SDK, the mesh address of the host's gateway.
+    pub mesh: Option<SocketAddr>,
+    /// For a program on the SDK, the replicas of its units on the host.
+    pub databases: BTreeSet<SocketAddr>,
+}
+
+/// The isolation of a running instance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "state", rename_all = "kebab-case")]
+pub enum Isolation {
+    /// It has its own user, namespaces and cgroup.
+    Enforced {
+        /// The rules that its network namespace has.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        egress: BTreeSet<EgressRule>,
+    },
+    /// It is a Pod in a cluster that is declared to enforce network policies. The platform has not observed that.
+    Delegated,
+    /// Some or all of the isolation is missing.
+    NotEnforced {
+        /// What is missing, and why.
+        reason: String,
+    },
+}

@@ -1,0 +1,173 @@
+//! The agent's side of a sandbox: its policy, and the command line and files of a program that has no sidecar.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::Path;
+use std::{fs, io};
+
+use dujiang_api::canary::ENV_SUPERVISED;
+use dujiang_api::isolation::{ENV_VARIABLES, POLICY_FILE, SandboxPolicy};
+use dujiang_api::units_file::UnitsFile;
+use dujiang_assignment::Assignment;
+use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
+use dujiang_service::files;
+use dujiang_service::sandbox::{APP_DIR, Limits, Mount, Spec, Support};
+use nix::unistd::geteuid;
+use serde_json::json;
+
+use super::HostView;
+
+/// Why this host may run no program.
+pub(crate) fn refusal(assignment: &Assignment) -> Option<String> {
+    Support::of_host()
+        .refusal()
+        .filter(|_| assignment.platform.is_production)
+}
+
+/// Whether a sandbox fails rather than lack any isolation. On a host that has it all, a transient error must not weaken one.
+pub(super) fn is_required(view: &HostView<'_>) -> bool {
+    view.resources.platform.is_production || Support::of_host().missing.is_none()
+}
+
+/// The arguments of `dujiang` that run a program in a sandbox.
+pub(super) fn arguments(spec: &Spec, program: &Path, args: &[String]) -> Vec<String> {
+    let mut all = vec![
+        "sandbox".to_owned(),
+        format!("--spec={}", json!(spec)),
+        "--".to_owned(),
+        program.display().to_string(),
+    ];
+    all.extend_from_slice(args);
+    all
+}
+
+/// Without mounts of its own, another user might not reach an executable beside `dujiang`, so the agent's user runs it.
+fn sdk_uid(uid: u32) -> u32 {
+    if Support::of_host().has_namespaces {
+        uid
+    } else {
+        geteuid().as_raw()
+    }
+}
+
+/// Writes the policy into an application's directory, and for one on the SDK also its units and credentials.
+pub(super) fn write_files(
+    view: &HostView<'_>,
+    workload: &Workload,
+    dir: &Path,
+    uid: u32,
+) -> io::Result<()> {
+    let application = &workload.application;
+    let units = application
+        .spec
+        .sdk
+        .then(|| units_of(view.units, application.id()));
+    let replicas = units.iter().flat_map(|file| &file.units);
+    let policy = SandboxPolicy {
+        is_required: is_required(view),
+        egress: application.status.flows.egress.clone(),
+        mesh: application.spec.sdk.then(|| view.host.mesh_address()),
+        databases: replicas
+            .map(|replica| view.host.socket(replica.port))
+            .collect(),
+    };
+
+    // First, so that a replica is allowed before the program learns of it.
+    update_private_file(
+        &dir.join(POLICY_FILE),
+        &serde_json::to_vec(&policy)?,
+        geteuid().as_raw(),
+    )?;
+
+    for name in [IDENTITY_FILE, KEYRING_FILE] {
+        if !application.spec.sdk {
+            files::remove_file(&dir.join(name))?;
+        } else if let Some(content) = workload.credentials.get(name) {
+            update_private_file(&dir.join(name), content.0.as_bytes(), sdk_uid(uid))?;
+        }
+    }
+    if let Some(units) = units {
+        update_private_file(
+            &dir.join(UNITS_FILE),
+            &serde_json::to_vec(&units)?,
+            sdk_uid(uid),
+        )?;
+    }
+
+    Ok(())
+}
+
+fn units_of(all: &UnitsFile, application: &str) -> UnitsFile {
+    let mut own = all.clone();
+    own.units.retain(|unit| unit.application == application);
+    own.remote_units
+        .retain(|unit| unit.application == application);
+    own.issuers.retain(|id, _| id == application);
+    own
+}
+
+/// Replaces a file that only `owner` can read, unless it is already that.
+fn update_private_file(path: &Path, content: &[u8], owner: u32) -> io::Result<()> {
+    let has_owner = fs::metadata(path).is_ok_and(|metadata| metadata.uid() == owner);
+    if has_owner && fs::read(path)? == content {
+        return Ok(());
+    }
+
+    files::replace(path, content, files::MODE_SECRET, |file| {
+        fchown(file, Some(owner), None)
+    })
+}
+
+/// The arguments and variables of `dujiang` that run an instance on the SDK. `dir` is its application's directory.
+pub(super) fn sdk_instance(
+    workload: &Workload,
+    program: &Path,
+    dir: &Path,
+    address: SocketAddr,
+    uid: u32,
+) -> (Vec<String>, BTreeMap<String, String>) {
+    let template = &workload.template;
+    let release = template.release.as_ref().map(|release| release.dir(dir));
+
+    let mut mounts = vec![Mount::read_only(dir)];
+    mounts.extend(
+        release
+            .iter()
+            .map(|files| Mount::read_only(files).at(APP_DIR)),
+    );
+    mounts.extend(Mount::executable(program).filter(|_| !program.starts_with(dir)));
+
+    let spec = Spec {
+        uid: sdk_uid(uid),
+        dir: dir.join(format!("{}.sandbox", address.port())),
+        mounts,
+        workdir: release.unwrap_or_else(|| dir.to_owned()),
+        limits: Limits {
+            cpu_millis: template.cpu_millis,
+            memory_mib: template.memory_mib,
+            is_background: false,
+        },
+        ..Spec::default()
+    };
+
+    let listen = format!("--listen={address}");
+    let flag = |name: &str, file: &str| format!("--{name}={}", dir.join(file).display());
+    let mut program_args = vec![
+        listen.clone(),
+        flag("identity", IDENTITY_FILE),
+        flag("units", UNITS_FILE),
+        flag("secret", KEYRING_FILE),
+    ];
+    program_args.extend_from_slice(&template.args);
+
+    let mut args = arguments(&spec, program, &program_args);
+    args.splice(1..1, [listen, flag("policy", POLICY_FILE)]);
+
+    let mut variables = template.env.clone();
+    variables.insert(ENV_SUPERVISED.to_owned(), "1".to_owned());
+    (
+        args,
+        [(ENV_VARIABLES.to_owned(), json!(variables).to_string())].into(),
+    )
+}

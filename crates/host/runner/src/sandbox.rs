@@ -1,0 +1,117 @@
+//! The sandbox of a run, which sees its pipeline's directory, and reaches only its Git server and the package mirrors.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::Path;
+
+use dujiang_api::isolation::EgressRule;
+use dujiang_service::files;
+use dujiang_service::sandbox::{Limits, Mount, Sandbox, Spec};
+use url::Url;
+
+use crate::job::{Job, Task};
+
+/// Holds the sandboxes' own directories, beside those of the pipelines.
+pub(crate) const SCRATCH_DIR: &str = ".sandboxes";
+const MEMORY_MIB: u32 = 8 << 10;
+const SSH_PORT: u16 = 22;
+const GIT_PORT: u16 = 9418;
+
+/// `program` is the runner's executable, and `data` the platform's data directory.
+pub(crate) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandbox> {
+    let (source, mirrors) = match &job.task {
+        Task::Resolve(repository) => (Some(&repository.source.url), Vec::<String>::new()),
+        Task::Build(_, request) => (Some(&request.repository.source.url), Vec::new()),
+    };
+
+    let mut mounts = Vec::from_iter(source.and_then(|url| local_repository(url, data)));
+    mounts.extend(Mount::executable(program));
+    mounts.push(Mount::writable(&job.dir));
+
+    // A run has no resolver. It gets these addresses in `/etc/hosts`, and reports by itself a name that is missing there.
+    let mut hosts = Vec::new();
+    let mut rules = BTreeSet::new();
+    for server in source
+        .into_iter()
+        .chain(&mirrors)
+        .filter_map(|url| server_of(url))
+    {
+        let addresses = server.to_socket_addrs().into_iter().flatten();
+        for address in addresses.filter(SocketAddr::is_ipv4) {
+            hosts.push((server.0.clone(), address.ip()));
+            rules.extend(EgressRule::only(address));
+        }
+    }
+
+    let sandbox = Sandbox::create(Spec {
+        uid: job.uid,
+        dir: files::parent(&job.dir)
+            .join(SCRATCH_DIR)
+            .join(uuid::Uuid::new_v4().to_string()),
+        mounts,
+        hidden: vec![data.to_owned()],
+        workdir: job.dir.clone(),
+        limits: Limits {
+            cpu_millis: None,
+            memory_mib: Some(MEMORY_MIB),
+            is_background: true,
+        },
+        hosts,
+        ..Spec::default()
+    })?;
+
+    sandbox.allow(rules)?;
+    Ok(sandbox)
+}
+
+/// A repository on this host, which only the platform's staff can name. It never exposes the platform's files.
+fn local_repository(url: &str, data: &Path) -> Option<Mount> {
+    let path = Path::new(url.strip_prefix("file://").unwrap_or(url));
+    let source = path.canonicalize().ok()?;
+    let data = data.canonicalize().ok()?;
+
+    let is_separate = !source.starts_with(&data) && !data.starts_with(&source);
+    (path.is_absolute() && is_separate).then(|| Mount::read_only(source).at(path))
+}
+
+/// The host and port of a URL, or of Git's `[USER@]HOST:PATH`.
+fn server_of(url: &str) -> Option<(String, u16)> {
+    if !url.contains("://") {
+        let (authority, _) = url.split_once(':')?;
+        let host = authority.rsplit('@').next()?;
+        return (!authority.contains('/')).then(|| (host.to_owned(), SSH_PORT));
+    }
+
+    let url = Url::parse(url).ok()?;
+    let port = match url.scheme() {
+        "ssh" => url.port().unwrap_or(SSH_PORT),
+        "git" => url.port().unwrap_or(GIT_PORT),
+        _ => url.port_or_known_default()?,
+    };
+    Some((url.host_str()?.to_owned(), port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_server_of_each_url_form() {
+        for (url, port) in [
+            ("https://git.example/shop", Some(443)),
+            ("http://git.example:3000/shop", Some(3000)),
+            ("git://git.example/shop", Some(GIT_PORT)),
+            ("ssh://git@git.example/shop", Some(SSH_PORT)),
+            ("git@git.example:shop", Some(SSH_PORT)),
+            ("file:///srv/shop", None),
+            ("/srv/a:b", None),
+        ] {
+            assert_eq!(
+                server_of(url),
+                port.map(|port| ("git.example".to_owned(), port)),
+                "{url}"
+            );
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Prepares the sandbox of a program, with a working directory of its own.
+
+use std::os::unix::fs::{chown, symlink};
+use std::path::Path;
+use std::{env, fs, io};
+
+use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::isolation::POLICY_FILE;
+use dujiang_service::files;
+use dujiang_service::sandbox::{APP_DIR, Limits, Mount, Sandbox, Spec, read_policy};
+use nix::unistd::geteuid;
+
+use crate::program::Launch;
+
+/// `None` if the program runs in place.
+pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result<Option<Sandbox>> {
+    let Some(options) = &launch.sandbox else {
+        return Ok(None);
+    };
+    fill_workdir(launch, template, geteuid().is_root().then_some(options.uid))?;
+
+    let mut mounts = vec![
+        Mount::read_only(&launch.settings),
+        Mount::writable(&launch.workdir).at(APP_DIR),
+    ];
+    // The command is the tenant's choice, so it can bring in only a program that is installed beside this one.
+    let command = Path::new(&template.command);
+    if command.parent() == env::current_exe()?.parent() {
+        mounts.extend(Mount::executable(command));
+    }
+
+    let policy = launch.settings.join(POLICY_FILE);
+    let mut dir = launch.workdir.clone().into_os_string();
+    dir.push(".sandbox");
+
+    let sandbox = Sandbox::create(Spec {
+        uid: options.uid,
+        dir: dir.into(),
+        mounts,
+        hidden: vec![options.data.clone()],
+        workdir: launch.workdir.clone(),
+        limits: Limits {
+            cpu_millis: template.cpu_millis,
+            memory_mib: template.memory_mib,
+            is_background: false,
+        },
+        is_required: read_policy(&policy)?.is_required,
+        ..Spec::default()
+    })?;
+
+    sandbox.follow(Some(&policy))?;
+    Ok(Some(sandbox))
+}
+
+fn fill_workdir(
+    launch: &Launch,
+    template: &InstanceTemplate,
+    owner: Option<u32>,
+) -> io::Result<()> {
+    let workdir = &launch.workdir;
+    files::remove_dir(workdir)?;
+    files::create_private_dir(workdir)?;
+
+    // Before the release, whose symbolic links root must not write through.
+    for (path, text) in &template.files {
+        fs::create_dir_all(files::parent(&workdir.join(path)))?;
+        fs::write(workdir.join(path), text)?;
+    }
+    if let Some(release) = &template.release {
+        link_tree(&release.dir(&launch.settings), workdir, owner)?;
+    }
+
+    chown(workdir, owner, owner)
+}
+
+/// Copies a tree with hard links. `owner` gets the directories, so it can add and replace files, but not change shared ones.
+fn link_tree(from: &Path, to: &Path, owner: Option<u32>) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let kind = entry.file_type()?;
+        let target = to.join(entry.file_name());
+
+        if kind.is_dir() {
+            fs::create_dir(&target)?;
+            link_tree(&entry.path(), &target, owner)?;
+            chown(&target, owner, owner)?;
+        } else if kind.is_symlink() {
+            symlink(fs::read_link(entry.path())?, target)?;
+        } else {
+            fs::hard_link(entry.path(), target)?;
+        }
+    }
+
+    Ok(())
+}
