@@ -13,9 +13,12 @@ RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
 
-# A file of pools extends the default platform, and needs Incus.
-up: build ## build and run examples/two-regions.yaml until Ctrl-C; MANIFEST=examples/cloud.yaml adds Incus
-ifeq ($(shell grep -ls '^kind: Pool' $(MANIFEST)),)
+# A file of pools extends the default platform, and needs Incus. So does a file with an object store, which needs SeaweedFS.
+up: build ## build and run examples/two-regions.yaml until Ctrl-C; MANIFEST=examples/cloud.yaml adds Incus, examples/storage.yaml buckets
+ifneq ($(shell grep -ls '^kind: ObjectStore' $(MANIFEST)),)
+	@scripts/install-deps storage
+	@TARGET=$(TARGET) scripts/storage up $(MANIFEST) $(ARGS)
+else ifeq ($(shell grep -ls '^kind: Pool' $(MANIFEST)),)
 	$(TARGET)/debug/dujiang up -f $(MANIFEST) $(if $(filter examples/two-regions.yaml,$(MANIFEST)),--deploy examples/mobile) $(ARGS)
 else
 	@scripts/install-deps incus
@@ -49,12 +52,14 @@ test-engines: ## short tests that need root or Incus
 	@scripts/install-deps incus
 	@scripts/install-deps kubernetes
 	@scripts/install-deps nginx
+	@scripts/install-deps storage
 	@scripts/test engines $(ARGS)
 
 test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing and the guides
 	@scripts/install-deps test
 	@scripts/install-deps databases
 	@scripts/install-deps delivery
+	@scripts/install-deps storage
 	@scripts/install-deps spring
 	@[ "$$(id -u)" -ne 0 ] || { scripts/install-deps incus && scripts/install-deps kubernetes; }
 	@scripts/test full $(ARGS)

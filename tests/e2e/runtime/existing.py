@@ -66,6 +66,7 @@ def use(deployments):
         deployment.verify()
 
     for django in django_among(deployments):
+        django.execute("python", "-c", (ROOT / "tests/e2e/runtime/programs/s3_client.py").read_text())
         for dc in DATA_CENTERS:
             path = f"/documents/?{unique('marker')}"
             django.via(dc).get(path)
@@ -150,7 +151,8 @@ def gather_primaries(deployments):
     """Returns a data center that has the primary of every database and of the durable cache."""
     dc = cluster.get("unit", deployments[0].name)["status"]["home"]
     for django in django_among(deployments):
-        dujiang("wait", "cache", django.name, "--for", "condition=Replicated", "--timeout", f"{TIMEOUT}s")
+        for kind in ["bucket", "cache"]:
+            dujiang("wait", kind, django.name, "--for", "condition=Replicated", "--timeout", f"{TIMEOUT}s")
         status = cluster.get("cache", django.name)["status"]
         dc = status["members"][status["primary"]]["dc"]
 

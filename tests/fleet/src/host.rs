@@ -10,7 +10,7 @@ use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::readiness::Findings;
 use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
 use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
-use dujiang_assignment::{Assignment, AssignmentPatch, SNAPSHOT_EVENT, Work};
+use dujiang_assignment::{Assignment, AssignmentPatch, SNAPSHOT_EVENT, StorageReport, Work};
 use dujiang_client::{Client, Error, Event, Method};
 use dujiang_database::report::DatabaseReport;
 use dujiang_release::build::{BuildProgress, BuildRequest, Repository};
@@ -26,6 +26,7 @@ use tokio::time::timeout;
 use crate::cache::cache_reports;
 use crate::database::Replica;
 use crate::replica::replica_report;
+use crate::storage::storage_report;
 use crate::world::{World, WorldState};
 
 const AGENT_INTERVAL: Duration = Duration::from_millis(500);
@@ -377,6 +378,12 @@ impl Executor for HostState {
         task: &'a TaskHandle,
     ) -> BoxFuture<'a, Result<Value, TaskError>> {
         Box::pin(self.run_task(work, task))
+    }
+
+    fn storage(&self) -> Option<Arc<StorageReport>> {
+        let assignment = self.assignment()?;
+        let store = assignment.object_stores.values().next()?;
+        Some(Arc::new(storage_report(store)))
     }
 
     fn databases(&self) -> BTreeMap<UnitId, DatabaseReport> {

@@ -7,6 +7,7 @@ pub mod conformance;
 mod database;
 mod host;
 mod replica;
+mod storage;
 mod world;
 
 pub use host::{FakeHost, HostOptions};

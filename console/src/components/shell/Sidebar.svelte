@@ -16,12 +16,12 @@
   const PAGES = {
     workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read', lineage: 'resources.read', backups: 'resources.read', migrationsets: 'resources.read', waves: 'resources.read' },
     services: { servicemap: 'metrics.read' },
-    infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', operations: 'resources.read' },
+    infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', objectstores: 'resources.read', operations: 'resources.read' },
     observability: { alerts: 'metrics.read', explore: 'metrics.read', controllers: 'controllers.read' },
     security: { users: 'users.read', audit: 'audit.read' },
   };
 
-  const SERVICE_KINDS = ['apis', 'subscriptions', 'caches', 'configs', 'secrets'];
+  const SERVICE_KINDS = ['apis', 'subscriptions', 'caches', 'buckets', 'configs', 'secrets'];
 
   /** The kinds of the collapsible groups. */
   const KINDS = {

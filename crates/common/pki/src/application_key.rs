@@ -22,10 +22,14 @@ impl ApplicationKey {
     /// A restored store yields the same key, and a later resource with the same name another.
     pub fn of(platform_secret: &Secret, owner: &ObjectMeta) -> Self {
         let key = hmac::Key::new(HMAC_SHA256, platform_secret.0.as_bytes().trim_ascii());
+        Self::under(&key, owner)
+    }
+
+    pub(crate) fn under(key: &hmac::Key, owner: &ObjectMeta) -> Self {
         let label = format!("dujiang application {} {}", owner.scope, owner.uid);
 
         Self(Secret(
-            HEXLOWER.encode(hmac::sign(&key, label.as_bytes()).as_ref()),
+            HEXLOWER.encode(hmac::sign(key, label.as_bytes()).as_ref()),
         ))
     }
 
@@ -50,6 +54,11 @@ impl ApplicationKey {
     /// The password that only a cache of this generation accepts.
     pub fn cache_password(&self, generation: &str) -> String {
         HEXLOWER.encode(self.derive(&format!("cache/{generation}")).as_ref())
+    }
+
+    /// The secret access key of the application's bucket. Its S3 gateways learn only this.
+    pub fn bucket_secret(&self) -> Secret {
+        Secret(HEXLOWER.encode(&self.derive("bucket").as_ref()[..20]))
     }
 
     /// The key that signs the messages between the application's units, in hexadecimal.

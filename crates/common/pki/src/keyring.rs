@@ -8,7 +8,7 @@ use std::{fmt, fs, io};
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use dujiang_api::ownership::principal_id;
 use dujiang_api::protocol::{HostKeys, Secret};
-use dujiang_api::{AppId, UnitId};
+use dujiang_api::{AppId, ObjectMeta, UnitId};
 use ring::hmac::{self, HMAC_SHA256, Key};
 
 use crate::application_key::ApplicationKey;
@@ -164,6 +164,14 @@ impl Keyring {
             Passwords::Listed(keys, _) => {
                 keys.application_keys.get(uid).cloned().map(ApplicationKey)
             }
+        }
+    }
+
+    /// The key of a resource, which a control host derives and any other host looks up.
+    pub fn key_of(&self, owner: &ObjectMeta) -> Option<ApplicationKey> {
+        match &self.passwords {
+            Passwords::Derived(key) => Some(ApplicationKey::under(key, owner)),
+            Passwords::Listed(..) => self.application_key(&owner.uid),
         }
     }
 

@@ -25,6 +25,7 @@ mod release_key;
 mod reload;
 mod revocation;
 mod spiffe;
+mod storage_key;
 mod tls;
 mod trust_anchor;
 mod uds;
@@ -57,5 +58,6 @@ pub use spiffe::{
     AGENT_DATABASE_ROLE, DBA_DATABASE_ROLE, MAINTENANCE_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE,
     REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME, SpiffeId, application_dns_name,
 };
+pub use storage_key::StorageKey;
 pub use trust_anchor::anchor_without_applications;
 pub use uds::{UdsListener, accept_uds, connect_uds};

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use dujiang_api::bucket::BucketSpec;
+use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::settings::{ConfigSpec, ENCRYPTED_PREFIX, SecretSpec};
@@ -24,6 +26,7 @@ impl AdmissionStep for ApplicationAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let caller = request.caller;
         let old = request.old.as_ref();
+        check_bucket(app, request.new.as_ref(), old)?;
 
         if let (Some(old), None) = (old, &request.new)
             && !caller.has_certificate()
@@ -90,6 +93,42 @@ impl AdmissionStep for ApplicationAdmission {
         }
         Ok(())
     }
+}
+
+/// Refuses to declare a bucket without an object store, and to delete one that its application declares.
+fn check_bucket(app: &App, new: Option<&Document>, old: Option<&Document>) -> ApiResult<()> {
+    let declares_bucket = |document: &Document| {
+        document.kind == ApplicationSpec::KIND && !document.spec["bucket"].is_null()
+    };
+
+    if new.is_some_and(declares_bucket)
+        && !old.is_some_and(declares_bucket)
+        && app
+            .cache
+            .reader()
+            .get::<ObjectStoreSpec>(OBJECT_STORE)
+            .is_none()
+    {
+        return Err(ApiError::invalid(
+            "spec.bucket: the platform has no ObjectStore; ask an administrator to apply one, such as examples/storage.yaml",
+        ));
+    }
+
+    if let (None, Some(bucket)) = (new, old)
+        && bucket.kind == BucketSpec::KIND
+        && app
+            .cache
+            .reader()
+            .get::<ApplicationSpec>(bucket.id())
+            .is_some_and(|application| application.declared_bucket().is_some())
+    {
+        let name = bucket.name();
+        let detail = format!(
+            "{name} is in use by applications/{name}; deploy that without `bucket` first, or delete it"
+        );
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+    Ok(())
 }
 
 fn typed<K: Kind>(document: &Document) -> ApiResult<Object<K>> {

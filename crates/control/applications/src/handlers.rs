@@ -105,6 +105,8 @@ async fn bind(
             cache: spec
                 .cache
                 .map(|_| host.spec.socket(stored.status.placement[id].cache_port)),
+            s3_gateways: dujiang_hosts::s3_gateways(&cache, stored.id(), &host.spec.dc)
+                .unwrap_or_default(),
             jobs: Vec::new(),
         },
     }))

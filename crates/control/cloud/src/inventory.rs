@@ -1,5 +1,6 @@
 //! Reads the part of the inventory that a write depends on. Other tenants' writes then neither slow it down nor make it retry.
 
+use dujiang_api::bucket::BucketSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
@@ -13,7 +14,11 @@ use dujiang_iaas::kinds::{
 };
 
 /// The kinds that take nothing from a pool, so that only their own tenant's matter.
-const HOSTED_KINDS: [&str; 2] = [ApplicationSpec::PLURAL, UnitSpec::PLURAL];
+const HOSTED_KINDS: [&str; 3] = [
+    ApplicationSpec::PLURAL,
+    BucketSpec::PLURAL,
+    UnitSpec::PLURAL,
+];
 
 struct Loader<'a> {
     reader: &'a Reader,

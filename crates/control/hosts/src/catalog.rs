@@ -4,25 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::bucket::BucketSpec;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::instances::ApplicationStatus;
 use dujiang_api::isolation::ApplicationFlows;
+use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
 use dujiang_api::protocol::Secret;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, HostId, Kind, ObjectMeta, Revision, UnitId};
 use dujiang_assignment::{
-    Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section, Task, UnitSummary,
-    Work, replacement,
+    AssignedBucket, Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section,
+    StorageAssignment, Task, UnitSummary, Work, replacement,
 };
 use dujiang_cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_database::command::Command;
 use dujiang_pki::{Keyring, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
 
-use crate::records;
+use crate::{records, storage};
 
 /// A host that is down while more units are purged keeps their files. No unit can open them.
 const PURGED_UNITS_MAX: usize = 256;
@@ -46,6 +48,7 @@ pub(crate) struct Catalog {
     platform: Arc<PlatformSummary>,
     data_centers: Section<DcId, DataCenter>,
     hosts: Section<HostId, Host>,
+    storage: Option<Arc<StorageAssignment>>,
     /// The wanted tasks by store key, each with its work as it is sent.
     tasks: BTreeMap<String, (Task, Arc<Work>)>,
 }
@@ -60,6 +63,7 @@ impl Catalog {
             platform: Arc::default(),
             data_centers: Section::new(),
             hosts: Section::new(),
+            storage: None,
             tasks: BTreeMap::new(),
         };
 
@@ -71,7 +75,7 @@ impl Catalog {
         catalog
     }
 
-    /// Reads data centers, hosts and hostnames from the cache.
+    /// Reads data centers, hosts, hostnames and the object store from the cache.
     pub(crate) fn load_platform(&mut self) {
         let cache = &self.cache;
         let collector = |dc: &DcId| {
@@ -86,6 +90,7 @@ impl Catalog {
             purged_units: purged_units(cache),
             is_production: self.is_production,
         });
+        self.storage = storage::assignment(cache, &self.keyring).map(Arc::new);
         self.collectors = cache.datacenters.keys().filter_map(collector).collect();
         self.data_centers = cache
             .datacenters
@@ -97,6 +102,19 @@ impl Catalog {
             .iter()
             .map(|(id, host)| (id.clone(), Arc::new(host.clone())))
             .collect();
+    }
+
+    /// A bucket's UID, and what hosts learn of it from `cache`. That leaves out its usage, which changes often.
+    pub(crate) fn assigned_bucket(
+        &self,
+        cache: &ResourceCache,
+        id: &str,
+    ) -> Option<(String, AssignedBucket)> {
+        let bucket = cache.get::<BucketSpec>(id)?;
+        Some((
+            bucket.metadata.uid.clone(),
+            storage::assigned(cache, &self.keyring, bucket),
+        ))
     }
 
     /// Reads one task from the cache. Returns the hosts that had it or have it now.
@@ -158,6 +176,7 @@ impl Catalog {
         change.extend(assignment.apply(self.applications(host, assignment, &applications)));
         change.extend(assignment.apply(self.unit_summaries(assignment, &change, &units)));
         change.extend(assignment.apply(self.small_sections(host, assignment)));
+        change.extend(assignment.apply(self.storage(host, assignment)));
         if !applications.is_empty() {
             change.extend(assignment.apply(self.pod_quotas(host, assignment)));
         }
@@ -333,6 +352,42 @@ impl Catalog {
             tasks: replacement(&assignment.tasks, tasks.collect()),
             ..AssignmentPatch::default()
         }
+    }
+
+    fn storage(&self, host: &HostId, assignment: &Assignment) -> AssignmentPatch {
+        let mut patch = AssignmentPatch::default();
+        let exists = self
+            .cache
+            .record(&ObjectStoreSpec::key(OBJECT_STORE))
+            .is_some();
+        // While the store or one of its hosts is unreadable, every host keeps what it has.
+        let Some(own) = self
+            .hosts
+            .get(host)
+            .filter(|_| self.storage.is_some() || !exists)
+        else {
+            return patch;
+        };
+
+        let share = self
+            .storage
+            .clone()
+            .filter(|storage| storage.hosts.contains_key(host));
+        patch.object_stores.insert(OBJECT_STORE.to_owned(), share);
+
+        let mut gateways = Section::new();
+        if exists {
+            for (id, _) in assignment.applications_on(host) {
+                let addresses = storage::s3_gateways(&self.cache, id.as_str(), &own.spec.dc);
+                gateways.extend(addresses.map(|addresses| (id.clone(), Arc::new(addresses))));
+            }
+        }
+        patch.s3_gateways = replacement(&assignment.s3_gateways, gateways);
+        patch
+            .s3_gateways
+            .retain(|id, _| !self.is_corrupt::<BucketSpec>(id.as_str()));
+
+        patch
     }
 
     fn pod_quotas(&self, host: &HostId, assignment: &Assignment) -> AssignmentPatch {

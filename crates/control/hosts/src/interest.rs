@@ -6,9 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::bucket::BucketSpec;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::HostSpec;
+use dujiang_api::object_store::ObjectStoreSpec;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::ApiSpec;
@@ -69,6 +71,11 @@ impl Interest {
         }
 
         let id = change.id();
+        if [ApplicationSpec::PLURAL, BucketSpec::PLURAL].contains(&change.plural()) {
+            self.is_global |=
+                catalog.assigned_bucket(old, id) != catalog.assigned_bucket(&catalog.cache, id);
+        }
+
         match change.plural() {
             UnitSpec::PLURAL => self.add_unit(old, &catalog.cache, &id.parse().ok()?),
             ApplicationSpec::PLURAL => self.add_application(catalog, old, &id.parse().ok()?),
@@ -82,6 +89,7 @@ impl Interest {
             | HostSpec::PLURAL
             | ApiSpec::PLURAL
             | BackupRepositorySpec::PLURAL
+            | ObjectStoreSpec::PLURAL
             | TombstoneSpec::PLURAL
             | REVOKED_HOSTS => self.is_global = true,
             OperationSpec::PLURAL => self.add_task(catalog, &records::operation_key(id)),

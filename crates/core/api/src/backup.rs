@@ -14,7 +14,7 @@ pub const DEFAULT_REPOSITORY: &str = "default";
 
 /// A path whose meaning depends on the process that opens it.
 #[derive(Debug, thiserror::Error)]
-enum PathError {
+pub(crate) enum PathError {
     #[error("must be an absolute path without `..`")]
     NotNormalized,
 }
@@ -158,7 +158,7 @@ impl Kind for BackupRepositorySpec {
     }
 }
 
-fn check_path(path: &Path) -> Result<(), PathError> {
+pub(crate) fn check_path(path: &Path) -> Result<(), PathError> {
     let is_normal =
         path.is_absolute() && !path.components().any(|part| part == Component::ParentDir);
     if is_normal {

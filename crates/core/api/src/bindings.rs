@@ -24,6 +24,8 @@ pub const BINDINGS_FILE: &str = "bindings.json";
 pub const CONFIG_FILE: &str = "config.json";
 /// The program's secrets, in the same format.
 pub const SECRETS_FILE: &str = "secrets.json";
+/// The region of every bucket, as its program sees it: the default of S3.
+pub const BUCKET_REGION: &str = "us-east-1";
 
 /// Everything that a sidecar needs besides its certificate. It concerns one application only.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -47,6 +49,10 @@ pub struct Bindings {
     /// Whether the cache is instead at [`UnitAssignments::cache`].
     #[serde(default)]
     pub has_durable_cache: bool,
+    /// The gateways that serve its bucket, nearest first.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub s3_gateways: Vec<SocketAddr>,
     /// Scheduled jobs.
     pub jobs: Vec<JobSpec>,
 }
@@ -120,6 +126,8 @@ pub struct Ports {
     pub cache: u16,
     /// The sidecar's endpoint for service calls.
     pub services: u16,
+    /// The sidecar's S3 endpoint.
+    pub bucket: u16,
 }
 
 impl Ports {
@@ -129,7 +137,25 @@ impl Ports {
         database: 18_081,
         cache: 18_082,
         services: 18_083,
+        bucket: 18_084,
     };
+
+    /// The additional variables of a program with a bucket, under the names that the AWS SDKs read.
+    pub fn bucket_environment(self, name: &str, secret_key: &str) -> BTreeMap<String, String> {
+        let endpoint = format!("http://127.0.0.1:{}", self.bucket);
+        let variables = [
+            ("AWS_ENDPOINT_URL", endpoint.as_str()),
+            ("AWS_ACCESS_KEY_ID", name),
+            ("AWS_SECRET_ACCESS_KEY", secret_key),
+            ("AWS_REGION", BUCKET_REGION),
+            ("AWS_DEFAULT_REGION", BUCKET_REGION),
+            ("BUCKET_NAME", name),
+        ];
+
+        variables
+            .map(|(variable, value)| (variable.to_owned(), value.to_owned()))
+            .into()
+    }
 
     /// The variables that a program gets. `token` authenticates it to its sidecar, and `dir` holds its settings.
     pub fn environment(
@@ -144,6 +170,7 @@ impl Ports {
             database,
             cache,
             services: port,
+            ..
         } = self;
         let variables = [
             ("HOST", "127.0.0.1".to_owned()),

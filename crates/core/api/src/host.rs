@@ -160,6 +160,7 @@ impl HostSpec {
             Self::PORT_MESH | Self::PORT_GATEWAY_ADMIN => "gateway",
             Self::PORT_DMZ_GATEWAY_ADMIN => "DMZ gateway",
             Self::PORT_TELEMETRY..=7304 => "telemetry collector",
+            _ if crate::storage_ports::contains(port) => "object store",
             _ if Self::PORTS_ALLOCATED.contains(&port) => "databases whose port is allocated",
             _ if Self::PORTS_INSTANCES.contains(&port) => "instances of applications",
             _ => return Ok(()),

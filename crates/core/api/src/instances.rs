@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use crate::canary::Canary;
 use crate::isolation::ApplicationFlows;
+use crate::workload::BucketSpec;
 use crate::{AppId, Condition, DcId, HostId};
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
@@ -44,6 +45,8 @@ pub struct InstanceTemplate {
     pub cpu_millis: Option<u32>,
     /// The applications that it calls.
     pub services: Vec<AppId>,
+    /// Its bucket.
+    pub bucket: Option<BucketSpec>,
 }
 
 /// A release whose signature the control plane has verified.

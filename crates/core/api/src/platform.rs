@@ -14,7 +14,7 @@ use crate::hooks::HooksSpec;
 use crate::instances::{ApplicationStatus, InstanceTemplate, ReleaseRef};
 pub use crate::network::Network;
 use crate::telemetry::{Slo, TelemetrySpec};
-use crate::workload::{AutoscaleSpec, CacheSpec, JobSpec};
+use crate::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec};
 use crate::{AppId, DcId, HostId, RegionId, Resource};
 
 /// Disk quota of the control store. Beyond it etcd accepts only deletions.
@@ -212,6 +212,9 @@ pub struct ApplicationSpec {
     /// A cache at `REDIS_URL`. Not with the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheSpec>,
+    /// A bucket at `AWS_ENDPOINT_URL`. Removing this field keeps the `Bucket`. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<BucketSpec>,
     /// Scheduled jobs. Not with the SDK.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobSpec>,
@@ -257,6 +260,14 @@ impl Application {
         !self.spec.suspended && self.metadata.deleted_at.is_none()
     }
 
+    /// The bucket of its spec, or else that of a revision that still runs or is a canary.
+    pub fn declared_bucket(&self) -> Option<BucketSpec> {
+        let mut revisions = self.status.revisions.iter();
+        self.spec
+            .bucket
+            .or_else(|| revisions.find_map(|revision| revision.template.bucket))
+    }
+
     /// Whether `host` runs its instances, and may therefore have its keys, secrets and releases.
     pub fn runs_on(&self, host: &HostId) -> bool {
         self.is_active() && self.status.placement.contains_key(host)
@@ -291,6 +302,7 @@ impl ApplicationSpec {
             ..
         } = self.clone();
         InstanceTemplate {
+            bucket: self.bucket,
             command,
             image,
             release,

@@ -182,6 +182,7 @@ impl InstanceReport {
             Dependency::Gateway => "the gateway",
             Dependency::Database => "its database",
             Dependency::Cache => "its cache",
+            Dependency::Bucket => "its bucket",
             Dependency::Release => "its release",
             Dependency::Sandbox => "a host that enforces isolation",
         };
@@ -213,6 +214,8 @@ pub enum Dependency {
     Database,
     /// The host's cache server.
     Cache,
+    /// Its bucket in the object store.
+    Bucket,
     /// The downloaded files of its release.
     Release,
     /// The isolation that production requires.

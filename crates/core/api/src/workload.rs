@@ -1,4 +1,4 @@
-//! Optional parts of an application's spec: cache, autoscaling and scheduled jobs.
+//! Optional parts of an application's spec: cache, bucket, autoscaling and scheduled jobs.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -21,6 +21,14 @@ pub struct CacheSpec {
     /// Whether a replica that is not in sync may replace a lost primary, which loses any number of writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unclean_failover: bool,
+}
+
+/// An application's S3 bucket, named after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BucketSpec {
+    /// The size in MiB beyond which uploads are refused.
+    pub quota_mib: u32,
 }
 
 /// Adjusts `instances` to the load of the busiest instance. The target that needs more instances wins.

@@ -14,6 +14,7 @@ use dujiang_api::{AppId, DcId, HostId, Object, Scope, UnitId};
 use serde::{Deserialize, Serialize};
 
 use crate::derived::{PodQuota, ScrapeJob, UnitSummary};
+use crate::storage::StorageAssignment;
 use crate::task::Work;
 
 /// The first event of a watch: an [`AssignmentPatch`] of the empty assignment.
@@ -114,6 +115,10 @@ sections! {
     secrets: AppId => SecretSpec,
     /// The primary and the replicas of their durable caches.
     caches: AppId => CacheStatus,
+    /// For those whose bucket has been created, the S3 gateways, nearest first.
+    s3_gateways: AppId => Vec<SocketAddr>,
+    /// The object store by name, if the host is one of its own.
+    object_stores: String => StorageAssignment,
     /// The quota of each environment in which the host manages Pods.
     pod_quotas: Scope => PodQuota,
     /// For a telemetry collector, the instances in its data center.

@@ -7,6 +7,7 @@ mod assignment;
 pub mod cache_failover;
 mod derived;
 pub mod placement;
+mod storage;
 mod task;
 
 pub use assignment::{
@@ -14,4 +15,5 @@ pub use assignment::{
     SectionPatch, replacement,
 };
 pub use derived::{PodQuota, ScrapeJob, ScrapeTarget, UnitSummary};
+pub use storage::{AssignedBucket, BucketReport, StorageAssignment, StorageReport};
 pub use task::{Task, TaskState, Work, WorkReport};

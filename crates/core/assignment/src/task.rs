@@ -15,6 +15,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::storage::StorageReport;
+
 /// The stored record of a task. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
@@ -108,6 +110,9 @@ pub struct WorkReport {
     pub tasks: BTreeMap<String, Arc<TaskState>>,
     /// The open replicas. They reflect the effects of all finished `tasks`.
     pub databases: BTreeMap<UnitId, DatabaseReport>,
+    /// The host's share of the object store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<Arc<StorageReport>>,
 }
 
 impl WorkReport {

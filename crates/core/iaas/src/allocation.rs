@@ -14,7 +14,7 @@ pub struct Allocation {
     pub cpu: u64,
     /// Memory in MiB.
     pub memory_mib: u64,
-    /// Root disks, volumes and snapshots in GiB.
+    /// Root disks, volumes, snapshots and buckets in GiB.
     pub storage_gib: u64,
     /// Number of machines.
     pub machines: u64,
@@ -62,7 +62,7 @@ pub struct Quota {
     /// Memory in MiB, including that of stopped machines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u64>,
-    /// Root disks, volumes and snapshots in GiB.
+    /// Root disks, volumes, snapshots and buckets in GiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_gib: Option<u64>,
     /// Number of machines.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dujiang_api::bucket::BucketSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
@@ -72,6 +73,7 @@ inventory! {
     external_systems: ExternalSystemSpec,
     flow_rules: FlowRuleSpec,
     applications: ApplicationSpec,
+    buckets: BucketSpec,
     units: UnitSpec,
     hosts: HostSpec,
 }
@@ -264,6 +266,10 @@ impl Inventory {
         machines
             .chain(volumes)
             .chain(snapshots)
+            .chain(
+                self.applications_in(scope)
+                    .map(|application| self.bucket_storage(application)),
+            )
             .chain([Allocation {
                 cpu: cpu_millis.div_ceil(1_000),
                 memory_mib,
@@ -271,6 +277,17 @@ impl Inventory {
                 ..Allocation::default()
             }])
             .sum()
+    }
+
+    /// What the bucket of an application reserves, from its declaration until it is purged.
+    fn bucket_storage(&self, application: &Object<ApplicationSpec>) -> Allocation {
+        let stored = self.buckets.get(application.id());
+        let spec = application
+            .declared_bucket()
+            .or(stored.map(|bucket| bucket.spec));
+        let usage = stored.and_then(|bucket| bucket.status.usage);
+
+        Allocation::storage(spec.map_or(0, |spec| spec.storage_gib(usage)))
     }
 
     /// The quota of a tenant, project or environment.

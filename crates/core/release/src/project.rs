@@ -6,7 +6,7 @@ use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::ids::check_name;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::RouteRule;
-use dujiang_api::workload::{AutoscaleSpec, CacheSpec, JobSpec};
+use dujiang_api::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec};
 use dujiang_api::{AppId, DcId, Scope};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -63,6 +63,7 @@ pub struct Project {
     #[serde(default, deserialize_with = "DatabaseOptions::deserialize_shorthand")]
     pub database: Option<DatabaseOptions>,
     pub cache: Option<CacheSpec>,
+    pub bucket: Option<BucketSpec>,
     #[serde(default)]
     pub services: Vec<AppId>,
     #[serde(default)]
@@ -181,6 +182,7 @@ impl Project {
     /// What an instance runs, without its files.
     pub fn template(&self) -> InstanceTemplate {
         InstanceTemplate {
+            bucket: self.bucket,
             command: self.command.first().cloned().unwrap_or_default(),
             image: self.image.clone(),
             args: self.command.iter().skip(1).cloned().collect(),

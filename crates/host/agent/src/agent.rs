@@ -220,6 +220,7 @@ impl Agent {
                 return tracing::warn!(host = %name, "this host was removed from the platform");
             }
             self.shared.set_instances(self.instances.report());
+            *lock(&self.shared.storage) = self.instances.storage.report().map(Arc::new);
 
             tokio::select! {
                 () = Self::task_ended(&self.tasks), if is_exchanging(&resources) => {}

@@ -5,6 +5,7 @@
 //! and to keep instances running, never to change a database.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ struct CacheFile {
     configs: Section<AppId, ConfigSpec>,
     secrets: Section<AppId, SecretSpec>,
     caches: Section<AppId, CacheStatus>,
+    s3_gateways: Section<AppId, Vec<SocketAddr>>,
     pod_quotas: Section<Scope, PodQuota>,
     scrape_jobs: Section<AppId, ScrapeJob>,
     is_production: bool,
@@ -60,6 +62,7 @@ impl CacheFile {
             configs: assignment.configs.clone(),
             secrets: assignment.secrets.clone(),
             caches: assignment.caches.clone(),
+            s3_gateways: assignment.s3_gateways.clone(),
             pod_quotas: assignment.pod_quotas.clone(),
             scrape_jobs: assignment.scrape_jobs.clone(),
             is_production: assignment.platform.is_production,
@@ -94,6 +97,7 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
         configs: file.configs,
         secrets: file.secrets,
         caches: file.caches,
+        s3_gateways: file.s3_gateways,
         pod_quotas: file.pod_quotas,
         scrape_jobs: file.scrape_jobs,
         platform: Arc::new(PlatformSummary {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::UnitId;
-use dujiang_assignment::Work;
+use dujiang_assignment::{StorageReport, Work};
 use dujiang_database::command::Command;
 use dujiang_database::report::DatabaseReport;
+use dujiang_service::lock;
 use dujiang_tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, to_value};
@@ -98,6 +99,10 @@ impl Executor for HostExecutor {
                 Ok(Value::Null)
             }),
         }
+    }
+
+    fn storage(&self) -> Option<Arc<StorageReport>> {
+        lock(&self.shared.storage).clone()
     }
 
     fn databases(&self) -> BTreeMap<UnitId, DatabaseReport> {

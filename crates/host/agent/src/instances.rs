@@ -20,6 +20,7 @@ use crate::runtime::{
     Caches, DriverContext, HostView, LocalServices, Pods, Processes, Releases, Runtime as _,
     dmz_gateway,
 };
+use crate::storage::Storage;
 use crate::supervised::{DesiredProcess, ProcessSet};
 use crate::units_file;
 
@@ -34,6 +35,7 @@ pub(crate) struct Instances {
     system: ProcessSet,
     dmz: ProcessSet,
     caches: Caches,
+    pub(crate) storage: Storage,
     processes: Processes,
     pods: Pods,
     /// The content of `units.json`.
@@ -52,6 +54,7 @@ impl Instances {
         drivers: DriverContext,
     ) -> Self {
         Self {
+            storage: Storage::new(options.clone(), client.clone()),
             options,
             system: ProcessSet::new(client.clone()),
             dmz: ProcessSet::new(client.clone()),
@@ -133,6 +136,7 @@ impl Instances {
         self.dmz
             .apply(dmz_gateway(&view).into_iter().collect())
             .await;
+        self.storage.apply(resources, host.address).await;
         self.caches.apply(&view).await;
 
         let services = LocalServices {
@@ -157,6 +161,7 @@ impl Instances {
             self.system.report(),
             self.dmz.report(),
             self.caches.report(),
+            self.storage.processes(),
             self.pods.report(),
             self.processes.report(),
         ];
@@ -193,8 +198,8 @@ impl Instances {
             self.pods.stop()
         );
 
-        // Programs use their caches until they exit.
-        self.caches.stop().await;
+        // Programs use their caches and buckets until they exit.
+        tokio::join!(self.caches.stop(), self.storage.stop());
     }
 
     /// `words`, followed by the flags that gateway and collector share.

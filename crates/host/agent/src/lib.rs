@@ -32,6 +32,7 @@ mod reporter;
 mod runtime;
 mod server;
 mod shared;
+mod storage;
 mod supervised;
 mod task;
 mod units_file;

@@ -8,6 +8,7 @@ use dujiang_api::cache::CacheReport;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::rpo::HostStats;
 use dujiang_api::{AppId, UnitId};
+use dujiang_assignment::StorageReport;
 use dujiang_client::Client;
 use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_runner::Builds;
@@ -34,6 +35,7 @@ pub(crate) struct Shared {
     pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
     pub(crate) instances: Mutex<BTreeMap<String, InstanceReport>>,
     pub(crate) caches: Mutex<BTreeMap<AppId, CacheReport>>,
+    pub(crate) storage: Mutex<Option<Arc<StorageReport>>>,
     /// The boot time at which the last report that the leader accepted was sent, or else at which the agent started.
     pub(crate) leader_seen_ms: AtomicU64,
     /// Read by the main loop, because that can block on the disk.
@@ -75,6 +77,7 @@ impl Shared {
             handles: Mutex::default(),
             instances: Mutex::default(),
             caches: Mutex::default(),
+            storage: Mutex::default(),
             leader_seen_ms: AtomicU64::new(boottime_ms()),
             versions: BTreeMap::from([(
                 "dujiang".to_owned(),

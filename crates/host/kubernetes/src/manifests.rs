@@ -27,6 +27,7 @@ pub(crate) const POD_PORT: u16 = 18_443;
 /// The name of the `ResourceQuota` and of the `NetworkPolicy`.
 const POLICY_NAME: &str = "dujiang";
 const TOKEN: &str = "SIDECAR_TOKEN";
+const BUCKET_SECRET: &str = "BUCKET_SECRET";
 const SIDECAR_MEMORY_MIB: u64 = 128;
 /// Different users keep the program from reading the sidecar's files through `/proc`.
 const PROGRAM_UID: u32 = 10_001;
@@ -55,6 +56,8 @@ pub struct Workload {
     pub settings: BTreeMap<&'static str, Secret>,
     /// The program's password for its sidecar.
     pub token: Secret,
+    /// The secret access key of its bucket.
+    pub bucket_secret: Secret,
 }
 
 /// Everything that a host runs on its data center's cluster.
@@ -194,7 +197,10 @@ impl DesiredState {
         let secrets: BTreeMap<_, _> = credentials
             .iter()
             .chain(settings)
-            .chain([(&TOKEN, &workload.token)])
+            .chain([
+                (&TOKEN, &workload.token),
+                (&BUCKET_SECRET, &workload.bucket_secret),
+            ])
             .collect();
         let secret_volume = |volume: &str, files: &BTreeMap<&str, Secret>| {
             let items: Value = files
@@ -271,6 +277,11 @@ impl DesiredState {
                 &format!("$({TOKEN})"),
                 "/dujiang/settings",
             ));
+            if template.bucket.is_some() {
+                env.extend(
+                    Ports::POD.bucket_environment(name.as_str(), &format!("$({BUCKET_SECRET})")),
+                );
+            }
             mounts.extend(["settings", "files"].map(mount));
         }
 
@@ -281,14 +292,15 @@ impl DesiredState {
                 .map(|arg| literal(&arg.replace("$(PORT)", &Ports::POD.program.to_string()))),
         );
 
-        let token = json!({"name": TOKEN, "valueFrom": {"secretKeyRef": {"name": self.name_of(workload), "key": TOKEN}}});
+        let secret = |key: &str| json!({"name": key, "valueFrom": {"secretKeyRef": {"name": self.name_of(workload), "key": key}}});
         let mut container = container(
             "program",
             template.image.as_deref().unwrap_or_default(),
             PROGRAM_UID,
             &command,
         );
-        container["env"] = [token]
+        container["env"] = [TOKEN, BUCKET_SECRET]
+            .map(secret)
             .into_iter()
             .chain(
                 env.iter()

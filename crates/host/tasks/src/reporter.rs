@@ -66,10 +66,14 @@ impl WorkReporter {
         // In this order, the databases show the effect of every finished task.
         let tasks = self.states.borrow_and_update().clone();
         let databases = self.executor.databases();
-        let has_changed = tasks != self.last.tasks || databases != self.last.databases;
+        let storage = self.executor.storage();
+        let has_changed = tasks != self.last.tasks
+            || storage != self.last.storage
+            || databases != self.last.databases;
 
         self.last.tasks = tasks;
         self.last.databases = databases;
+        self.last.storage = storage;
         has_changed
     }
 
@@ -81,6 +85,7 @@ impl WorkReporter {
             sequence: self.last.sequence,
             tasks: smallest_first(&self.last.tasks, WorkReport::BYTES_MAX / 2),
             databases: self.last.databases.clone(),
+            storage: self.last.storage.clone(),
         };
 
         let request = self

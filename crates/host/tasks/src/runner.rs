@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use dujiang_api::UnitId;
 use dujiang_api::error::chain;
-use dujiang_assignment::{Section, TaskState, Work, WorkReport};
+use dujiang_assignment::{Section, StorageReport, TaskState, Work, WorkReport};
 use dujiang_database::report::DatabaseReport;
 use dujiang_service::files;
 use futures_util::FutureExt as _;
@@ -36,6 +36,11 @@ pub trait Executor: Send + Sync {
 
     /// The state of the open replicas, from memory.
     fn databases(&self) -> BTreeMap<UnitId, DatabaseReport>;
+
+    /// The state of the host's share of the object store, from memory.
+    fn storage(&self) -> Option<Arc<StorageReport>> {
+        None
+    }
 }
 
 /// A running task's access to its own state.

@@ -337,6 +337,20 @@ tests:
               summary: "The cloud controller fails for 2 of its objects"
               runbook_url: docs/runbooks/ReconciliationFailing.md
 
+  - name: an object store without one of its hosts
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_object_store_condition{condition="Ready"}', values: "1x10" }
+      - { series: 'dujiang_control_object_store_condition{condition="Replicated"}', values: "0x10" }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: ObjectStoreDegraded
+        exp_alerts:
+          - exp_labels: { severity: critical, condition: Replicated }
+            exp_annotations:
+              summary: "The object store is not Replicated"
+              runbook_url: docs/runbooks/ObjectStoreDegraded.md
+
   - name: durable caches without a primary or a replica
     interval: 1m
     input_series:

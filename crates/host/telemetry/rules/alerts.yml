@@ -197,6 +197,13 @@ groups:
         annotations:
           summary: "The {{ $labels.controller }} controller fails for {{ $value }} of its objects"
           runbook_url: docs/runbooks/ReconciliationFailing.md
+      - alert: ObjectStoreDegraded
+        expr: max by (condition) (dujiang_control_object_store_condition) == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The object store is not {{ $labels.condition }}"
+          runbook_url: docs/runbooks/ObjectStoreDegraded.md
       - alert: CacheUnavailable
         expr: max by (application) (dujiang_control_durable_cache_ready) == 0
         for: 1m

@@ -149,6 +149,7 @@ register! {
         Control => control,
         Agent => agent,
         Gateway => gateway,
+        S3Gateway => s3_gateway,
         Sidecar => sidecar,
         Sandbox => sandbox,
         Runner => runner,

@@ -3,12 +3,14 @@
 //! ```text
 //! gateway ─► ingress ─► program ─┬─► database endpoint ─► the unit's primary
 //!                                ├─► cache endpoint ────► the cache's server
+//!                                ├─► bucket endpoint ───► the nearest S3 gateway
 //!                                └─► egress ────────────► gateway ─► another application
 //! ```
 //!
 //! The program sees only plain protocols on the loopback interface, and never a platform credential. The sidecar talks
 //! only to the host's gateway, so it needs no control plane.
 
+mod bucket;
 mod cache;
 mod context;
 mod database;
@@ -83,6 +85,7 @@ async fn serve(
     };
     let (databases, database) = bind(Ports::POD.database).await?;
     let (caches, cache) = bind(Ports::POD.cache).await?;
+    let (buckets, bucket) = bind(Ports::POD.bucket).await?;
     let (calls, services) = bind(Ports::POD.services).await?;
     let port = if options.launch.is_some() {
         bind(0).await?.1
@@ -93,6 +96,7 @@ async fn serve(
     endpoints.spawn(context.clone().follow_routes());
     endpoints.spawn(database::serve(context.clone(), databases));
     endpoints.spawn(cache::serve(context.clone(), caches));
+    endpoints.spawn(bucket::serve(context.clone(), buckets));
     endpoints.spawn(egress::serve(context.clone(), calls));
 
     let listener = match options.listen {
@@ -104,6 +108,7 @@ async fn serve(
         database,
         cache,
         services,
+        bucket,
     };
     let mut program = options
         .launch

@@ -68,6 +68,9 @@ impl Program {
         let token = context.key.token();
         let settings = launch.settings.to_string_lossy();
         command.envs(ports.environment(&context.name, &template.services, &token, &settings));
+        if template.bucket.is_some() {
+            command.envs(ports.bucket_environment(&context.name, &context.key.bucket_secret().0));
+        }
 
         let child = command
             .current_dir(&launch.workdir)

@@ -227,7 +227,7 @@ impl<'a> DependencyGraph<'a> {
     }
 
     /// When the retention period of a deleted resource ends.
-    pub(super) fn purge_at(&self, document: &Document) -> Option<Timestamp> {
+    pub fn purge_at(&self, document: &Document) -> Option<Timestamp> {
         let retention = SignedDuration::from_hours(self.retention_hours(document).into());
         document.metadata.deleted_at?.checked_add(retention).ok()
     }

@@ -312,6 +312,7 @@ async fn populate(server: &TestServer) {
                 json!({"suffix": "a.example", "delegate": environment, "zones": ["dmz"]})
             }
             ("freezewindows", _) => json!({"from": app.now(), "until": app.now(), "reason": "a"}),
+            ("objectstores", _) => json!({"hosts": []}),
             ("pools", _) => {
                 json!({"zone": "dev-test", "data_center": "a", "address_range": "10.0.0.0/22",
                 "incus": {"url": "https://127.0.0.1:1", "fingerprint": "0".repeat(64), "storage_pool": "a"}})

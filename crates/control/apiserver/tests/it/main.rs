@@ -10,6 +10,7 @@ mod assignments;
 mod audit;
 mod authorization;
 mod browser;
+mod buckets;
 mod caches;
 mod console;
 mod console_tls;

@@ -239,6 +239,7 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
             "spec.routes.key",
             spec.routes.iter().any(|route| route.key == KeySource::Home),
         ),
+        ("spec.bucket", spec.bucket.is_some()),
         ("spec.jobs", !spec.jobs.is_empty()),
         ("spec.autoscale", spec.autoscale.is_some()),
     ] {
@@ -248,6 +249,12 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
             "does not apply to an application on the SDK",
         );
     }
+
+    errors.require(
+        spec.bucket.is_none_or(|bucket| bucket.quota_mib > 0),
+        "spec.bucket.quota_mib",
+        "must be at least 1",
+    );
 
     for path in spec.files.keys() {
         let is_inside =

@@ -13,10 +13,12 @@ pub fn registry() -> Registry {
     registry.register::<crate::platform::DataCenterSpec>();
     registry.register::<crate::host::HostSpec>();
     registry.register::<crate::domain::DomainSpec>();
+    registry.register::<crate::object_store::ObjectStoreSpec>();
     registry.register::<crate::platform::ApplicationSpec>();
     registry.register::<crate::backup::BackupRepositorySpec>();
     registry.register::<crate::unit::UnitSpec>();
     registry.register::<crate::migration::MigrationSetSpec>();
+    registry.register::<crate::bucket::BucketSpec>();
     registry.register::<crate::settings::ConfigSpec>();
     registry.register::<crate::settings::SecretSpec>();
     registry.register::<crate::publication::ApiSpec>();

@@ -175,6 +175,7 @@ impl Export<'_> {
                 ("Databases", "Durable caches", "Caching")
             }
             Meter::Cpu | Meter::Memory => ("Compute", "Machines", "Virtual Machines"),
+            Meter::Storage if plural == "buckets" => ("Storage", "Buckets", "Object Storage"),
             Meter::Storage => ("Storage", "Disks", "Block Storage"),
             Meter::Instance => ("Compute", "Applications", "Other (Compute)"),
             Meter::Database => ("Databases", "Unit databases", "Relational Databases"),

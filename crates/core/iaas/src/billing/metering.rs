@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::bucket::BucketPhase;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
@@ -215,6 +216,37 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
     all
 }
 
+/// A bucket is billed to its tenant from its creation until it or its application is deleted.
+fn bucket_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
+    let mut all = BTreeMap::new();
+    for (id, bucket) in &inventory.buckets {
+        let has_owner = inventory
+            .applications
+            .get(id)
+            .is_some_and(|application| application.metadata.deleted_at.is_none());
+        if !has_owner
+            || bucket.metadata.deleted_at.is_some()
+            || bucket.status.phase != BucketPhase::Active
+        {
+            continue;
+        }
+
+        let scope = bucket.scope();
+        let payer = scope
+            .tenant()
+            .filter(|_| !scope.is_built_in())
+            .unwrap_or(UNALLOCATED);
+        let usage = Usage {
+            scope: scope.as_str().to_owned(),
+            quantities: [(Meter::Storage, bucket.spec.storage_gib(bucket.status.usage))].into(),
+            since: None,
+        };
+        all.insert((payer.to_owned(), bucket.key()), usage);
+    }
+
+    all
+}
+
 /// The change of one resource's usage, which must be stored atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transition {
@@ -265,6 +297,7 @@ impl Metering {
     /// Compares the open intervals with the inventory. If the result cannot be stored, resume from the store.
     pub fn scan(&mut self, inventory: &Inventory, time: ScanTime) -> Vec<Transition> {
         let mut current = current_usage(inventory);
+        current.extend(bucket_usage(inventory));
         for key in self.0.keys() {
             // A purged resource was deleted at an unknown time after the previous scan.
             let gone = || Usage {

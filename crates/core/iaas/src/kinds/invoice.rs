@@ -28,7 +28,7 @@ pub enum Meter {
     Cpu,
     /// Memory of running machines and durable caches; measured in MiB and priced per GiB.
     Memory,
-    /// GiB of root disks, volumes and snapshots.
+    /// GiB of root disks, volumes, snapshots and buckets.
     Storage,
     /// Application instances; measured in percent, because tenants share them.
     Instance,

@@ -105,11 +105,16 @@ impl HostView<'_> {
             let DataCenterInstances { serving, idle } =
                 application.status.instances_in(&self.options.dc);
             workloads.extend(idle.into_iter().chain([serving]).map(|set| {
+                let lacks_bucket = !self.resources.s3_gateways.contains_key(name)
+                    && application
+                        .status
+                        .template(set.revision)
+                        .is_some_and(|template| template.bucket.is_some());
                 Workload {
                     name: name.clone(),
                     application: application.clone(),
                     set,
-                    waits_for,
+                    waits_for: waits_for.or(lacks_bucket.then_some(Dependency::Bucket)),
                     template: application
                         .status
                         .template(set.revision)
@@ -117,6 +122,10 @@ impl HostView<'_> {
                         .unwrap_or_else(|| application.spec.template()),
                     credentials: credentials.clone(),
                     settings: settings.clone(),
+                    bucket_secret: keys
+                        .as_ref()
+                        .map(|(key, _)| key.bucket_secret())
+                        .unwrap_or_default(),
                     token: Secret(
                         keys.as_ref()
                             .map(|(key, _)| key.token())
@@ -170,6 +179,13 @@ impl HostView<'_> {
                 .cache
                 .and(self.placement(name))
                 .map(|placement| self.host.socket(placement.cache_port)),
+            s3_gateways: self
+                .resources
+                .s3_gateways
+                .get(name)
+                .map(Arc::as_ref)
+                .cloned()
+                .unwrap_or_default(),
             jobs: spec.jobs.clone(),
         };
 

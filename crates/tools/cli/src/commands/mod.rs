@@ -51,6 +51,7 @@ pub mod release;
 pub mod report;
 pub mod rollout;
 pub mod runner;
+pub mod s3_gateway;
 pub mod sandbox;
 pub mod secret;
 pub mod sidecar;

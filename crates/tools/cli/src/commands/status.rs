@@ -285,7 +285,7 @@ fn data_centers(status: &Status) -> Table {
             match name.split('@').next().unwrap_or_default() {
                 "gateway" | "telemetry" => false,
                 "dmz-gateway" => !instance.ready,
-                _ => true,
+                other => !(other.starts_with("dujiang-") && instance.ready),
             }
         });
         let instances = instances

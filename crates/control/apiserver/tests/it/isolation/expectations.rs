@@ -25,7 +25,7 @@ pub(crate) enum Readers {
 pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Readers {
     let spec = match plural {
         "backuprepositories" | "datacenters" | "domains" | "tombstones" | "freezewindows"
-        | "hosts" | "pools" | "registries" => return Readers::Staff,
+        | "hosts" | "objectstores" | "pools" | "registries" => return Readers::Staff,
         "flavors" | "images" | "pricelists" | "standards" | "templates" | "zones" => {
             return Readers::Everyone;
         }
@@ -35,6 +35,7 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
         "applications" => json!({"command": "a", "data_centers": ["a"], "instances": 1,
             "routes": []}),
         "backups" => json!({"database": NAME, "repository": "a", "series": "a"}),
+        "buckets" => json!({"quota_mib": 1}),
         "caches" => json!({"application_uid": "a"}),
         "configs" => json!({"values": {}}),
         "databases" => json!({"application": NAME, "origin": "initial"}),

@@ -1,0 +1,375 @@
+//! The bucket controller: creates the buckets that applications declare, records what the S3 gateways observe, and has a
+//! deleted bucket erased when its retention period ends.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec, BucketUsage};
+use dujiang_api::deletion::RETENTION_FINALIZER;
+use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::{Condition, ConditionStatus, Kind as _, Resource};
+use dujiang_apiserver::admission::new_object;
+use dujiang_apiserver::deletion::{DependencyGraph, PURGE_FINALIZER};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_assignment::{BucketReport, StorageReport};
+use dujiang_cache::transaction;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_store::Txn;
+use jiff::{SignedDuration, Timestamp};
+
+use crate::reports::work_report;
+
+/// The types of the conditions of the store and of each bucket, in their order.
+const CONDITIONS: [&str; 2] = ["Ready", "Replicated"];
+/// How often reports are read for the store, and for a bucket that is being created or erased.
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Bounds the writes to the control store that a busy bucket causes.
+const USAGE_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+
+/// Its keys are the ids of buckets, and [`SINGLETON`] for the store.
+pub(crate) struct BucketController;
+
+impl BucketController {
+    pub(crate) const SETTINGS: Settings = Settings::new("buckets").backoff_max(IDLE_INTERVAL);
+}
+
+#[async_trait]
+impl Controller for BucketController {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.affects(&[ObjectStoreSpec::PLURAL]) {
+            let cache = cluster.cache();
+            let declaring = cache
+                .list::<ApplicationSpec>()
+                .filter(|application| application.declared_bucket().is_some());
+            queue.add(SINGLETON);
+            queue.add_all(declaring.map(Resource::id));
+            queue.add_all(cache.list::<BucketSpec>().map(Resource::id));
+        }
+
+        let application = event.written::<ApplicationSpec>();
+        queue.add_all(
+            application
+                .filter(|application| application.declared_bucket().is_some())
+                .map(Resource::id),
+        );
+        queue.add_all(event.changed::<BucketSpec>());
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        if key == SINGLETON {
+            export_metrics(cluster);
+            reconcile_store(cluster).await
+        } else {
+            transaction(|| reconcile_bucket(cluster, key)).await
+        }
+    }
+}
+
+/// What the hosts of the store report now.
+#[derive(Default)]
+struct Observation {
+    /// One entry for each gateway that works.
+    unreplicated_volumes: Vec<Option<usize>>,
+    /// What those gateways report of one bucket.
+    bucket: Vec<BucketReport>,
+    /// What is wrong with each other host. Tenants must not read this.
+    problems: Vec<String>,
+    has_reports: bool,
+}
+
+impl Observation {
+    fn of(cluster: &Cluster, store: &ObjectStoreSpec, bucket_uid: Option<&str>) -> Self {
+        let mut observation = Self::default();
+        for host in &store.hosts {
+            let work = work_report(cluster, host);
+            let report = work.as_ref().and_then(|work| work.storage.as_deref());
+            observation.has_reports |= report.is_some();
+
+            match report {
+                None => observation
+                    .problems
+                    .push(format!("{host} is not reporting")),
+                Some(StorageReport {
+                    failure: Some(cause),
+                    ..
+                }) => observation.problems.push(format!("{host}: {cause}")),
+                Some(report) => {
+                    observation
+                        .unreplicated_volumes
+                        .push(report.unreplicated_volumes);
+                    observation
+                        .bucket
+                        .extend(bucket_uid.and_then(|uid| report.buckets.get(uid)).cloned());
+                }
+            }
+        }
+
+        observation
+    }
+
+    fn ready(&self) -> Verdict {
+        if !self.has_reports {
+            (ConditionStatus::Unknown, "no S3 gateway is reporting")
+        } else if self.unreplicated_volumes.is_empty() {
+            (
+                ConditionStatus::False,
+                "no S3 gateway can write to the object store",
+            )
+        } else {
+            (ConditionStatus::True, "an S3 gateway can write and read")
+        }
+    }
+
+    fn replicated(&self, store: &ObjectStoreSpec) -> Verdict {
+        if store.s3.is_some() {
+            (
+                ConditionStatus::Unknown,
+                "the existing S3 service is responsible for replication",
+            )
+        } else if !self.has_reports {
+            self.ready()
+        } else if !self.problems.is_empty() || self.unreplicated_volumes.contains(&None) {
+            (
+                ConditionStatus::False,
+                "a host of the object store is unavailable",
+            )
+        } else if self
+            .unreplicated_volumes
+            .iter()
+            .all(|count| *count == Some(0))
+        {
+            (
+                ConditionStatus::True,
+                "every volume has copies in two data centers",
+            )
+        } else {
+            (
+                ConditionStatus::False,
+                "a volume of the object store has only one copy",
+            )
+        }
+    }
+
+    /// The newest measurement of the bucket.
+    fn usage(&self) -> Option<BucketUsage> {
+        let measurements = self.bucket.iter().filter_map(|report| match report {
+            BucketReport::Measured(usage) => Some(*usage),
+            BucketReport::Erased | BucketReport::Failed => None,
+        });
+        measurements.max_by_key(|usage| usage.measured_at)
+    }
+}
+
+/// The status of a condition, and its reason.
+type Verdict = (ConditionStatus, &'static str);
+
+fn conditions(
+    old: &[Condition],
+    verdicts: [Verdict; 2],
+    details: &[String],
+    now: Timestamp,
+) -> Vec<Condition> {
+    let mut conditions = Vec::new();
+    for (kind, (status, summary)) in CONDITIONS.into_iter().zip(verdicts) {
+        let unchanged = old
+            .iter()
+            .find(|old| old.kind == kind && old.status == status);
+        let mut reasons = vec![summary];
+        reasons.extend(details.iter().map(String::as_str));
+
+        conditions.push(Condition {
+            kind: kind.to_owned(),
+            status,
+            reason: reasons.join("; "),
+            since: unchanged.map_or(now, |old| old.since),
+        });
+    }
+
+    conditions
+}
+
+async fn reconcile_store(cluster: &Cluster) -> ApiResult<Action> {
+    let Some(mut store) = cluster
+        .cache()
+        .get::<ObjectStoreSpec>(OBJECT_STORE)
+        .cloned()
+    else {
+        return Ok(Action::Done);
+    };
+
+    let observation = Observation::of(cluster, &store.spec, None);
+    let verdicts = [observation.ready(), observation.replicated(&store.spec)];
+    let current = conditions(
+        &store.status.conditions,
+        verdicts,
+        &observation.problems,
+        cluster.now(),
+    );
+    if current != store.status.conditions {
+        store.status.conditions = current;
+        cluster.save(store).await?;
+    }
+
+    Ok(Action::RequeueAfter(BUSY_INTERVAL))
+}
+
+async fn reconcile_bucket(cluster: &Cluster, id: &str) -> ApiResult<Action> {
+    let resources = cluster.cache.reader();
+    let Some(store) = resources.get::<ObjectStoreSpec>(OBJECT_STORE) else {
+        return Ok(Action::Done);
+    };
+    let application = resources.get::<ApplicationSpec>(id);
+    let live = application.filter(|application| application.metadata.deleted_at.is_none());
+    let declared = live.and_then(Application::declared_bucket);
+
+    let Some(stored) = resources.get::<BucketSpec>(id) else {
+        // The admission of the application has covered its quota and approval.
+        if let Some((application, spec)) = live.zip(declared) {
+            let mut bucket = new_object(application.name(), spec).in_scope(application.scope());
+            bucket
+                .metadata
+                .finalizers
+                .insert(RETENTION_FINALIZER.to_owned());
+            cluster.save(bucket).await?;
+        }
+        return Ok(Action::Done);
+    };
+
+    let observation = Observation::of(cluster, &store.spec, Some(&stored.metadata.uid));
+    let mut bucket = stored.clone();
+    if stored.status.phase == BucketPhase::Erasing {
+        if observation.bucket.contains(&BucketReport::Erased) {
+            cluster
+                .commit(
+                    Txn::new()
+                        .check(stored.key(), stored.metadata.revision)
+                        .delete(stored.key()),
+                )
+                .await?;
+            return Ok(Action::Done);
+        }
+    } else if let Some(spec) = declared {
+        // Declaring a deleted bucket again restores it.
+        bucket.metadata.deleted_at = None;
+        bucket.metadata.generation += u64::from(spec != stored.spec);
+        bucket.spec = spec;
+    } else if application
+        .is_some_and(|application| application.metadata.finalizers.contains(PURGE_FINALIZER))
+        || is_expired(cluster, stored)
+    {
+        bucket.status.phase = BucketPhase::Erasing;
+    }
+
+    update_status(&mut bucket, &store.spec, &observation, cluster.now());
+    let interval = if bucket.status.phase == BucketPhase::Active {
+        IDLE_INTERVAL
+    } else {
+        BUSY_INTERVAL
+    };
+    if bucket != *stored {
+        cluster.save(bucket).await?;
+    }
+
+    Ok(Action::RequeueAfter(interval))
+}
+
+fn is_expired(cluster: &Cluster, bucket: &Bucket) -> bool {
+    DependencyGraph::new(cluster)
+        .purge_at(&bucket.to_document())
+        .is_some_and(|at| at <= cluster.now())
+}
+
+fn update_status(
+    bucket: &mut Bucket,
+    store: &ObjectStoreSpec,
+    observation: &Observation,
+    now: Timestamp,
+) {
+    let status = &mut bucket.status;
+    let measured = observation.usage();
+    if let Some(new) = measured {
+        let is_due = status.usage.is_none_or(|old| {
+            (old.objects, old.used_bytes) != (new.objects, new.used_bytes)
+                && old.measured_at < new.measured_at
+                && now.duration_since(old.measured_at) >= USAGE_INTERVAL
+        });
+        if is_due {
+            status.usage = measured;
+        }
+        if status.phase == BucketPhase::Pending {
+            status.phase = BucketPhase::Active;
+        }
+    }
+
+    let ready = match observation.ready() {
+        _ if status.phase == BucketPhase::Erasing => {
+            (ConditionStatus::False, "its objects are being erased")
+        }
+        _ if bucket.metadata.deleted_at.is_some() => (
+            ConditionStatus::False,
+            "deleted; declare `bucket` again to restore it",
+        ),
+        (ConditionStatus::True, _) if measured.is_none() => (
+            ConditionStatus::False,
+            "no S3 gateway has been able to list it",
+        ),
+        verdict => verdict,
+    };
+    status.conditions = conditions(
+        &status.conditions,
+        [ready, observation.replicated(store)],
+        &[],
+        now,
+    );
+}
+
+#[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
+fn export_metrics(cluster: &Cluster) {
+    let cache = cluster.cache();
+    let mut conditions = Vec::new();
+    for condition in cache
+        .list::<ObjectStoreSpec>()
+        .flat_map(|store| &store.status.conditions)
+    {
+        if condition.status != ConditionStatus::Unknown {
+            let is_met = condition.status == ConditionStatus::True;
+            conditions.push((
+                vec![("condition", condition.kind.clone())],
+                f64::from(is_met),
+            ));
+        }
+    }
+
+    let mut used = Vec::new();
+    let mut quotas = Vec::new();
+    for bucket in cache.list::<BucketSpec>() {
+        let labels = vec![("application", bucket.id().to_owned())];
+        used.extend(
+            bucket
+                .status
+                .usage
+                .map(|usage| (labels.clone(), usage.used_bytes as f64)),
+        );
+        quotas.push((labels, bucket.spec.quota_bytes() as f64));
+    }
+
+    let metrics = &cluster.metrics;
+    metrics.set_gauge(
+        "object_store_condition",
+        "Whether the condition is met; absent if unknown",
+        conditions,
+    );
+    metrics.set_gauge(
+        "bucket_used_bytes",
+        "Size of the objects and unfinished uploads",
+        used,
+    );
+    metrics.set_gauge(
+        "bucket_quota_bytes",
+        "Size beyond which uploads are refused",
+        quotas,
+    );
+}

@@ -1,0 +1,83 @@
+//! Derives what hosts learn of the object store: its own hosts everything, and all others only where it is.
+
+use std::net::SocketAddr;
+
+use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec};
+use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec, ports};
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::{DcId, HostId};
+use dujiang_assignment::{AssignedBucket, StorageAssignment};
+use dujiang_cache::ResourceCache;
+use dujiang_pki::Keyring;
+
+/// The assignment of the store's hosts; `None` without a store, or if it or one of its hosts is unreadable.
+pub(crate) fn assignment(cache: &ResourceCache, keyring: &Keyring) -> Option<StorageAssignment> {
+    let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE)?;
+    let address = |host: &HostId| Some((host.clone(), cache.hosts.get(host)?.spec.address));
+
+    Some(StorageAssignment {
+        uid: store.metadata.uid.clone(),
+        key: keyring.key_of(&store.metadata)?.0,
+        hosts: store
+            .spec
+            .hosts
+            .iter()
+            .map(address)
+            .collect::<Option<_>>()?,
+        s3: store.spec.s3.clone(),
+        buckets: cache
+            .list::<BucketSpec>()
+            .map(|bucket| {
+                (
+                    bucket.metadata.uid.clone(),
+                    assigned(cache, keyring, bucket),
+                )
+            })
+            .collect(),
+    })
+}
+
+pub(crate) fn assigned(
+    cache: &ResourceCache,
+    keyring: &Keyring,
+    bucket: &Bucket,
+) -> AssignedBucket {
+    let owner = cache
+        .get::<ApplicationSpec>(bucket.id())
+        .map(|application| &application.metadata)
+        .filter(|owner| owner.deleted_at.is_none() && bucket.metadata.deleted_at.is_none());
+    let key = owner.and_then(|owner| keyring.key_of(owner));
+
+    AssignedBucket {
+        id: bucket.id().to_owned(),
+        application_uid: owner.map(|owner| owner.uid.clone()),
+        secret_key: key.map(|key| key.bucket_secret()).unwrap_or_default(),
+        quota_bytes: bucket.spec.quota_bytes(),
+        phase: bucket.status.phase,
+    }
+}
+
+/// The S3 gateways for an application's instances in `dc`, nearest first. `None` until its bucket has been created.
+pub fn s3_gateways(cache: &ResourceCache, application: &str, dc: &DcId) -> Option<Vec<SocketAddr>> {
+    let bucket = cache.get::<BucketSpec>(application)?;
+    if bucket.status.phase != BucketPhase::Active || bucket.metadata.deleted_at.is_some() {
+        return None;
+    }
+
+    let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE)?;
+    let region = |dc: &DcId| cache.datacenters.get(dc).map(|record| &record.spec.region);
+    let mut hosts: Vec<_> = store
+        .spec
+        .hosts
+        .iter()
+        .filter_map(|host| cache.hosts.get(host))
+        .collect();
+    hosts.sort_by_key(|host| (host.spec.dc != *dc, region(&host.spec.dc) != region(dc)));
+
+    Some(
+        hosts
+            .iter()
+            .map(|host| host.spec.socket(ports::GATEWAY))
+            .collect(),
+    )
+}

@@ -1,0 +1,100 @@
+//! The `Bucket` kind: an application's object storage.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::object_store::{OBJECT_STORE, ObjectStoreSpec};
+use crate::platform::ApplicationSpec;
+use crate::settings::attributes_of;
+pub use crate::workload::BucketSpec;
+use crate::{AccessClass, AuthzAttributes, Condition, Kind, Object, Reference, ScopeLevel};
+
+/// A bucket resource. It has the id of its application.
+pub type Bucket = Object<BucketSpec>;
+
+/// What the S3 gateways have observed of a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct BucketStatus {
+    /// Its lifecycle.
+    pub phase: BucketPhase,
+    /// The measurement at which its usage last changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<BucketUsage>,
+    /// `Ready`: a gateway serves it. `Replicated`: any one data center can be lost.
+    pub conditions: Vec<Condition>,
+}
+
+/// The lifecycle of a bucket, which never goes back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BucketPhase {
+    /// It is being created in the object store.
+    #[default]
+    Pending,
+    /// It has been created.
+    Active,
+    /// Its retention period has ended, and its objects are being deleted.
+    Erasing,
+}
+
+/// The content of a bucket at one time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BucketUsage {
+    /// The number of objects.
+    pub objects: u64,
+    /// The size of all objects and unfinished uploads. Each counts as at least 16 KiB.
+    pub used_bytes: u64,
+    /// When the listing began.
+    #[schema(value_type = String, format = DateTime)]
+    pub measured_at: Timestamp,
+}
+
+impl BucketSpec {
+    /// The quota in bytes.
+    pub fn quota_bytes(self) -> u64 {
+        u64::from(self.quota_mib) << 20
+    }
+
+    /// The whole GiB that are reserved and billed: the quota, or the usage if that is more, as after lowering the quota.
+    pub fn storage_gib(self, usage: Option<BucketUsage>) -> u64 {
+        let used_bytes = usage.map_or(0, |usage| usage.used_bytes);
+        self.quota_bytes().max(used_bytes).div_ceil(1 << 30)
+    }
+}
+
+impl Kind for BucketSpec {
+    type Status = BucketStatus;
+
+    const KIND: &'static str = "Bucket";
+    const PLURAL: &'static str = "buckets";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Quota MiB", "/spec/quota_mib"),
+        ("Used bytes", "/status/usage/used_bytes"),
+        ("Objects", "/status/usage/objects"),
+        ("Ready", "/status/conditions/0/status"),
+        ("Replicated", "/status/conditions/1/status"),
+    ];
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, ObjectStoreSpec::PLURAL];
+    const LEVEL: ScopeLevel = ScopeLevel::Environment;
+    const ACCESS: AccessClass = AccessClass::Workload;
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const WRITABLE: bool = false;
+    const HOLDS_DATA: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> BucketStatus {
+        BucketStatus::default()
+    }
+
+    fn references(bucket: &Bucket) -> Vec<Reference> {
+        vec![
+            Reference::to::<ApplicationSpec>("metadata.name", bucket.id()),
+            Reference::to::<ObjectStoreSpec>("spec", OBJECT_STORE),
+        ]
+    }
+
+    fn attributes(bucket: &Bucket) -> AuthzAttributes {
+        attributes_of(bucket.id())
+    }
+}

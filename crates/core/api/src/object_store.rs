@@ -1,0 +1,158 @@
+//! The `ObjectStore` kind: the hosts that serve buckets, and the engine behind them (ADR 0087).
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::backup::check_path;
+use crate::host::HostSpec;
+pub use crate::storage_ports as ports;
+use crate::validation::check_url;
+use crate::{AccessClass, Condition, FieldErrors, HostId, Kind, Object, Reference, ResourceSet};
+
+/// The name of the platform's only object store.
+pub const OBJECT_STORE: &str = "default";
+/// Where an S3 gateway says that it runs. No bucket's name starts with `-`.
+pub const LIVENESS_PATH: &str = "/-/healthy";
+/// Where it says whether it can write to the store.
+pub const READINESS_PATH: &str = "/-/ready";
+/// The smallest Raft group that survives the loss of a member.
+const SEAWEEDFS_HOSTS: usize = 3;
+const HOSTS_MAX: usize = 8;
+
+/// Where all buckets are stored: on SeaweedFS, which the agents run, or on an existing S3 service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ObjectStoreSpec {
+    /// The hosts that run an S3 gateway. Without `s3` they also run SeaweedFS, and must be three, in different data centers.
+    pub hosts: BTreeSet<HostId>,
+    /// An existing service, instead of SeaweedFS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3Service>,
+}
+
+/// An account that may create, use and delete the buckets `dujiang-*`, which are addressed by path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct S3Service {
+    /// `HOST` or `HOST:PORT`, which serves HTTPS.
+    pub endpoint: String,
+    /// The region of the buckets.
+    pub region: String,
+    /// A JSON file with `access_key` and `secret_key` on each of the hosts.
+    #[schema(value_type = String)]
+    pub credentials_file: PathBuf,
+    /// The endpoint's CA certificate on each of the hosts. Default: the system's trust store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub ca_file: Option<PathBuf>,
+}
+
+/// What the S3 gateways have observed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ObjectStoreStatus {
+    /// `Ready`: a gateway can write and read. `Replicated`: any one data center can be lost.
+    pub conditions: Vec<Condition>,
+}
+
+impl Kind for ObjectStoreSpec {
+    type Status = ObjectStoreStatus;
+
+    const KIND: &'static str = "ObjectStore";
+    const PLURAL: &'static str = "objectstores";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Hosts", "/spec/hosts"),
+        ("Ready", "/status/conditions/0/status"),
+        ("Replicated", "/status/conditions/1/status"),
+    ];
+    const RELATED: &'static [&'static str] = &[HostSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    // Gateways read the files with the agent's privileges, and send every tenant's objects to the endpoint.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["s3"];
+
+    fn initial_status(&self, _: Timestamp) -> ObjectStoreStatus {
+        ObjectStoreStatus::default()
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let Self { hosts, s3 } = &new.spec;
+        errors.require(
+            new.name() == OBJECT_STORE,
+            "metadata.name",
+            "must be `default`, because a platform has one object store",
+        );
+        errors.require(
+            old.is_none_or(|old| old.spec.s3.is_some() == s3.is_some()),
+            "spec.s3",
+            "cannot be added or removed, because the objects would not move",
+        );
+
+        if let Some(service) = s3 {
+            errors.length("spec.hosts", hosts.len(), 1..=HOSTS_MAX);
+            return service.validate(errors);
+        }
+
+        let mut data_centers = BTreeSet::new();
+        let are_apart = hosts
+            .iter()
+            .filter_map(|host| others.get::<HostSpec>(host.as_str()))
+            .all(|host| data_centers.insert(host.spec.dc));
+        errors.require(
+            are_apart && hosts.len() == SEAWEEDFS_HOSTS,
+            "spec.hosts",
+            "SeaweedFS needs three hosts in three data centers; with fewer, set spec.s3",
+        );
+        errors.require(
+            old.is_none_or(|old| old.spec.hosts == *hosts),
+            "spec.hosts",
+            "cannot change; rebuild a lost host under its name and address",
+        );
+    }
+
+    fn references(store: &Object<Self>) -> Vec<Reference> {
+        let hosts = store.spec.hosts.iter();
+        hosts
+            .map(|host| Reference::to::<HostSpec>("spec.hosts", host))
+            .collect()
+    }
+}
+
+impl S3Service {
+    fn validate(&self, errors: &mut FieldErrors) {
+        errors.check(
+            "spec.s3.credentials_file",
+            check_path(&self.credentials_file),
+        );
+        errors.check(
+            "spec.s3.ca_file",
+            self.ca_file.as_deref().map_or(Ok(()), check_path),
+        );
+        errors.check(
+            "spec.s3.endpoint",
+            check_url(&format!("https://{}", self.endpoint)),
+        );
+
+        for (field, text) in [
+            ("spec.s3.endpoint", &self.endpoint),
+            ("spec.s3.region", &self.region),
+        ] {
+            let is_valid = text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte));
+            errors.require(
+                is_valid && !text.is_empty(),
+                field,
+                "must consist of letters, digits, '.', '-' and ':'",
+            );
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! The ports of the object store on each of its hosts.
+
+/// The S3 gateway, for sidecars.
+pub const GATEWAY: u16 = 7400;
+/// Clients of the etcd member that holds the metadata of objects.
+pub const ETCD: u16 = 7401;
+/// Peers of that member.
+pub const ETCD_PEER: u16 = 7402;
+/// The SeaweedFS master.
+pub const MASTER: u16 = 10_400;
+/// Its volume server.
+pub const VOLUME: u16 = 10_401;
+/// Its filer.
+pub const FILER: u16 = 10_402;
+/// Its S3 server.
+pub const S3: u16 = 10_403;
+/// Each SeaweedFS server also serves gRPC this far above its port.
+const GRPC_OFFSET: u16 = 10_000;
+
+pub(crate) fn contains(port: u16) -> bool {
+    [
+        GATEWAY..=ETCD_PEER,
+        MASTER..=S3,
+        MASTER + GRPC_OFFSET..=S3 + GRPC_OFFSET,
+    ]
+    .iter()
+    .any(|range| range.contains(&port))
+}

@@ -1,0 +1,82 @@
+//! What a host of the object store is told and reports. Its agent and its S3 gateway exchange both as files.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use dujiang_api::HostId;
+use dujiang_api::bucket::{BucketPhase, BucketUsage};
+use dujiang_api::object_store::S3Service;
+use dujiang_api::protocol::Secret;
+use serde::{Deserialize, Serialize};
+
+/// The object store, as its own hosts know it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageAssignment {
+    /// The UID of the `ObjectStore`.
+    pub uid: String,
+    /// The key from which the credentials of SeaweedFS are derived.
+    pub key: Secret,
+    /// Its hosts.
+    pub hosts: BTreeMap<HostId, IpAddr>,
+    /// The existing service; `None` for SeaweedFS.
+    pub s3: Option<S3Service>,
+    /// The buckets by UID.
+    pub buckets: BTreeMap<String, AssignedBucket>,
+}
+
+impl StorageAssignment {
+    /// The file in the gateway's directory that its agent writes.
+    pub const FILE: &str = "assignment.json";
+}
+
+/// One bucket, and who may use it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssignedBucket {
+    /// Its id, which its program uses as the bucket name and the access key ID.
+    pub id: String,
+    /// The UID in the certificates of its application; `None` while either is deleted.
+    pub application_uid: Option<String>,
+    /// The secret access key.
+    pub secret_key: Secret,
+    /// The usage beyond which writes are refused.
+    pub quota_bytes: u64,
+    /// Whether to create, serve or erase it. Absence from the assignment never erases a bucket.
+    pub phase: BucketPhase,
+}
+
+/// What one S3 gateway has observed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StorageReport {
+    /// Why it cannot write and read its probe object.
+    pub failure: Option<String>,
+    /// The SeaweedFS volumes with data and only one copy; `None` unless all volume servers have responded.
+    pub unreplicated_volumes: Option<usize>,
+    /// The buckets that it has examined, by UID.
+    pub buckets: BTreeMap<String, BucketReport>,
+}
+
+impl StorageReport {
+    /// The file in its directory that the gateway writes.
+    pub const FILE: &str = "report.json";
+
+    /// The report of a gateway that serves nothing.
+    pub fn failed(cause: String) -> Self {
+        Self {
+            failure: Some(cause),
+            ..Self::default()
+        }
+    }
+}
+
+/// The result of the last attempt to create, measure or erase a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BucketReport {
+    /// It exists.
+    Measured(BucketUsage),
+    /// It no longer exists, as requested.
+    Erased,
+    /// The attempt has failed. The gateway's log has the cause.
+    Failed,
+}

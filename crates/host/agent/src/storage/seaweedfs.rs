@@ -1,0 +1,224 @@
+//! The files and command lines of one host's share of SeaweedFS: a master, a volume server, a filer and an etcd member.
+//!
+//! Filers share their metadata through etcd, because their embedded stores replicate asynchronously. All paths are
+//! relative to the working directory, where SeaweedFS also looks for its configuration.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use dujiang_api::object_store::ports;
+use dujiang_assignment::StorageAssignment;
+use dujiang_pki::StorageKey;
+use dujiang_service::files::{self, MODE_SECRET};
+use dujiang_service::process::{Priority, Spec};
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+use serde_json::json;
+
+use crate::options::Options;
+
+/// An operator creates this file after adding a rebuilt host to the etcd cluster again.
+const REJOIN_FILE: &str = "rejoin";
+
+/// Every server and client uses mutual TLS.
+const TLS_SECTIONS: [&str; 9] = [
+    "grpc.master",
+    "grpc.volume",
+    "grpc.filer",
+    "grpc.s3",
+    "grpc.client",
+    "https.master",
+    "https.volume",
+    "https.filer",
+    "https.client",
+];
+
+/// Each bucket has its own volumes, by default six at a time. The change log and abandoned uploads expire after a day.
+const MASTER_CONFIG: &str = r#"[master.volume_growth]
+copy_2 = 2
+
+[master.maintenance]
+scripts = """
+fs.log.purge -daysAgo 1
+s3.clean.uploads -timeAgo 24h
+"""
+"#;
+
+/// Writes the configuration of the host at `address` into `dir`.
+pub(super) fn prepare(
+    dir: &Path,
+    assignment: &StorageAssignment,
+    address: IpAddr,
+) -> io::Result<()> {
+    files::create_private_dir(&dir.join("master"))?;
+    create_synchronous_dir(&dir.join("volumes"))?;
+
+    let key = StorageKey(assignment.key.clone());
+    let (ca, member) = key.member_files(address).map_err(io::Error::other)?;
+    let sections = TLS_SECTIONS.map(|section| {
+        format!(
+            "[{section}]\nenabled = true\nca = 'ca.pem'\ncert = 'member.pem'\nkey = 'member.pem'\n"
+        )
+    });
+    let filer = format!(
+        "[etcd]\nenabled = true\nservers = 'https://{}'\ntimeout = '30s'\n\
+         tls_ca_file = 'ca.pem'\ntls_client_crt_file = 'member.pem'\ntls_client_key_file = 'member.pem'\n",
+        SocketAddr::new(address, ports::ETCD)
+    );
+    let credentials = json!({"accessKey": StorageKey::ACCESS_KEY, "secretKey": key.secret_key()});
+    let identities = json!({"identities": [{"name": "gateway", "credentials": [credentials], "actions": ["Admin"]}]});
+
+    for (name, content) in [
+        ("ca.pem", ca),
+        ("member.pem", member.0),
+        (
+            "security.toml",
+            format!("[grpc]\nca = 'ca.pem'\n{}", sections.concat()),
+        ),
+        ("master.toml", MASTER_CONFIG.to_owned()),
+        ("filer.toml", filer),
+        ("s3.json", identities.to_string()),
+    ] {
+        update_file(&dir.join(name), content.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Skipping an unchanged file lets the servers start on a full disk.
+pub(super) fn update_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|old| old == content) {
+        return Ok(());
+    }
+    files::write_durably(path, content, MODE_SECRET)
+}
+
+/// SeaweedFS 4.18 calls `fsync` neither for an S3 upload nor on a replica. Files inherit the attribute that `chattr +S`
+/// sets on their directory, with which the kernel flushes every write before it returns.
+fn create_synchronous_dir(path: &Path) -> io::Result<()> {
+    files::create_private_dir(path)?;
+    let dir = File::open(path)?;
+
+    ioctl_getflags(&dir)
+        .and_then(|flags| ioctl_setflags(&dir, flags | IFlags::SYNC))
+        .map_err(|error| {
+            io::Error::other(format!(
+                "{} does not support synchronous updates ({error}); use ext4, XFS or Btrfs",
+                path.display()
+            ))
+        })
+}
+
+/// The servers of the host at `address`, each with its port.
+pub(super) fn servers(
+    options: &Options,
+    dir: &Path,
+    assignment: &StorageAssignment,
+    address: IpAddr,
+) -> Vec<(Spec, u16)> {
+    let masters: Vec<String> = assignment
+        .hosts
+        .values()
+        .map(|host| SocketAddr::new(*host, ports::MASTER).to_string())
+        .collect();
+    let masters = masters.join(",");
+    let dc = &options.dc;
+
+    let server = |name: &str, program: &str, line: &str| {
+        let beside = files::parent(&options.program).join(program);
+        let program = if beside.is_file() {
+            beside
+        } else {
+            PathBuf::from(program)
+        };
+        let args = line.split_whitespace().map(str::to_owned).collect();
+        let spec = options.process(
+            &format!("dujiang-storage-{name}"),
+            program,
+            args,
+            String::new(),
+            Priority::Serving,
+        );
+
+        // The S3 gateway probes them all together.
+        Spec {
+            dir: dir.to_owned(),
+            ready: None,
+            ..spec
+        }
+    };
+    let weed = |name: &str, port: u16, flags: &str| {
+        (
+            server(
+                name,
+                "weed",
+                &format!("-logtostderr {name} -ip={address} -port={port} {flags}"),
+            ),
+            port,
+        )
+    };
+
+    // Replication 100 is a second copy in another data center. The master would serve its HTTP API on 127.0.0.1 without TLS.
+    let master = format!(
+        "-mdir=master -peers={masters} -defaultReplication=100 -volumeSizeLimitMB=1024 -disableHttp \
+         -raftHashicorp -resumeState -electionTimeout=4s -heartbeatInterval=2s"
+    );
+    let volume = format!(
+        "-dir=volumes -master={masters} -dataCenter={dc} -max=8000 -minFreeSpace=1GiB -preStopSeconds=0"
+    );
+    let filer = format!(
+        "-master={masters} -dataCenter={dc} -localSocket=filer.sock \
+         -s3 -s3.port={} -s3.port.iceberg=0 -s3.iam=false -s3.config=s3.json -s3.localSocket=s3.sock \
+         -s3.cert.file=member.pem -s3.key.file=member.pem -s3.cacert.file=ca.pem -s3.tlsVerifyClientCert",
+        ports::S3
+    );
+
+    vec![
+        (
+            server(
+                "metadata",
+                "etcd",
+                &etcd_flags(options, dir, assignment, address),
+            ),
+            ports::ETCD,
+        ),
+        weed("master", ports::MASTER, &master),
+        weed("volume", ports::VOLUME, &volume),
+        weed("filer", ports::FILER, &filer),
+    ]
+}
+
+fn etcd_flags(
+    options: &Options,
+    dir: &Path,
+    assignment: &StorageAssignment,
+    address: IpAddr,
+) -> String {
+    let url = |host: IpAddr, port| format!("https://{}", SocketAddr::new(host, port));
+    let client = url(address, ports::ETCD);
+    let peer = url(address, ports::ETCD_PEER);
+    let members: Vec<String> = assignment
+        .hosts
+        .iter()
+        .map(|(name, host)| format!("{name}={}", url(*host, ports::ETCD_PEER)))
+        .collect();
+    let state = if dir.join(REJOIN_FILE).exists() {
+        "existing"
+    } else {
+        "new"
+    };
+
+    // 8 GiB is the largest size that etcd recommends.
+    format!(
+        "--name={} --data-dir=etcd --initial-cluster={} --initial-cluster-state={state} \
+         --listen-client-urls={client} --advertise-client-urls={client} \
+         --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
+         --cert-file=member.pem --key-file=member.pem --trusted-ca-file=ca.pem --client-cert-auth \
+         --peer-cert-file=member.pem --peer-key-file=member.pem --peer-trusted-ca-file=ca.pem --peer-client-cert-auth \
+         --experimental-peer-skip-client-san-verification --enable-grpc-gateway=false \
+         --heartbeat-interval=300 --election-timeout=3000 --pre-vote \
+         --auto-compaction-retention=5m --quota-backend-bytes=8589934592 --logger=zap --log-level=error",
+        options.host,
+        members.join(",")
+    )
+}

@@ -1,0 +1,336 @@
+//! Creates, measures and erases one bucket, and enforces its quota.
+//!
+//! The usage is the last listing plus what this gateway has admitted since that began. Writes through other gateways
+//! count from the next listing on.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use axum::http::{Method, StatusCode};
+use dujiang_api::bucket::{BucketPhase, BucketUsage};
+use dujiang_api::error::chain;
+use dujiang_assignment::BucketReport;
+use dujiang_service::lock;
+use jiff::Timestamp;
+use tokio::time::Instant;
+
+use crate::error::Error;
+use crate::request::S3Request;
+use crate::upstream::Upstream;
+use crate::xml;
+
+/// What the smallest object counts for, so that the quota also bounds the metadata.
+const OBJECT_BYTES_MIN: u64 = 16 << 10;
+/// The shortest time between two listings of a bucket that is being written.
+const INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// The pause after a listing as a multiple of its duration, which bounds the load that a large bucket causes.
+const PAUSE_FACTOR: u32 = 20;
+/// A write waits for a due listing only if the last one took less than this.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(crate) struct Bucket {
+    pub(crate) uid: String,
+    state: Mutex<State>,
+    /// Held while the bucket is being created, listed or erased.
+    busy: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    report: Option<BucketReport>,
+    /// When the last attempt ended.
+    attempted_at: Option<Instant>,
+    /// The duration of the last successful listing.
+    listing_time: Duration,
+    listed_bytes: Option<u64>,
+    /// Finished writes that the last listing may have missed.
+    written_bytes: u64,
+    in_flight_bytes: u64,
+    /// Whether a write has been refused or has ended since the last listing began.
+    is_dirty: bool,
+}
+
+impl State {
+    fn is_stale(&self) -> bool {
+        let interval = INTERVAL_MIN.max(self.listing_time * PAUSE_FACTOR);
+        self.attempted_at.is_none_or(|at| at.elapsed() >= interval)
+    }
+}
+
+/// Quota that a write holds. It counts as used afterwards, even if the write has failed, until the next listing.
+pub(crate) struct Reservation<'a> {
+    bucket: &'a Bucket,
+    bytes: u64,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.bucket.state);
+        state.in_flight_bytes -= self.bytes;
+        state.written_bytes += self.bytes;
+        state.is_dirty = true;
+    }
+}
+
+impl Bucket {
+    pub(crate) fn new(uid: String) -> Self {
+        Self {
+            uid,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn report(&self) -> Option<BucketReport> {
+        lock(&self.state).report.clone()
+    }
+
+    /// Whether [`Self::reconcile`] should run. An idle bucket is not listed again.
+    pub(crate) fn has_work(&self, phase: BucketPhase) -> bool {
+        let state = lock(&self.state);
+        let is_settled = match state.report {
+            Some(BucketReport::Erased) => true,
+            Some(BucketReport::Measured(_)) => phase != BucketPhase::Erasing && !state.is_dirty,
+            Some(BucketReport::Failed) | None => false,
+        };
+
+        !is_settled && state.is_stale()
+    }
+
+    /// Accounts for a change that needs no quota.
+    pub(crate) fn track_change(&self) -> Reservation<'_> {
+        Reservation {
+            bucket: self,
+            bytes: 0,
+        }
+    }
+
+    /// Admits a write of `bytes`, or fails if it would exceed the quota.
+    pub(crate) async fn reserve(
+        &self,
+        upstream: &Upstream,
+        bytes: u64,
+        quota_bytes: u64,
+    ) -> Result<Reservation<'_>, Error> {
+        let is_quick = lock(&self.state).listing_time < WAIT_MAX;
+        if is_quick {
+            self.reconcile(upstream, BucketPhase::Active).await;
+        }
+
+        self.try_reserve(bytes.max(OBJECT_BYTES_MIN), quota_bytes)
+    }
+
+    fn try_reserve(&self, bytes: u64, quota_bytes: u64) -> Result<Reservation<'_>, Error> {
+        let mut state = lock(&self.state);
+        let listed = state.listed_bytes.ok_or(Error::Incomplete)?;
+        let used = listed.saturating_add(state.written_bytes + state.in_flight_bytes);
+        if bytes > quota_bytes.saturating_sub(used) {
+            // Objects may have been deleted through another gateway.
+            state.is_dirty = true;
+            return Err(Error::QuotaExceeded);
+        }
+
+        state.in_flight_bytes += bytes;
+        Ok(Reservation {
+            bucket: self,
+            bytes,
+        })
+    }
+
+    /// Does what the phase requires and updates the report, unless that has just been tried.
+    pub(crate) async fn reconcile(&self, upstream: &Upstream, phase: BucketPhase) {
+        let _busy = self.busy.lock().await;
+        if !lock(&self.state).is_stale() {
+            return;
+        }
+
+        let result = Box::pin(self.attempt(upstream, phase)).await;
+        let report = result.unwrap_or_else(|error| {
+            tracing::warn!(
+                bucket = self.uid,
+                ?phase,
+                error = chain(&error),
+                "cannot reconcile a bucket"
+            );
+            BucketReport::Failed
+        });
+
+        let mut state = lock(&self.state);
+        state.report = Some(report);
+        state.attempted_at = Some(Instant::now());
+    }
+
+    async fn attempt(
+        &self,
+        upstream: &Upstream,
+        phase: BucketPhase,
+    ) -> Result<BucketReport, Error> {
+        match phase {
+            BucketPhase::Pending => upstream.create_bucket(&self.uid).await?,
+            BucketPhase::Active => {}
+            BucketPhase::Erasing => {
+                return self.erase(upstream).await.map(|()| BucketReport::Erased);
+            }
+        }
+
+        let started = Instant::now();
+        let written_before = {
+            let mut state = lock(&self.state);
+            state.is_dirty = false;
+            state.written_bytes
+        };
+        let usage = self.measure(upstream).await?;
+
+        let mut state = lock(&self.state);
+        state.listing_time = started.elapsed();
+        state.listed_bytes = Some(usage.used_bytes);
+        state.written_bytes -= written_before;
+        Ok(BucketReport::Measured(usage))
+    }
+
+    async fn measure(&self, upstream: &Upstream) -> Result<BucketUsage, Error> {
+        let mut usage = BucketUsage {
+            objects: 0,
+            used_bytes: 0,
+            measured_at: Timestamp::now(),
+        };
+
+        // Uploads come first, so that one that completes meanwhile is not missed.
+        let mut uploads = Listing::uploads();
+        while let Some(page) = uploads.next_page(upstream, &self.uid).await? {
+            for upload in xml::all(&page, "Upload") {
+                usage.used_bytes += self.upload_bytes(upstream, upload).await?;
+            }
+        }
+
+        let mut objects = Listing::objects();
+        while let Some(page) = objects.next_page(upstream, &self.uid).await? {
+            usage.objects += xml::all(&page, "Contents").len() as u64;
+            usage.used_bytes += total_size(&page)?;
+        }
+
+        Ok(usage)
+    }
+
+    async fn upload_bytes(&self, upstream: &Upstream, upload: &str) -> Result<u64, Error> {
+        let mut parts = Listing::parts(upload)?;
+        let mut bytes = OBJECT_BYTES_MIN;
+        loop {
+            match parts.next_page(upstream, &self.uid).await {
+                Ok(Some(page)) => bytes += total_size(&page)?,
+                Ok(None) | Err(Error::Status(StatusCode::NOT_FOUND)) => return Ok(bytes),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn erase(&self, upstream: &Upstream) -> Result<(), Error> {
+        let delete = |key: &str| upstream.call(&self.uid, S3Request::new(Method::DELETE, key));
+
+        // SeaweedFS deletes a bucket with its objects. Other services delete only an empty one.
+        match delete("").await {
+            Err(Error::Status(StatusCode::CONFLICT)) => {}
+            result => return result.map(drop),
+        }
+
+        let mut objects = Listing::objects();
+        while let Some(page) = objects.next_page(upstream, &self.uid).await? {
+            for object in xml::all(&page, "Contents") {
+                delete(&required(object, "Key")?).await?;
+            }
+        }
+        delete("").await.map(drop)
+    }
+}
+
+fn required(document: &str, name: &str) -> Result<String, Error> {
+    xml::text(document, name).ok_or(Error::Incomplete)
+}
+
+fn total_size(page: &str) -> Result<u64, Error> {
+    let mut total = 0;
+    for size in xml::all(page, "Size") {
+        let bytes: u64 = size.parse().map_err(|_| Error::Incomplete)?;
+        total += bytes.max(OBJECT_BYTES_MIN);
+    }
+
+    Ok(total)
+}
+
+/// A paginated listing.
+struct Listing {
+    next: Option<S3Request>,
+    /// The elements of a page that locate the next one, each with the parameter that takes its value.
+    markers: &'static [(&'static str, &'static str)],
+}
+
+impl Listing {
+    fn objects() -> Self {
+        Self {
+            next: Some(
+                S3Request::new(Method::GET, "")
+                    .with("list-type", "2")
+                    .with("max-keys", "1000"),
+            ),
+            markers: &[("NextContinuationToken", "continuation-token")],
+        }
+    }
+
+    fn uploads() -> Self {
+        Self {
+            next: Some(S3Request::new(Method::GET, "").with("uploads", "")),
+            markers: &[
+                ("NextKeyMarker", "key-marker"),
+                ("NextUploadIdMarker", "upload-id-marker"),
+            ],
+        }
+    }
+
+    fn parts(upload: &str) -> Result<Self, Error> {
+        let request = S3Request::new(Method::GET, &required(upload, "Key")?);
+        Ok(Self {
+            next: Some(request.with("uploadId", &required(upload, "UploadId")?)),
+            markers: &[("NextPartNumberMarker", "part-number-marker")],
+        })
+    }
+
+    async fn next_page(&mut self, upstream: &Upstream, uid: &str) -> Result<Option<String>, Error> {
+        let Some(request) = self.next.take() else {
+            return Ok(None);
+        };
+
+        let page = upstream.read(uid, request.clone()).await?;
+        if required(&page, "IsTruncated")? == "true" {
+            let mut next = request.clone();
+            for (element, parameter) in self.markers {
+                next = next.with(parameter, &xml::text(&page, element).unwrap_or_default());
+            }
+            if next.query == request.query {
+                return Err(Error::Incomplete);
+            }
+            self.next = Some(next);
+        }
+
+        Ok(Some(page))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_running_and_finished_writes() {
+        let bucket = Bucket::default();
+        assert!(bucket.try_reserve(1, 100).is_err(), "the usage is unknown");
+
+        lock(&bucket.state).listed_bytes = Some(30);
+        let running = bucket.try_reserve(60, 100).unwrap();
+        assert!(bucket.try_reserve(11, 100).is_err());
+
+        drop(running);
+        assert!(bucket.try_reserve(11, 100).is_err());
+        assert!(bucket.try_reserve(u64::MAX, 100).is_err());
+        assert!(bucket.try_reserve(10, 100).is_ok());
+    }
+}

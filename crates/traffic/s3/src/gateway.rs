@@ -1,0 +1,85 @@
+//! The gateway's state: the buckets in its agent's file, and the health of the store.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use dujiang_api::error::chain;
+use dujiang_assignment::{AssignedBucket, StorageAssignment, StorageReport};
+use dujiang_service::files::{self, FileVersion};
+use dujiang_service::lock;
+
+use crate::bucket::Bucket;
+use crate::error::Error;
+use crate::upstream::Upstream;
+
+/// The buckets by id.
+pub(crate) type Buckets = BTreeMap<String, (AssignedBucket, Arc<Bucket>)>;
+
+pub(crate) struct Gateway {
+    pub(crate) upstream: Upstream,
+    pub(crate) address: IpAddr,
+    /// The UID of the store, which names the bucket of the probe objects.
+    pub(crate) uid: String,
+    pub(crate) dir: PathBuf,
+    /// The report without its buckets.
+    pub(crate) health: Mutex<StorageReport>,
+    buckets: Mutex<(Option<FileVersion>, Arc<Buckets>)>,
+}
+
+fn read_assignment(path: &Path) -> io::Result<StorageAssignment> {
+    Ok(files::read_json(path)?.ok_or(io::ErrorKind::NotFound)?)
+}
+
+impl Gateway {
+    pub(crate) fn open(dir: PathBuf, address: IpAddr) -> io::Result<Self> {
+        files::remove_file(&dir.join(StorageReport::FILE))?;
+        let assignment = read_assignment(&dir.join(StorageAssignment::FILE))?;
+
+        Ok(Self {
+            upstream: Upstream::new(&assignment, address)?,
+            address,
+            uid: assignment.uid,
+            dir,
+            health: Mutex::new(StorageReport::failed("starting".to_owned())),
+            buckets: Mutex::default(),
+        })
+    }
+
+    /// The assigned buckets. While the file cannot be read, the last ones stay in use.
+    pub(crate) fn buckets(&self) -> Arc<Buckets> {
+        let path = self.dir.join(StorageAssignment::FILE);
+        let version = FileVersion::of(&path);
+        let mut guard = lock(&self.buckets);
+        let (known_version, known) = &mut *guard;
+
+        if version != *known_version
+            && let Ok(assignment) = read_assignment(&path)
+        {
+            let mut buckets = Buckets::new();
+            for (uid, assigned) in assignment.buckets {
+                let bucket = match known.get(&assigned.id) {
+                    Some((_, bucket)) if bucket.uid == uid => Arc::clone(bucket),
+                    _ => Arc::new(Bucket::new(uid)),
+                };
+                buckets.insert(assigned.id.clone(), (assigned, bucket));
+            }
+
+            *known = Arc::new(buckets);
+            *known_version = version;
+        }
+
+        Arc::clone(known)
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        lock(&self.health).failure.is_none()
+    }
+
+    /// Sends new connections to other gateways, until the next successful probe.
+    pub(crate) fn fail(&self, error: &Error) {
+        *lock(&self.health) = StorageReport::failed(chain(error));
+    }
+}

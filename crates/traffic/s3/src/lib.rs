@@ -1,0 +1,73 @@
+//! The S3 gateway, which stands between applications and the object store (ADR 0087).
+//!
+//! ```text
+//! program ─► sidecar ═► S3 gateway ═► SeaweedFS, or an existing S3 service
+//! ```
+//!
+//! It alone has the store's credentials. The sidecar's certificate selects the bucket, and the program's signature must
+//! match that bucket's key. A request is never passed on as it came: the gateway builds a new one from the parts that it
+//! understands. It also creates, measures and erases buckets, as its agent's file tells it, and needs no control plane.
+
+mod bucket;
+mod chunked;
+mod error;
+mod gateway;
+mod monitor;
+mod proxy;
+mod request;
+mod signature;
+mod upstream;
+mod xml;
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_pki::{Acceptor, AllowedPeers, Identity, Role, TlsListener};
+use dujiang_service::http::{Limits, Server};
+use futures_util::future::LocalBoxFuture;
+use tokio::net::TcpListener;
+
+use crate::gateway::Gateway;
+
+const LIMITS: Limits = Limits {
+    connections: 8_192,
+    drain_timeout: Duration::from_secs(5),
+    ..Limits::DEFAULT
+};
+
+/// The gateway's configuration.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The address for sidecars. SeaweedFS is expected on the same IP address.
+    pub listen: SocketAddr,
+    /// The certificate of the host's gateway.
+    pub identity: Identity,
+    /// The directory with its assignment and its report.
+    pub dir: PathBuf,
+}
+
+/// Serves until `shutdown`. Fails if the assignment or the store's credentials cannot be read, or the address is in use.
+pub fn run(
+    options: Options,
+    shutdown: LocalBoxFuture<'_, ()>,
+) -> LocalBoxFuture<'_, io::Result<()>> {
+    Box::pin(async move {
+        let gateway = Arc::new(Gateway::open(options.dir, options.listen.ip())?);
+
+        let peers = AllowedPeers::roles(&[Role::Application, Role::Agent]);
+        let acceptor = Acceptor::new(&options.identity, peers).map_err(io::Error::other)?;
+        let listener = TlsListener::mutual(TcpListener::bind(options.listen).await?, acceptor)
+            .close_on_expiry();
+        let server = Server::new(proxy::router(Arc::clone(&gateway)), LIMITS);
+
+        tokio::select! {
+            () = server.serve(listener, shutdown) => {}
+            () = monitor::probe_store(&gateway) => {}
+            () = monitor::maintain_buckets(&gateway) => {}
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,276 @@
+//! Serves a program's request: authentication, quota, and the exchange with the store.
+
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody as _, to_bytes};
+use axum::extract::{Request, State};
+use axum::http::{self, HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use axum::{BoxError, Extension, Router};
+use dujiang_api::object_store::{LIVENESS_PATH, READINESS_PATH};
+use dujiang_pki::{Peer, Role};
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use jiff::Timestamp;
+
+use crate::bucket::Bucket;
+use crate::chunked::Decoder;
+use crate::error::Error;
+use crate::gateway::Gateway;
+use crate::request::{DECODED_LENGTH, Operation, S3Request, check_key, parse_query};
+use crate::signature::{Credentials, Message, PAYLOAD_HASH, header_text};
+use crate::xml;
+
+/// The size of a list of keys or parts.
+const DOCUMENT_BYTES_MAX: usize = 2 << 20;
+/// The limit of `DeleteObjects` in S3.
+const DELETIONS_MAX: usize = 1_000;
+const CONCURRENT_DELETIONS: usize = 16;
+
+pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
+    let readiness = |State(gateway): State<Arc<Gateway>>| {
+        std::future::ready(if gateway.is_ready() {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        })
+    };
+
+    Router::new()
+        .route(LIVENESS_PATH, get(StatusCode::OK))
+        .route(READINESS_PATH, get(readiness))
+        .fallback(serve)
+        .with_state(gateway)
+}
+
+async fn serve(
+    State(gateway): State<Arc<Gateway>>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+) -> Result<Response, Error> {
+    let buckets = gateway.buckets();
+    let (assigned, bucket) = peer
+        .name
+        .subject()
+        .and_then(|application| buckets.get(application))
+        .filter(|(assigned, _)| {
+            peer.name.role() == Role::Application
+                && assigned.application_uid.as_deref() == Some(peer.name.uid())
+        })
+        .ok_or(Error::AccessDenied(
+            "the application has no bucket; declare `bucket` in dujiang.yaml",
+        ))?;
+
+    let (parts, body) = request.into_parts();
+    let query = parse_query(parts.uri.query().unwrap_or_default())?;
+    let message = Message {
+        method: &parts.method,
+        path: parts.uri.path(),
+        query: &query,
+        headers: &parts.headers,
+    };
+    let credentials = Credentials {
+        access_key: assigned.id.clone(),
+        secret_key: assigned.secret_key.clone(),
+    };
+    message.verify(&credentials, Timestamp::now())?;
+
+    let result = match Operation::parse(&message, &assigned.id)? {
+        Operation::CreateBucket => Ok(StatusCode::OK.into_response()),
+        Operation::DeleteObjects => Box::pin(delete_objects(&gateway, bucket, body)).await,
+        Operation::Forward(mut request) => {
+            let payload = Payload::new(&parts.headers, body, &mut request.headers)?;
+            Box::pin(forward(
+                &gateway,
+                bucket,
+                assigned.quota_bytes,
+                *request,
+                payload,
+            ))
+            .await
+        }
+    };
+
+    // Other errors can be the program's fault, such as an upload that it has abandoned.
+    result.inspect_err(|error| {
+        if matches!(error, Error::Unreachable(cause) if cause.is_connect()) {
+            gateway.fail(error);
+        }
+    })
+}
+
+/// A request's body. The store never receives more than `length` bytes.
+struct Payload {
+    length: u64,
+    body: reqwest::Body,
+}
+
+impl Payload {
+    /// Removes `aws-chunked` from the body, and from the `forwarded` headers.
+    fn new(received: &HeaderMap, body: Body, forwarded: &mut HeaderMap) -> Result<Self, Error> {
+        if !header_text(received, PAYLOAD_HASH).starts_with("STREAMING-") {
+            return Ok(Self {
+                length: body.size_hint().exact().ok_or(Error::LengthRequired)?,
+                body: reqwest::Body::wrap_stream(body.into_data_stream()),
+            });
+        }
+
+        forwarded.remove(PAYLOAD_HASH);
+        forwarded.remove(header::CONTENT_ENCODING);
+        for value in received.get_all(header::CONTENT_ENCODING) {
+            for encoding in value.to_str().unwrap_or_default().split(',').map(str::trim) {
+                if encoding != "aws-chunked"
+                    && let Ok(encoding) = HeaderValue::from_str(encoding)
+                {
+                    forwarded.append(header::CONTENT_ENCODING, encoding);
+                }
+            }
+        }
+
+        let mut decoder = Decoder::default();
+        let stream = body
+            .into_data_stream()
+            .map(move |part| -> Result<Vec<u8>, BoxError> { Ok(decoder.decode(&part?)?) });
+        Ok(Self {
+            length: header_text(received, DECODED_LENGTH)
+                .parse()
+                .map_err(|_| Error::LengthRequired)?,
+            body: reqwest::Body::wrap_stream(stream),
+        })
+    }
+}
+
+async fn forward(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    quota_bytes: u64,
+    request: S3Request,
+    payload: Payload,
+) -> Result<Response, Error> {
+    let upstream = &gateway.upstream;
+    let method = request.method.clone();
+    let is_document = method == Method::POST || request.query.contains_key("tagging");
+    if is_document && payload.length > DOCUMENT_BYTES_MAX as u64 {
+        return Err(Error::Invalid("the document exceeds 2 MiB"));
+    }
+
+    let starts_upload = method == Method::POST && request.query.contains_key("uploads");
+    let _reservation = if method == Method::PUT || starts_upload {
+        let bytes = payload
+            .length
+            .max(copied_bytes(gateway, bucket, &request).await?);
+        Some(bucket.reserve(upstream, bytes, quota_bytes).await?)
+    } else {
+        (!method.is_safe()).then(|| bucket.track_change())
+    };
+
+    let mut outgoing = upstream.sign(&bucket.uid, request)?;
+    if method == Method::PUT || method == Method::POST {
+        outgoing = outgoing.header(header::CONTENT_LENGTH, payload.length);
+        if payload.length > 0 {
+            outgoing = outgoing.body(payload.body);
+        }
+    }
+
+    let mut response = http::Response::from(outgoing.send().await?).map(Body::new);
+    // A client that expects `100 Continue` gets none for an empty body, and botocore then misreads the next response.
+    let is_empty_upload = method == Method::PUT && payload.length == 0;
+    if response.status().is_server_error() || is_empty_upload {
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+/// The size of what the request copies; 0 if it is no copy.
+async fn copied_bytes(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    request: &S3Request,
+) -> Result<u64, Error> {
+    let Some(source) = &request.copy_source else {
+        return Ok(0);
+    };
+
+    let is_part = request.query.contains_key("uploadId")
+        && request.query.get("partNumber").is_some_and(|number| {
+            number.bytes().all(|byte| byte.is_ascii_digit()) && !number.is_empty()
+        });
+    if is_part
+        && let Some(length) = range_length(header_text(&request.headers, "x-amz-copy-source-range"))
+    {
+        return Ok(length);
+    }
+
+    let response = gateway
+        .upstream
+        .call(&bucket.uid, S3Request::new(Method::HEAD, source))
+        .await?
+        .ok_or(Error::NoSuchKey)?;
+    header_text(response.headers(), "content-length")
+        .parse()
+        .map_err(|_| Error::Incomplete)
+}
+
+/// The length of `bytes=FIRST-LAST`.
+fn range_length(range: &str) -> Option<u64> {
+    let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
+    last.parse::<u64>()
+        .ok()?
+        .checked_sub(first.parse().ok()?)?
+        .checked_add(1)
+}
+
+/// Deletes each object by itself, so that the store cannot read other keys from the document than the gateway has checked.
+async fn delete_objects(gateway: &Gateway, bucket: &Bucket, body: Body) -> Result<Response, Error> {
+    const MALFORMED: &str = "the body must list 1 to 1000 objects, each with only a key";
+
+    let bytes = to_bytes(body, DOCUMENT_BYTES_MAX)
+        .await
+        .map_err(|_| Error::Invalid(MALFORMED))?;
+    let document = str::from_utf8(&bytes).map_err(|_| Error::Invalid(MALFORMED))?;
+    let is_quiet = xml::text(document, "Quiet").is_some_and(|quiet| quiet == "true");
+    let keys: Option<Vec<String>> = xml::all(document, "Object")
+        .into_iter()
+        .map(|object| xml::text(object, "Key").filter(|_| object.matches("</").count() == 1))
+        .collect();
+    let keys = keys
+        .filter(|keys| (1..=DELETIONS_MAX).contains(&keys.len()))
+        .ok_or(Error::Invalid(MALFORMED))?;
+
+    let _change = bucket.track_change();
+    let mut entries = Vec::new();
+    for batch in keys.chunks(CONCURRENT_DELETIONS) {
+        let deletions: Vec<_> = batch
+            .iter()
+            .map(|key| delete_object(gateway, bucket, key))
+            .collect();
+        let results = join_all(deletions).await;
+
+        for (key, result) in batch.iter().zip(results) {
+            let key = xml::element("Key", key);
+            match result {
+                Ok(()) if is_quiet => {}
+                Ok(()) => entries.push(format!("<Deleted>{key}</Deleted>")),
+                Err(error @ Error::Invalid(_)) => {
+                    entries.push(format!("<Error>{key}{}</Error>", error.to_xml()))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    let result = format!("<DeleteResult>{}</DeleteResult>", entries.concat());
+    Ok(([(header::CONTENT_TYPE, xml::MEDIA_TYPE)], result).into_response())
+}
+
+async fn delete_object(gateway: &Gateway, bucket: &Bucket, key: &str) -> Result<(), Error> {
+    check_key(key)?;
+    gateway
+        .upstream
+        .call(&bucket.uid, S3Request::new(Method::DELETE, key))
+        .await
+        .map(drop)
+}

@@ -1,0 +1,317 @@
+//! Decides which parts of a program's request reach the store. This file confines an application to its bucket.
+//!
+//! SeaweedFS treats keys as file paths: it resolves `..` into other buckets, in a copy source and a batch deletion too.
+
+use axum::http::{HeaderMap, Method};
+use percent_encoding::percent_decode_str;
+
+use crate::error::Error;
+use crate::signature::{DATE, Message, PAYLOAD_HASH, Query, header_text};
+
+pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
+pub(crate) const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
+
+const KEY_BYTES_MAX: usize = 1_024;
+/// Each segment costs a directory entry in SeaweedFS.
+const SEGMENTS_MAX: usize = 32;
+
+const BUCKET_PARAMETERS: &[&str] = &[
+    "continuation-token",
+    "delimiter",
+    "encoding-type",
+    "fetch-owner",
+    "key-marker",
+    "list-type",
+    "location",
+    "marker",
+    "max-keys",
+    "max-uploads",
+    "prefix",
+    "start-after",
+    "upload-id-marker",
+    "uploads",
+];
+const OBJECT_PARAMETERS: &[&str] = &[
+    "max-parts",
+    "part-number-marker",
+    "partNumber",
+    "response-cache-control",
+    "response-content-disposition",
+    "response-content-encoding",
+    "response-content-language",
+    "response-content-type",
+    "response-expires",
+    "tagging",
+    "uploadId",
+    "uploads",
+];
+const FORWARDED_HEADERS: &[&str] = &[
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-md5",
+    "content-type",
+    "expires",
+    "range",
+    "x-amz-metadata-directive",
+    "x-amz-tagging",
+    "x-amz-tagging-directive",
+    PAYLOAD_HASH,
+];
+const FORWARDED_PREFIXES: &[&str] = &[
+    "if-",
+    "x-amz-checksum-",
+    "x-amz-copy-source-if-",
+    "x-amz-copy-source-range",
+    "x-amz-meta-",
+];
+/// Any other `x-amz-` header asks for something, such as encryption or retention, that must not be silently omitted.
+const DROPPED_HEADERS: &[&str] = &[
+    "x-amz-acl",
+    "x-amz-api-version",
+    "x-amz-mp-object-size",
+    "x-amz-sdk-checksum-algorithm",
+    "x-amz-storage-class",
+    "x-amz-te",
+    "x-amz-trailer",
+    "x-amz-user-agent",
+    COPY_SOURCE,
+    DATE,
+    DECODED_LENGTH,
+];
+
+/// A request within one bucket, without its body.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct S3Request {
+    pub(crate) method: Method,
+    /// Decoded; empty for the bucket itself.
+    pub(crate) key: String,
+    pub(crate) query: Query,
+    pub(crate) headers: HeaderMap,
+    /// The key of the object to copy, in the same bucket.
+    pub(crate) copy_source: Option<String>,
+}
+
+/// What a program asks for.
+#[derive(Debug)]
+pub(crate) enum Operation {
+    /// Many programs create their bucket when they start.
+    CreateBucket,
+    /// Its keys are in the body.
+    DeleteObjects,
+    Forward(Box<S3Request>),
+}
+
+impl S3Request {
+    pub(crate) fn new(method: Method, key: &str) -> Self {
+        Self {
+            method,
+            key: key.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn with(mut self, parameter: &str, value: &str) -> Self {
+        self.query.insert(parameter.to_owned(), value.to_owned());
+        self
+    }
+}
+
+impl Operation {
+    /// Fails unless the request is a supported one, and stays within `bucket`.
+    pub(crate) fn parse(message: &Message<'_>, bucket: &str) -> Result<Self, Error> {
+        let key = key_within(bucket, message.path)?;
+        let mut query = message.query.clone();
+        // SDKs add the name of the operation.
+        query.remove("x-id");
+
+        let is_multipart = query.contains_key("uploads") || query.contains_key("uploadId");
+        let parameters = match (message.method.as_str(), key.is_empty()) {
+            ("PUT", true) if query.is_empty() => return Ok(Self::CreateBucket),
+            ("POST", true) if query.contains_key("delete") => return Ok(Self::DeleteObjects),
+            ("GET" | "HEAD", true) => BUCKET_PARAMETERS,
+            ("POST", false) if !is_multipart => {
+                return Err(Error::Unsupported("this POST".to_owned()));
+            }
+            ("GET" | "HEAD" | "PUT" | "POST" | "DELETE", false) => OBJECT_PARAMETERS,
+            (method, _) => return Err(Error::Unsupported(format!("this {method}"))),
+        };
+        for (name, value) in &query {
+            if !parameters.contains(&name.as_str()) {
+                return Err(Error::Unsupported(format!("the parameter {name}")));
+            }
+            if can_escape(value) {
+                return Err(Error::Invalid(
+                    "a parameter must not contain the path segment `..`",
+                ));
+            }
+        }
+
+        Ok(Self::Forward(Box::new(S3Request {
+            method: message.method.clone(),
+            key,
+            query,
+            headers: forwarded_headers(message.headers)?,
+            copy_source: copy_source(message.headers, bucket)?,
+        })))
+    }
+}
+
+fn decode(text: &str) -> Result<String, Error> {
+    let decoded = percent_decode_str(text)
+        .decode_utf8()
+        .map_err(|_| Error::Invalid("the URL is not UTF-8"))?;
+    Ok(decoded.into_owned())
+}
+
+pub(crate) fn parse_query(text: &str) -> Result<Query, Error> {
+    let mut query = Query::new();
+    for pair in text.split('&').filter(|pair| !pair.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        query.insert(decode(name)?, decode(&value.replace('+', " "))?);
+    }
+
+    Ok(query)
+}
+
+/// Whether a store could resolve the text to a parent directory, even if it decodes it once too often.
+fn can_escape(text: &str) -> bool {
+    let decoded = percent_decode_str(text).decode_utf8_lossy();
+    decoded.contains('\0') || decoded.split(['/', '\\']).any(|segment| segment == "..")
+}
+
+/// Refuses the keys that SeaweedFS would resolve to another one, or hide from listings and thus from the quota.
+pub(crate) fn check_key(key: &str) -> Result<(), Error> {
+    let segments: Vec<&str> = key.strip_suffix('/').unwrap_or(key).split('/').collect();
+    if key.len() > KEY_BYTES_MAX || segments.len() > SEGMENTS_MAX {
+        return Err(Error::Invalid(
+            "a key has at most 1024 bytes and 32 path segments",
+        ));
+    }
+
+    let is_reserved = |segment: &&str| {
+        matches!(*segment, "" | "." | ".uploads") || segment.ends_with(".versions")
+    };
+    if can_escape(key)
+        || key.contains('\\')
+        || key.contains(char::is_control)
+        || segments.iter().any(is_reserved)
+    {
+        return Err(Error::Invalid(
+            "a key must not contain a backslash, a control character, or a path segment that is empty, `.`, `..`, `.uploads` or `*.versions`",
+        ));
+    }
+    Ok(())
+}
+
+/// The key in a percent-encoded `/BUCKET/KEY`; empty if there is none.
+fn key_within(bucket: &str, path: &str) -> Result<String, Error> {
+    let decoded = decode(path)?;
+    let path = decoded.strip_prefix('/').unwrap_or(&decoded);
+    let (name, key) = path.split_once('/').unwrap_or((path, ""));
+    if name != bucket {
+        return Err(Error::AccessDenied(
+            "these credentials open only the bucket in BUCKET_NAME, addressed by path",
+        ));
+    }
+
+    if !key.is_empty() {
+        check_key(key)?;
+    }
+    Ok(key.to_owned())
+}
+
+fn copy_source(headers: &HeaderMap, bucket: &str) -> Result<Option<String>, Error> {
+    if !headers.contains_key(COPY_SOURCE) {
+        return Ok(None);
+    }
+
+    let key = key_within(bucket, header_text(headers, COPY_SOURCE))?;
+    if key.is_empty() || key.contains('?') {
+        return Err(Error::Invalid(
+            "a copy source must name an object, without `?`",
+        ));
+    }
+    Ok(Some(key))
+}
+
+fn forwarded_headers(headers: &HeaderMap) -> Result<HeaderMap, Error> {
+    let mut forwarded = HeaderMap::new();
+    for (name, value) in headers {
+        let text = name.as_str();
+        if FORWARDED_HEADERS.contains(&text)
+            || FORWARDED_PREFIXES
+                .iter()
+                .any(|prefix| text.starts_with(prefix))
+        {
+            forwarded.append(name, value.clone());
+        } else if text.starts_with("x-amz-") && !DROPPED_HEADERS.contains(&text) {
+            return Err(Error::Unsupported(format!("the header {name}")));
+        }
+    }
+
+    Ok(forwarded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(line: &str, header: Option<(&'static str, &str)>) -> &'static str {
+        let (method, target) = line.split_once(' ').unwrap();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let mut headers = HeaderMap::new();
+        if let Some((name, value)) = header {
+            headers.insert(name, value.parse().unwrap());
+        }
+
+        let method: Method = method.parse().unwrap();
+        let query = parse_query(query).unwrap();
+        let message = Message {
+            method: &method,
+            path,
+            query: &query,
+            headers: &headers,
+        };
+        Operation::parse(&message, "own").map_or_else(|error| error.code().1, |_| "OK")
+    }
+
+    #[test]
+    fn confines_requests_to_the_bucket() {
+        for (line, expected) in [
+            ("PUT /own/a%20b/..c?x-id=PutObject", "OK"),
+            ("GET /own/?list-type=2&prefix=a%2F", "OK"),
+            ("GET /", "AccessDenied"),
+            ("GET /owner/a", "AccessDenied"),
+            ("GET /own/../other/a", "InvalidArgument"),
+            ("GET /own/%2e%2e%2fother/a", "InvalidArgument"),
+            ("GET /own/%252e%252e/other/a", "InvalidArgument"),
+            ("GET /own/..%5cother", "InvalidArgument"),
+            ("GET /own?prefix=../other", "InvalidArgument"),
+            ("DELETE /own/a?uploadId=x/../../../other", "InvalidArgument"),
+            ("DELETE /own//", "InvalidArgument"),
+            ("PUT /own/a/.uploads/b", "InvalidArgument"),
+            ("DELETE /own", "NotImplemented"),
+            ("PUT /own?policy", "NotImplemented"),
+            ("PUT /own/a?acl", "NotImplemented"),
+            ("POST /own/a", "NotImplemented"),
+        ] {
+            assert_eq!(outcome(line, None), expected, "{line}");
+        }
+
+        for (name, value, expected) in [
+            (COPY_SOURCE, "own/b", "OK"),
+            (COPY_SOURCE, "/other/b", "AccessDenied"),
+            (COPY_SOURCE, "own/../other/b", "InvalidArgument"),
+            (COPY_SOURCE, "own/b?versionId=1", "InvalidArgument"),
+            ("x-amz-grant-read", "id=other", "NotImplemented"),
+        ] {
+            assert_eq!(
+                outcome("PUT /own/a", Some((name, value))),
+                expected,
+                "{value}"
+            );
+        }
+    }
+}

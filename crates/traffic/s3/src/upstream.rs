@@ -1,0 +1,263 @@
+//! The client of the object store: signed S3 requests, and the two calls that are specific to SeaweedFS.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use dujiang_api::bindings::BUCKET_REGION;
+use dujiang_api::object_store::ports;
+use dujiang_assignment::StorageAssignment;
+use dujiang_pki::{StorageKey, anonymous_http_client};
+use dujiang_service::files;
+use jiff::Timestamp;
+use reqwest::{Client, RequestBuilder, Response};
+use serde::Deserialize;
+
+use crate::error::Error;
+use crate::request::{COPY_SOURCE, S3Request};
+use crate::signature::{
+    Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query,
+};
+use crate::xml;
+
+const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Shorter than the idle timeouts of the servers, so that a request never races with a close.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(8);
+/// For the gateway's own requests. A program's request lasts as long as the program waits.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) struct Upstream {
+    client: Client,
+    /// `HOST` or `HOST:PORT`.
+    endpoint: String,
+    region: String,
+    credentials: Credentials,
+    seaweedfs: Option<SeaweedFs>,
+}
+
+struct SeaweedFs {
+    filer: SocketAddr,
+    hosts: Vec<IpAddr>,
+}
+
+/// Response to a volume server's `GET /status`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct VolumeServerStatus {
+    volumes: Option<Vec<Volume>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Volume {
+    id: u32,
+    file_count: u64,
+}
+
+/// The store's name for a bucket. A later bucket with the same id has another UID, and never sees its objects.
+fn bucket_name(uid: &str) -> String {
+    format!("dujiang-{uid}")
+}
+
+fn object_path(uid: &str, key: &str) -> String {
+    let separator = if key.is_empty() { "" } else { "/" };
+    format!("/{}{separator}{}", bucket_name(uid), encode_path(key))
+}
+
+async fn expect_success(request: RequestBuilder) -> Result<Response, Error> {
+    let response = request.timeout(CALL_TIMEOUT).send().await?;
+    if response.status().is_success() {
+        Ok(response)
+    } else {
+        Err(Error::Status(response.status()))
+    }
+}
+
+impl Upstream {
+    /// A client of the existing service, or else of the SeaweedFS servers at `address`.
+    pub(crate) fn new(assignment: &StorageAssignment, address: IpAddr) -> io::Result<Self> {
+        let build =
+            |builder: Result<reqwest::ClientBuilder, dujiang_pki::Error>| -> io::Result<Client> {
+                builder
+                    .map_err(io::Error::other)?
+                    .redirect(reqwest::redirect::Policy::none())
+                    .connect_timeout(CONNECT_TIMEOUT)
+                    .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+                    .build()
+                    .map_err(io::Error::other)
+            };
+
+        if let Some(service) = &assignment.s3 {
+            let roots = fs::read_to_string(
+                service
+                    .ca_file
+                    .as_deref()
+                    .unwrap_or(Path::new(SYSTEM_ROOTS)),
+            )?;
+            let missing = || {
+                io::Error::other(format!(
+                    "{} does not exist",
+                    service.credentials_file.display()
+                ))
+            };
+            return Ok(Self {
+                client: build(anonymous_http_client(&roots))?,
+                endpoint: service.endpoint.trim_end_matches(":443").to_owned(),
+                region: service.region.clone(),
+                credentials: files::read_json(&service.credentials_file)?.ok_or_else(missing)?,
+                seaweedfs: None,
+            });
+        }
+
+        let key = StorageKey(assignment.key.clone());
+        Ok(Self {
+            client: build(key.http_client(address))?,
+            endpoint: SocketAddr::new(address, ports::S3).to_string(),
+            region: BUCKET_REGION.to_owned(),
+            credentials: Credentials {
+                access_key: StorageKey::ACCESS_KEY.to_owned(),
+                secret_key: key.secret_key(),
+            },
+            seaweedfs: Some(SeaweedFs {
+                filer: SocketAddr::new(address, ports::FILER),
+                hosts: assignment.hosts.values().copied().collect(),
+            }),
+        })
+    }
+
+    /// Signs a request to the bucket with this UID. The caller adds the body and its length.
+    pub(crate) fn sign(&self, uid: &str, request: S3Request) -> Result<RequestBuilder, Error> {
+        let S3Request {
+            method,
+            key,
+            query,
+            mut headers,
+            copy_source,
+        } = request;
+        let value = |text: &str| {
+            HeaderValue::from_str(text)
+                .map_err(|_| Error::Invalid("a header contains a control character"))
+        };
+
+        headers.insert(header::HOST, value(&self.endpoint)?);
+        headers.insert(
+            DATE,
+            value(&Timestamp::now().strftime(DATE_FORMAT).to_string())?,
+        );
+        headers
+            .entry(PAYLOAD_HASH)
+            .or_insert(HeaderValue::from_static("UNSIGNED-PAYLOAD"));
+        if let Some(source) = copy_source {
+            headers.insert(COPY_SOURCE, value(&object_path(uid, &source))?);
+        }
+
+        let path = object_path(uid, &key);
+        let message = Message {
+            method: &method,
+            path: &path,
+            query: &query,
+            headers: &headers,
+        };
+        let authorization = message.sign(&self.credentials, &self.region);
+
+        let separator = if query.is_empty() { "" } else { "?" };
+        let url = format!(
+            "https://{}{path}{separator}{}",
+            self.endpoint,
+            encode_query(&query)
+        );
+        Ok(self
+            .client
+            .request(method, url)
+            .headers(headers)
+            .header(header::AUTHORIZATION, authorization))
+    }
+
+    /// Sends a request without a body. Returns `None` for 404, and fails for any other status but 2xx.
+    pub(crate) async fn call(
+        &self,
+        uid: &str,
+        request: S3Request,
+    ) -> Result<Option<Response>, Error> {
+        match expect_success(self.sign(uid, request)?).await {
+            Err(Error::Status(StatusCode::NOT_FOUND)) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// The body of a successful response.
+    pub(crate) async fn read(&self, uid: &str, request: S3Request) -> Result<String, Error> {
+        Ok(expect_success(self.sign(uid, request)?)
+            .await?
+            .text()
+            .await?)
+    }
+
+    pub(crate) async fn put(&self, uid: &str, key: &str, body: String) -> Result<(), Error> {
+        let request = self.sign(uid, S3Request::new(Method::PUT, key))?;
+        expect_success(
+            request
+                .header(header::CONTENT_LENGTH, body.len())
+                .body(body),
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Creates a bucket unless it exists. All gateways do this at the same time.
+    pub(crate) async fn create_bucket(&self, uid: &str) -> Result<(), Error> {
+        // S3 refuses its default region as a location.
+        let configuration = if self.region == BUCKET_REGION {
+            String::new()
+        } else {
+            format!(
+                "<CreateBucketConfiguration>{}</CreateBucketConfiguration>",
+                xml::element("LocationConstraint", &self.region)
+            )
+        };
+        match self.put(uid, "", configuration).await {
+            Ok(()) | Err(Error::Status(StatusCode::CONFLICT)) => {}
+            Err(error) => return Err(error),
+        }
+
+        // SeaweedFS removes an empty directory in two steps, and would take along an object that is written between them.
+        if let Some(SeaweedFs { filer, .. }) = &self.seaweedfs {
+            let request = self.client.put(format!(
+                "https://{filer}/buckets/{}?tagging",
+                bucket_name(uid)
+            ));
+            expect_success(request.header("Seaweed-X-Amz-Allow-Empty-Folders", "true")).await?;
+        }
+        Ok(())
+    }
+
+    /// See [`dujiang_assignment::StorageReport::unreplicated_volumes`].
+    pub(crate) async fn unreplicated_volumes(&self) -> Option<usize> {
+        let mut file_counts = BTreeMap::<u32, Vec<u64>>::new();
+        for host in &self.seaweedfs.as_ref()?.hosts {
+            let request = self.client.get(format!(
+                "https://{}/status",
+                SocketAddr::new(*host, ports::VOLUME)
+            ));
+            let status: VolumeServerStatus =
+                expect_success(request).await.ok()?.json().await.ok()?;
+            for volume in status.volumes.unwrap_or_default() {
+                file_counts
+                    .entry(volume.id)
+                    .or_default()
+                    .push(volume.file_count);
+            }
+        }
+
+        Some(
+            file_counts
+                .values()
+                .filter(|copies| matches!(copies.as_slice(), [files] if *files > 0))
+                .count(),
+        )
+    }
+}

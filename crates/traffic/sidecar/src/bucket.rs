@@ -1,0 +1,84 @@
+//! The bucket endpoint: connects each of the program's connections to the nearest S3 gateway that is ready.
+//!
+//! A gateway closes the connection after an error, so the retry of any S3 client reaches another one.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::object_store::READINESS_PATH;
+use dujiang_pki::{AllowedPeers, Connector, Role};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional_with_sizes};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
+
+use crate::context::{Context, accept};
+
+/// Allows for one SYN retransmission, the TLS handshake and the readiness probe.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_BYTES_MAX: usize = 1_024;
+/// One TLS record.
+const BUFFER_BYTES: usize = 16 << 10;
+
+pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
+    accept(listener, |mut client| {
+        let context = context.clone();
+        async move {
+            if let Err(error) = Box::pin(relay(&context, &mut client)).await {
+                tracing::warn!(%error, "the bucket is unavailable");
+            }
+        }
+    })
+    .await;
+}
+
+async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
+    client.set_nodelay(true)?;
+    let connector = Connector::new(&context.identity, AllowedPeers::roles(&[Role::Gateway]))
+        .map_err(io::Error::other)?;
+
+    // If none is ready, the nearest is used: a store that cannot be written can often still be read.
+    let mut chosen = None;
+    for address in context.bindings()?.s3_gateways {
+        let Ok(Ok((stream, is_ready))) =
+            timeout(CONNECT_TIMEOUT, connect(&connector, address)).await
+        else {
+            continue;
+        };
+
+        if is_ready {
+            chosen = Some(stream);
+            break;
+        }
+        chosen.get_or_insert(stream);
+    }
+
+    let mut gateway = chosen.ok_or_else(|| io::Error::other("no S3 gateway is reachable"))?;
+    let _ = copy_bidirectional_with_sizes(client, &mut gateway, BUFFER_BYTES, BUFFER_BYTES).await;
+    Ok(())
+}
+
+/// A connection to a gateway, and whether that is ready.
+async fn connect(
+    connector: &Connector,
+    address: SocketAddr,
+) -> io::Result<(TlsStream<TcpStream>, bool)> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+
+    let mut stream = connector.connect(address.ip(), stream).await?;
+    let probe = format!("HEAD {READINESS_PATH} HTTP/1.1\r\nHost: {address}\r\n\r\n");
+    stream.write_all(probe.as_bytes()).await?;
+    stream.flush().await?;
+
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        if response.len() > PROBE_BYTES_MAX || stream.read_buf(&mut response).await? == 0 {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+    }
+
+    Ok((stream, response.starts_with(b"HTTP/1.1 200")))
+}
