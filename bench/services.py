@@ -2,6 +2,7 @@
 the sidecar's memory, and the time from `app new` to the first response."""
 
 import contextlib
+import ctypes
 import dataclasses
 import json
 import pathlib
@@ -58,10 +59,26 @@ listen service
 
 @dataclasses.dataclass
 class Instance:
-    """A running instance: its sidecar's process ID and its program's environment."""
+    """A running instance: its sidecar's process ID, and its program's environment and network namespace."""
 
     sidecar: int
     environment: dict
+    network: pathlib.Path
+
+
+@contextlib.contextmanager
+def inside(instance):
+    """Puts new sockets and processes into the instance's network namespace. `None` stays in the current one."""
+    def enter(namespace):
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
+            raise OSError(ctypes.get_errno(), "setns failed")
+
+    with open("/proc/thread-self/ns/net") as current, open(instance.network if instance else current.name) as target:
+        enter(target)
+        try:
+            yield
+        finally:
+            enter(current)
 
 
 def measure(runs):
@@ -80,7 +97,7 @@ def measure(runs):
         # Latency comes first, because pgbench leaves checkpoints and autovacuum behind.
         latency = call_latency(instances["caller"], instances["callee"], directory, runs)
         with pgbouncer(platform, home, directory) as peer:
-            throughput = database_throughput({"ours": instances[APPLICATION].environment["DATABASE_URL"], "peer": peer}, runs)
+            throughput = database_throughput(instances[APPLICATION], peer, runs)
         memory = {name: memory_mb(instance.sidecar) for name, instance in instances.items()}
     return {"first_response_s": first_response_s, "transactions_per_second": throughput, "median_latency_us": latency, "sidecar_mb": memory}
 
@@ -123,29 +140,35 @@ def deploy_responder(platform, name, dc, services):
 
 
 def find_instance(platform, name, dc):
-    """Finds the program whose parent is a sidecar of this platform's data center."""
+    """Finds the program that runs under a sidecar of this platform's data center."""
     for process in pathlib.Path("/proc").glob("[0-9]*"):
         try:
             variables = (process / "environ").read_text(errors="replace").split("\0")
             if f"OTEL_SERVICE_NAME={name}" not in variables:
                 continue
-            parent = int((process / "stat").read_text().rsplit(")", 1)[1].split()[1])
-            words = pathlib.Path(f"/proc/{parent}/cmdline").read_text().split("\0")
+            parent, words = process.name, ["bwrap"]
+            while words[0].endswith("bwrap"):
+                parent = int(pathlib.Path(f"/proc/{parent}/stat").read_text().rsplit(")", 1)[1].split()[1])
+                words = pathlib.Path(f"/proc/{parent}/cmdline").read_text().split("\0")
         except OSError:
             continue  # the process exited
         if "sidecar" in words and any(f"{platform.data}/dc/{dc}/" in word for word in words):
-            return Instance(parent, dict(variable.split("=", 1) for variable in variables if "=" in variable))
+            return Instance(parent, dict(variable.split("=", 1) for variable in variables if "=" in variable), process / "ns/net")
     raise RuntimeError(f"no instance of {name} runs in {dc}")
 
 
 def alternate(name, targets, runs, sample):
-    """Samples each target once per run, after a warm-up. The order alternates to cancel drift."""
+    """Samples each target, an instance and a URL in its network, once per run, after a warm-up. The order alternates to cancel drift."""
+    def sample_inside(instance, url):
+        with inside(instance):
+            return sample(url)
+
     results = {side: [] for side in targets}
     for target in targets.values():
-        sample(target)
+        sample_inside(*target)
     for run in range(runs):
         for side in sorted(targets, reverse=run % 2 == 1):
-            results[side].append(sample(targets[side]))
+            results[side].append(sample_inside(*targets[side]))
         print(f"  {name}, run {run + 1} of {runs}:", {side: round(it[-1]) for side, it in results.items()}, file=sys.stderr, flush=True)
     return results
 
@@ -175,14 +198,17 @@ def pgbouncer(platform, dc, directory):
         yield f"postgresql://{APPLICATION}@127.0.0.1:{listen}/{APPLICATION}"
 
 
-def database_throughput(urls, runs):
+def database_throughput(instance, peer, runs):
     """Transactions per second by script and side."""
+    url = instance.environment["DATABASE_URL"]
+    targets = {"ours": (instance, url), "peer": (None, peer)}
     # One branch per client limits lock waits, which would hide the proxies' cost.
-    output("pgbench", "--initialize", "--quiet", f"--scale={CLIENTS}", urls["ours"])
+    with inside(instance):
+        output("pgbench", "--initialize", "--quiet", f"--scale={CLIENTS}", url)
     results = {}
     for name, options in SCRIPTS.items():
         command = ["pgbench", *options, "--no-vacuum", f"--client={CLIENTS}", "--jobs=2", f"--time={PGBENCH_S}"]
-        results[name] = alternate(name, urls, runs, lambda url: float(re.search(r"tps = ([0-9.]+)", output(*command, url))[1]))
+        results[name] = alternate(name, targets, runs, lambda url: float(re.search(r"tps = ([0-9.]+)", output(*command, url))[1]))
     return results
 
 
@@ -204,11 +230,13 @@ def haproxy_hops(upstream, directory):
 def call_latency(caller, callee, directory, runs):
     """Median latency in microseconds of each path to the callee's program."""
     program = f"{callee.environment['HOST']}:{callee.environment['PORT']}"
-    with haproxy_hops(program, directory) as peer:
-        urls = {"direct": f"http://{program}/", "ours": f"{caller.environment['SERVICE_CALLEE_URL']}/", "peer": peer}
-        for url in urls.values():
-            wait_for_response(url)
-        return alternate("latency", urls, runs, median_latency_us)
+    service = f"{caller.environment['SERVICE_CALLEE_URL']}/"
+    with inside(callee), haproxy_hops(program, directory) as peer:
+        targets = {"direct": (callee, f"http://{program}/"), "ours": (caller, service), "peer": (callee, peer)}
+        for instance, url in targets.values():
+            with inside(instance):
+                wait_for_response(url)
+        return alternate("latency", targets, runs, median_latency_us)
 
 
 def median_latency_us(url):

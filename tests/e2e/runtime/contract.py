@@ -3,6 +3,7 @@
 import json
 import os
 import queue
+import socket
 import unittest
 from datetime import datetime, timezone
 from email.utils import parsedate_to_datetime
@@ -152,14 +153,44 @@ class Contract(RuntimeTestCase):
     def test_hostile_application_cannot_use_database(self):
         url, attacker = shop().describe()["env"]["DATABASE_URL"], intruder()
         own_url = attacker.describe()["env"]["DATABASE_URL"]
-        # In a Pod, the victim's loopback address leads to the attacker's own sidecar.
+        # In a Pod or a sandbox, the victim's loopback address leads to the attacker's own sidecar.
         for target, message in [
             (url.replace(token_of(shop()), "guess"), "password authentication failed"),
-            (url.replace(token_of(shop()), token_of(attacker)), "does not exist" if IMAGE else "password authentication failed"),
+            (url.replace(token_of(shop()), token_of(attacker)), "does not exist" if urlsplit(url).port == urlsplit(own_url).port else "password authentication failed"),
             (own_url.removesuffix(attacker.id) + shop().id, "does not exist"),
         ]:
             with self.subTest(target):
                 self.assertIn(message, attacker.invoke("sql", statements=["SELECT 1"], url=target).get("error", ""))
+
+    def test_flow_verdicts_match_connections(self):
+        attacker, address = intruder(), f"{cluster.PREFIX}.1.9"
+        listener = self.enterContext(socket.create_server((address, 0)))
+        port = listener.getsockname()[1]
+        instances = json.loads(dujiang("status", "-A", "-o", "json"))["agents"][HOME]["instances"]
+        states = {report["isolation"]["state"] for name, report in instances.items() if name.startswith(attacker.id)}
+        is_enforced = states == {"enforced"}
+
+        def apply(kind, **spec):
+            document = {"kind": kind, "metadata": {"name": "partner"}, "spec": spec}
+            dujiang("apply", "-f", "-", "--scope", partners, stdin=json.dumps(document))
+
+        def expect(is_allowed):
+            def check():
+                return dujiang("flow", "check", "intruder", f"{partners}/partner", str(port), status=0 if is_allowed else EXIT_FAILED)
+
+            wait_for("the rules to apply", check, lambda output: ("not enforced" not in output) == is_enforced)
+            if is_enforced:
+                self.assertEqual(attacker.invoke("dial", host=address, port=port)["connected"], is_allowed)
+                self.assertFalse(attacker.invoke("dial", host=host_address(HOME), port=8080)["connected"])
+
+        partners = "suite/runtime/partners"
+        cluster.apply("Environment", "partners", zone="dev-test")
+        apply("ExternalSystem", address=address, health_port=port)
+        expect(False)
+        apply("FlowRule", to="partner", ports=[port], reason="test", **{"from": f"{cluster.DEV}/intruder"})
+        expect(True)
+        dujiang("delete", "flowrule", "partner", "--scope", partners, "--yes")
+        expect(False)
 
     def test_hostile_application_cannot_use_cache(self):
         victim, attacker, key = shop(), intruder(), unique("key")

@@ -11,6 +11,8 @@ use crate::credentials::CLIENT_PREFIX;
 use crate::error::Error;
 
 const MARKER_FUNCTION: &str = "dujiang_marker";
+/// The offset of a server that has replicated nothing: 0 in Redis 7.0, and up to this in Valkey.
+const INITIAL_OFFSET_MAX: u64 = 1;
 const RUN_ID_LEN: usize = 40;
 const INFO_SEPARATORS: &[char] = &[':', ','];
 /// A primary pings its replicas every second.
@@ -126,7 +128,7 @@ impl Observation {
                     .parse::<u64>()
                     .ok()
             })
-            .filter(|offset| *offset > 0)
+            .filter(|offset| *offset > INITIAL_OFFSET_MAX)
             .max()
     }
 
@@ -150,7 +152,11 @@ impl Observation {
         Some(CacheReport {
             run_id: self.field("run_id")?.get(..RUN_ID_LEN)?.to_owned(),
             marker: self.marker,
-            offset,
+            offset: if offset > INITIAL_OFFSET_MAX {
+                offset
+            } else {
+                0
+            },
             is_open: self.users.get(&self.marker.epoch) == Some(&Admission::Everyone),
             is_streaming: idle_s.is_some_and(|idle_s| idle_s <= STREAMING_IDLE_S_MAX),
             lag_ms: lag_ms.collect(),

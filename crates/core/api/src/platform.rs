@@ -175,7 +175,7 @@ pub struct ApplicationSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
 
-    /// Whether it is built on the Rust SDK. It then runs without a sidecar, as the platform's user. Cannot change.
+    /// Whether it is built on the Rust SDK. It then runs without a sidecar, and holds its own credentials. Cannot change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sdk: bool,
     /// Arguments, in which `$(PORT)` is replaced. With the SDK, they follow the platform's own.
@@ -193,10 +193,10 @@ pub struct ApplicationSpec {
     /// Path at which it serves Prometheus metrics. Not with the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<String>,
-    /// Memory limit per instance in MiB: of the container, or of each process's data segment (`RLIMIT_DATA`).
+    /// Memory limit per instance in MiB, for all its processes together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u32>,
-    /// CPU limit per instance, in thousandths of a core. Only Kubernetes enforces it.
+    /// CPU limit per instance, in thousandths of a core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu_millis: Option<u32>,
     /// The names of the applications that it calls, each at `SERVICE_NAME_URL`: one of its environment, or else the

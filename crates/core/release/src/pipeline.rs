@@ -133,7 +133,7 @@ impl Stage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct StagePrivileges {
-    /// They may be programs on the SDK, which run as the platform's user and can read its keys.
+    /// They may be programs on the SDK, which hold their own certificate and database passwords.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sdk: bool,
     /// The path prefixes below which they may have routes on the hostnames that no application owns (`*`).

@@ -25,7 +25,8 @@ pub(crate) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandb
         Task::Build(_, request) => (Some(&request.repository.source.url), Vec::new()),
     };
 
-    let mut mounts = Vec::from_iter(source.and_then(|url| local_repository(url, data)));
+    let mut mounts = Vec::new();
+    mounts.extend(source.and_then(|url| local_repository(url, data)));
     mounts.extend(Mount::executable(program));
     mounts.push(Mount::writable(&job.dir));
 

@@ -1,7 +1,7 @@
 //! Terminates mutual TLS, forwards the gateway's requests to the program, and serves readiness and metrics for it.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,10 +23,10 @@ use dujiang_api::{Code, Epoch, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, Stream, problem_response};
 use dujiang_service::metrics;
+use dujiang_service::sandbox::{Connector, Network};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
@@ -63,10 +63,11 @@ pub(crate) struct Upstream(Arc<Inner>);
 struct Inner {
     context: Arc<Context>,
     /// Opens a connection for each request.
-    client: Client<HttpConnector, Body>,
-    pooled_client: Client<HttpConnector, Body>,
+    client: Client<Connector, Body>,
+    pooled_client: Client<Connector, Body>,
     health: Health,
     is_in_pod: bool,
+    network: Network,
     port: u16,
     probe: Option<String>,
     metrics_path: Option<String>,
@@ -117,26 +118,25 @@ pub(crate) async fn serve(
 impl Upstream {
     pub(crate) fn new(
         context: Arc<Context>,
+        network: Network,
         port: u16,
         template: &InstanceTemplate,
         is_in_pod: bool,
     ) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-
         let client = Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(0)
-            .build(connector.clone());
+            .build(network.connector());
         let pooled_client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-            .build(connector);
+            .build(network.connector());
         let probe = template.probe.clone();
         let metrics_path = template.metrics.clone();
         let metrics = Metrics::new(is_in_pod);
 
         Self(Arc::new(Inner {
             context,
+            network,
             client,
             pooled_client,
             health: Health::default(),
@@ -191,8 +191,7 @@ impl Upstream {
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.0.port)).await?;
-        stream.set_nodelay(true).map(|()| stream)
+        self.0.network.connect(self.0.port).await
     }
 
     pub(crate) fn is_ready(&self) -> bool {

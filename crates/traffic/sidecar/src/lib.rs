@@ -19,9 +19,10 @@ mod health;
 mod ingress;
 mod metrics;
 mod program;
+mod sandbox;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitStatus;
@@ -31,7 +32,6 @@ use dujiang_api::bindings::Ports;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_pki::Identity;
 use futures_util::FutureExt as _;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -73,22 +73,28 @@ async fn serve(
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<Option<ExitStatus>> {
     let context = Arc::new(Context::new(options.identity, options.bindings)?);
-    let bind = async |port: u16| {
-        let listener = TcpListener::bind((
-            Ipv4Addr::LOCALHOST,
-            if options.launch.is_some() { 0 } else { port },
-        ))
-        .await?;
+    let sandbox = match &options.launch {
+        Some(launch) => sandbox::create(launch, &options.template)?,
+        None => None,
+    };
+    let network = sandbox
+        .as_ref()
+        .map(|sandbox| sandbox.network().clone())
+        .unwrap_or_default();
+    let shares_ports = options.launch.is_some() && !network.is_private();
+
+    let bind = |port: u16| {
+        let listener = network.listen(if shares_ports { 0 } else { port })?;
         listener
             .local_addr()
             .map(|address| (listener, address.port()))
     };
-    let (databases, database) = bind(Ports::POD.database).await?;
-    let (caches, cache) = bind(Ports::POD.cache).await?;
-    let (buckets, bucket) = bind(Ports::POD.bucket).await?;
-    let (calls, services) = bind(Ports::POD.services).await?;
-    let port = if options.launch.is_some() {
-        bind(0).await?.1
+    let (databases, database) = bind(Ports::POD.database)?;
+    let (caches, cache) = bind(Ports::POD.cache)?;
+    let (buckets, bucket) = bind(Ports::POD.bucket)?;
+    let (calls, services) = bind(Ports::POD.services)?;
+    let port = if shares_ports {
+        bind(0)?.1
     } else {
         Ports::POD.program
     };
@@ -113,10 +119,16 @@ async fn serve(
     let mut program = options
         .launch
         .as_ref()
-        .map(|launch| Program::start(&context, launch, &options.template, ports))
+        .map(|launch| Program::start(&context, launch, sandbox, &options.template, ports))
         .transpose()?;
     on_start(port);
-    let upstream = Upstream::new(context.clone(), port, &options.template, program.is_none());
+    let upstream = Upstream::new(
+        context.clone(),
+        network.clone(),
+        port,
+        &options.template,
+        program.is_none(),
+    );
     let (stop, mut stopping) = watch::channel(false);
     let serve = async {
         let Some(listener) = listener else {

@@ -10,6 +10,7 @@ import itertools
 import json
 import os
 import signal
+import socket
 import threading
 import time
 import uuid
@@ -93,6 +94,10 @@ class Actions:
             return {"text": Path(path).read_text(errors="replace")}
         except OSError as error:
             return {"error": type(error).__name__}
+
+    def dial(self, host, port):
+        with socket.socket() as connection:
+            return {"connected": connection.connect_ex((host, port)) == 0}
 
     def sleep(self, seconds):
         time.sleep(seconds)
@@ -264,6 +269,4 @@ class Server(ThreadingHTTPServer):
     request_queue_size = 128
 
 
-# Thread stacks count toward the memory limit of a process.
-threading.stack_size(1 << 20)
 Server((os.environ["HOST"], int(os.environ["PORT"])), Handler).serve_forever()

@@ -19,6 +19,7 @@ pub(super) fn add_base(command: &mut Command, hidden: &[PathBuf]) {
     command.args([
         "--unshare-pid",
         "--unshare-ipc",
+        "--unshare-cgroup",
         "--unshare-uts",
         "--hostname",
         "localhost",

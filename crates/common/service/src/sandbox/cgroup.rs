@@ -141,9 +141,16 @@ impl Cgroup {
 
     /// Shows the program its own limits, by which a JVM or Node.js sizes its heap.
     pub(super) fn mounts(&self) -> impl Iterator<Item = Mount> {
+        // A JVM ignores version 1 unless it also finds these. One that is a symbolic link is mounted together with `cpu`.
+        let others = ["cpuset", "cpuacct"]
+            .into_iter()
+            .map(|controller| Path::new(ROOT).join(controller))
+            .filter(|path| path.is_dir() && !path.is_symlink());
+
         self.directories()
             .into_iter()
             .map(|directory| Mount::read_only(&directory.path).at(&directory.hierarchy))
+            .chain(others.map(Mount::read_only))
     }
 
     /// Whether the kernel has killed a process for lack of memory.

@@ -93,7 +93,7 @@ def assert_cannot_reconnect(passed, port):
     # An address of the family AF_UNSPEC disconnects a socket.
     assert ctypes.CDLL(None).connect(passed.fileno(), bytes(16), 16) == 0
     passed.settimeout(0.2)
-    with passed, raises(TimeoutError):
+    with passed, raises(OSError):
         passed.connect((LOOPBACK, port))
 
 

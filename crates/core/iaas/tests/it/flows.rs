@@ -1,6 +1,9 @@
 //! The flow policy, and its agreement with the compiled ACLs.
 
+use std::net::SocketAddrV4;
+
 use dujiang_api::Scope;
+use dujiang_iaas::application_flows;
 use dujiang_iaas::flow::{self, Direction};
 use dujiang_iaas::kinds::{Endpoint, Protocol, network_of};
 use proptest::prelude::*;
@@ -98,4 +101,97 @@ fn rule_is_one_way_and_ends_with_its_source() {
         environment.metadata.uid = "recreated".to_owned();
     });
     assert!(!passes(&cloud, from, to, 80));
+}
+
+const SHOP: &str = "emei/web/prod/shop";
+const RATES: &str = "leshan/web/prod/rates";
+const TRIAL: &str = "emei/web/dev/trial";
+const LEGACY: &str = "leshan/web/prod/legacy";
+
+fn cloud_with_applications() -> Cloud {
+    let mut cloud = cloud();
+    for path in [SHOP, RATES, TRIAL] {
+        let spec = json!({"command": "a", "data_centers": ["a"], "instances": 1, "routes": [], "cpu_millis": 10, "memory_mib": 16});
+        cloud.put("Application", path, spec);
+    }
+
+    cloud.put(
+        "ExternalSystem",
+        LEGACY,
+        json!({"address": "192.0.2.7", "prefix_length": 28, "health_port": 23}),
+    );
+    cloud
+}
+
+fn rule(from: &str, to: &str, port: u16) -> serde_json::Value {
+    json!({"from": from, "to": to, "ports": [port], "reason": "test"})
+}
+
+#[test]
+fn verdicts_for_applications_agree_with_their_compiled_flows() {
+    let mut cloud = cloud_with_applications();
+    cloud.put("FlowRule", "leshan/web/prod/telnet", rule(SHOP, LEGACY, 23));
+    cloud.put("FlowRule", "leshan/web/prod/calls", rule(SHOP, RATES, 443));
+    cloud.put(
+        "FlowRule",
+        "leshan/web/prod/wide",
+        rule("emei/web/dev", "leshan/web/prod", 443),
+    );
+
+    let inventory = &cloud.inventory;
+    let flows =
+        |path: &str| application_flows::compile(inventory, &inventory.applications[&id(path)]);
+    let reaches = |from: &str, host: u8, port: u16| {
+        let address = SocketAddrV4::new([192, 0, 2, host].into(), port);
+        flows(from).egress.iter().any(|rule| rule.allows(address))
+    };
+    assert!(reaches(SHOP, 15, 23) && !reaches(SHOP, 16, 23));
+
+    for (from, to, port, expected) in [
+        (SHOP, LEGACY, 23, true),
+        (SHOP, LEGACY, 24, false),
+        (TRIAL, LEGACY, 23, false),
+        (TRIAL, LEGACY, 443, true),
+        (RATES, LEGACY, 24, true),
+        (SHOP, RATES, 443, true),
+        (RATES, SHOP, 443, false),
+        (TRIAL, RATES, 443, false),
+    ] {
+        let verdict = application_flows::check(
+            inventory,
+            &parse(from),
+            &parse(to),
+            Protocol::Tcp,
+            port,
+            None,
+        )
+        .unwrap();
+        let is_compiled = if to == LEGACY {
+            reaches(from, 7, port)
+        } else {
+            flows(to).callers.contains(&id(from))
+        };
+
+        assert_eq!(
+            (verdict.allowed, is_compiled),
+            (expected, expected),
+            "{from} -> {to}:{port}"
+        );
+    }
+}
+
+#[test]
+fn rejects_rules_that_cannot_apply_to_an_application() {
+    let mut cloud = cloud_with_applications();
+    for (from, to, port, cause) in [
+        (RATES, SHOP, 8080, "only service calls"),
+        (TRIAL, SHOP, 443, "dev/test"),
+        (LEGACY, SHOP, 443, "clients of a gateway"),
+        (RATES, "emei/web/prod/a", 80, "to a machine"),
+    ] {
+        let problem = cloud
+            .try_put("FlowRule", "emei/web/prod/rule", rule(from, to, port))
+            .err();
+        assert!(format!("{problem:?}").contains(cause), "{problem:?}");
+    }
 }

@@ -59,13 +59,12 @@ pub(crate) fn dmz_gateway(view: &HostView<'_>) -> Option<DesiredProcess> {
     }
 
     let sandbox = Spec {
-        uid,
+        uid: sandboxed::platform_program_uid(uid),
         dir: dir.join("sandbox"),
         mounts: vec![Mount::read_only(&options.program), Mount::read_only(&keys)],
-        hidden: vec![options.data.clone()],
         workdir: keys,
         network: NetworkMode::Host,
-        is_required: view.resources.is_production,
+        is_required: sandboxed::is_required(view),
         ..Spec::default()
     };
     let spec = options.process(

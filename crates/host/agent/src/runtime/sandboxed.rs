@@ -43,7 +43,7 @@ pub(super) fn arguments(spec: &Spec, program: &Path, args: &[String]) -> Vec<Str
 }
 
 /// Without mounts of its own, another user might not reach an executable beside `dujiang`, so the agent's user runs it.
-fn sdk_uid(uid: u32) -> u32 {
+pub(super) fn platform_program_uid(uid: u32) -> u32 {
     if Support::of_host().has_namespaces {
         uid
     } else {
@@ -84,14 +84,18 @@ pub(super) fn write_files(
         if !application.spec.sdk {
             files::remove_file(&dir.join(name))?;
         } else if let Some(content) = workload.credentials.get(name) {
-            update_private_file(&dir.join(name), content.0.as_bytes(), sdk_uid(uid))?;
+            update_private_file(
+                &dir.join(name),
+                content.0.as_bytes(),
+                platform_program_uid(uid),
+            )?;
         }
     }
     if let Some(units) = units {
         update_private_file(
             &dir.join(UNITS_FILE),
             &serde_json::to_vec(&units)?,
-            sdk_uid(uid),
+            platform_program_uid(uid),
         )?;
     }
 
@@ -139,7 +143,7 @@ pub(super) fn sdk_instance(
     mounts.extend(Mount::executable(program).filter(|_| !program.starts_with(dir)));
 
     let spec = Spec {
-        uid: sdk_uid(uid),
+        uid: platform_program_uid(uid),
         dir: dir.join(format!("{}.sandbox", address.port())),
         mounts,
         workdir: release.unwrap_or_else(|| dir.to_owned()),
