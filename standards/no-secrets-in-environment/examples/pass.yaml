@@ -1,3 +1,3 @@
 name: shop
 command: [shop]
-env: { TOKEN_LIFETIME: "60" }
+env: { TOKEN_LIFETIME: "60", DB_PASSWORD: $(PGPASSWORD), API_KEY: $(secret.key) }

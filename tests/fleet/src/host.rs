@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use dujiang_api::command::CommandOutput;
+use dujiang_api::instances::FIRST_WORKER;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::readiness::Findings;
 use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
@@ -297,8 +299,13 @@ impl HostState {
                 let crashes = status
                     .template(set.revision)
                     .is_some_and(|template| template.command == CRASHING_COMMAND);
-                for number in set.numbers(application.spec.instances) {
-                    let Some(port) = status.placement[name].port(number) else {
+                for number in application.instance_numbers(&self.options.dc, set) {
+                    let port = if number < FIRST_WORKER {
+                        status.placement[name].port(number)
+                    } else {
+                        Some(0)
+                    };
+                    let Some(port) = port.filter(|_| !application.is_held(set)) else {
                         continue;
                     };
                     let report = InstanceReport {
@@ -355,6 +362,11 @@ impl HostState {
                 certificates: Vec::new(),
                 test_promotion: None
             })),
+            Work::Command(command) => Ok(serde_json::to_value(CommandOutput {
+                offset: 0,
+                text: command.template.args.join(" "),
+                exit_code: Some((command.template.command == CRASHING_COMMAND).into()),
+            })?),
             Work::Fault(_) => Ok(Value::Null),
             Work::ResolveBranch { .. } => {
                 agent.get::<Repository>(&input).await?;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_api::migration::Migration;
+use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary, is_commit};
 use serde_json::{Value, json};
@@ -60,6 +61,7 @@ impl Metadata {
         names.extend(
             OPENAPI_FILES
                 .iter()
+                .chain(&[PROCFILE])
                 .filter(|name| dir.join(name).exists())
                 .map(ToString::to_string),
         );
@@ -128,11 +130,10 @@ impl Metadata {
 
     /// The project, with its image pinned to the built one.
     pub fn project(&self) -> Result<Project, ArtifactError> {
-        let mut project = Project::parse(self.file(PROJECT_FILE)?).map_err(|(_, cause)| {
-            ArtifactError::InvalidProject {
-                file: PROJECT_FILE,
-                cause,
-            }
+        let mut project = Project::parse_with(self.file(PROJECT_FILE)?, self.file(PROCFILE).ok())
+            .map_err(|(_, cause)| ArtifactError::InvalidProject {
+            file: PROJECT_FILE,
+            cause,
         })?;
         if project.image.is_some() {
             let image = self.provenance()?.image.or(project.image).filter(|image| {

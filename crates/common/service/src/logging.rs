@@ -11,7 +11,8 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use crate::lease_thread;
 
-const ENV_FILTER: &str = "DUJIANG_LOG";
+/// The environment variable with the log filter.
+pub const ENV_FILTER: &str = "DUJIANG_LOG";
 /// Lines of the lease thread that can wait for the disk. Further ones are dropped.
 const QUEUED_LINES_MAX: usize = 4_096;
 

@@ -172,8 +172,10 @@ pub fn required_privileges(
     old: Option<&ApplicationSpec>,
     has_own_user: bool,
 ) -> Vec<Privilege> {
-    let keeps_code = old
-        .is_some_and(|old| old.template() == new.template() && (new.suspended || !old.suspended));
+    let keeps_code = new.is_placeholder()
+        || old.is_some_and(|old| {
+            old.template() == new.template() && (new.suspended || !old.suspended)
+        });
     let keeps_routes = old.is_some_and(|old| old.shares_default_host() && old.routes == new.routes);
 
     let mut required = Vec::new();
@@ -206,6 +208,20 @@ fn check_privileges(
     );
 
     Err(ApiError::new(Code::Forbidden, detail))
+}
+
+/// Rejects a user's command that would run as the platform's user.
+pub(crate) fn check_command(spec: &ApplicationSpec) -> ApiResult<()> {
+    if required_privileges(spec, None, nix::unistd::geteuid().is_root())
+        .contains(&Privilege::Unisolated)
+    {
+        return Err(ApiError::new(
+            Code::Forbidden,
+            "the command would run as the platform's user, which requires an operator certificate",
+        ));
+    }
+
+    Ok(())
 }
 
 /// Only an operator certificate can create an application on the SDK, and so only that can destroy its data.

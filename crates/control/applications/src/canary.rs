@@ -18,6 +18,7 @@ pub(crate) fn apply(
         (None, None) => return,
         (Some(canary), Some(rollout)) if canary.operation_uid == rollout.operation_uid => {
             canary.traffic.clone_from(&rollout.traffic);
+            status.held_revision = rollout.is_held.then_some(canary.revision);
             return;
         }
         _ => {}
@@ -47,6 +48,11 @@ pub(crate) fn apply(
         is_ready: false,
         traffic: rollout.traffic.clone(),
     });
+
+    // The hold outlasts a failed rollout, whose instance sets are removed a moment later.
+    if let Some((rollout, canary)) = rollout.zip(status.canary.as_ref()) {
+        status.held_revision = rollout.is_held.then_some(canary.revision);
+    }
 
     // The condition described other instances.
     status.conditions.clear();

@@ -3,10 +3,14 @@
 mod admission;
 mod autoscaler;
 mod canary;
+pub mod commands;
 mod controller;
 mod domains;
+mod exec;
 mod handlers;
+mod restart;
 mod rollout;
+mod scheduler;
 
 pub use admission::{Privilege, encrypt_values, required_privileges, zones};
 use dujiang_apiserver::Extensions;
@@ -21,6 +25,15 @@ pub fn register(extensions: &mut Extensions) {
         .admission
         .push(Box::new(domains::DomainAdmission));
     handlers::routes(&mut extensions.routes);
+    exec::routes(&mut extensions.routes);
+
+    extensions.workflows.register::<exec::ExecWorkflow>();
+    extensions
+        .workflows
+        .register::<exec::ScheduledRunWorkflow>();
+    extensions.workflows.register::<restart::RestartWorkflow>();
+
+    extensions.controller(Settings::new("schedules"), |_| scheduler::Scheduler);
     extensions.controller(Settings::new("rollouts"), controller::Rollouts::new);
     extensions.controller(Settings::new("autoscaler"), autoscaler::Autoscaling::new);
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::instances::{
-    ApplicationStatus, DataCenterInstances, Endpoint, InstanceSet, UPDATED,
+    ApplicationStatus, DataCenterInstances, Endpoint, FIRST_WORKER, InstanceSet, UPDATED,
 };
 use dujiang_api::platform::Application;
 use dujiang_api::report::InstanceReport;
@@ -183,10 +183,11 @@ pub(crate) fn update_endpoints(
             .template(revision)
             .is_some_and(|template| template.image.is_some())
     };
-    let reports = hosts
-        .values()
-        .flatten()
-        .flat_map(|host| host.instances.values().map(move |report| (host, report)));
+    let reports = hosts.values().flatten().flat_map(|host| {
+        host.instances
+            .range(..FIRST_WORKER)
+            .map(move |(_, report)| (host, report))
+    });
 
     let ready = reports.filter(|(_, report)| report.ready);
     let mut endpoints: Vec<_> = ready
@@ -278,7 +279,7 @@ impl Rollout<'_> {
         set: InstanceSet,
         hosts: &[HostState],
     ) -> Option<(ConditionStatus, String)> {
-        let numbers = set.numbers(self.application.spec.instances);
+        let numbers = self.application.instance_numbers(dc, set);
         let instances = hosts.iter().flat_map(|host| {
             let report = |number| {
                 host.instances
@@ -286,7 +287,8 @@ impl Rollout<'_> {
                     .filter(|report| report.revision == set.revision)
             };
             numbers
-                .clone()
+                .iter()
+                .copied()
                 .map(move |number| (host, number, report(number)))
         });
         let waiting = instances.filter(|(.., report)| report.is_none_or(|report| !report.ready));
@@ -394,6 +396,7 @@ mod tests {
                 operation_uid: command.to_owned(),
                 template,
                 traffic: CanaryTraffic::default(),
+                is_held: false,
             };
 
             canary::apply(&mut self.application, Some(&rollout), |_| true);

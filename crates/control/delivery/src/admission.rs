@@ -221,7 +221,7 @@ async fn check_program(
 ) -> ApiResult<()> {
     let name = new.name();
     let before = old.map(|old| old.spec.template());
-    if before.as_ref() == Some(&new.spec.template()) {
+    if before.as_ref() == Some(&new.spec.template()) || old.is_none() && new.spec.is_placeholder() {
         return Ok(());
     }
 

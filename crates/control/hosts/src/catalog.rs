@@ -439,6 +439,7 @@ pub(crate) fn share_of(application: &Application, host: Option<&HostId>) -> Appl
         spec: application.spec.clone(),
         status: ApplicationStatus {
             revisions: status.revisions.clone(),
+            held_revision: status.held_revision,
             data_centers: status.data_centers.clone(),
             placement: own.into_iter().collect(),
             flows: ApplicationFlows {

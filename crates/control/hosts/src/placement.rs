@@ -311,7 +311,12 @@ fn is_ready(cluster: &Cluster, application: &Application, host: &HostId) -> bool
     let serving = application.status.instances_in(&placement.dc).serving;
     let observed = cluster.observed();
 
-    serving.numbers(application.spec.instances).any(|number| {
+    let mut numbers: Vec<u16> = application.web_numbers(serving).collect();
+    if numbers.is_empty() {
+        numbers = application.instance_numbers(&placement.dc, serving);
+    }
+
+    numbers.iter().any(|number| {
         let name = format!("{}-{number}", application.id());
         let report = observed
             .agents

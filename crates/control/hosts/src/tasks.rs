@@ -63,6 +63,16 @@ pub fn state(cluster: &Cluster, host: &HostId, id: &str) -> TaskState {
     }
 }
 
+/// The state of an operation's task on its first host; `None` if it has no task.
+pub fn state_of(cluster: &Cluster, operation: &Operation) -> Option<TaskState> {
+    let cache = cluster.cache();
+    let task = cache
+        .record(&records::operation_key(operation.id()))
+        .and_then(records::decode)?;
+
+    Some(state(cluster, task.hosts.first()?, &task.id))
+}
+
 /// Waits up to `limit` until a task has an outcome or progress, or is blocked. Returns its state then.
 pub async fn wait(cluster: &Cluster, host: &HostId, id: &str, limit: Duration) -> TaskState {
     let deadline = Instant::now() + limit;

@@ -57,6 +57,15 @@ async fn admit_resource(
     request: &mut AdmissionRequest<'_>,
     new: Document,
 ) -> ApiResult<()> {
+    // It runs nothing, and its first deployment is checked in full.
+    if new.kind == ApplicationSpec::KIND
+        && new
+            .typed::<ApplicationSpec>()
+            .is_ok_and(|application| application.spec.is_placeholder())
+    {
+        return Ok(());
+    }
+
     let template = |document: &Document| {
         document
             .typed::<ApplicationSpec>()

@@ -81,6 +81,10 @@ actions! {
     DatabasesMaintain = "databases.maintain", Change;
     /// Obtain the credentials of an application in dev/test, to run it locally.
     ApplicationsRun = "applications.run", Start;
+    /// Run a command with an application's bindings, and read its output.
+    ApplicationsExec = "applications.exec", Change;
+    /// Restart an application's instances.
+    ApplicationsRestart = "applications.restart", Change;
     /// Run a pipeline, or upload a release.
     ReleasesCreate = "releases.create", Change;
     /// Promote a release, control its rollout, or roll it back.

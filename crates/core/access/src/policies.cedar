@@ -158,6 +158,8 @@ permit (
         Action::"access-tokens.write",
         Action::"app-tokens.issue",
         Action::"applications.run",
+        Action::"applications.exec",
+        Action::"applications.restart",
         Action::"machines.exec",
         Action::"workloads.restore",
         Action::"store.backup"
@@ -174,6 +176,8 @@ permit (
         Action::"resources.write",
         Action::"resources.delete",
         Action::"applications.run",
+        Action::"applications.exec",
+        Action::"applications.restart",
         Action::"workloads.restore"
     ],
     resource

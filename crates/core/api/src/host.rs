@@ -261,10 +261,11 @@ pub fn serving_addresses(application: &Application, host: &Host) -> Vec<SocketAd
 
 /// The addresses of one set of instances on a host; none unless the application is placed there.
 pub fn instance_addresses(
-    Application { spec, status, .. }: &Application,
+    application: &Application,
     set: InstanceSet,
     host: &Host,
 ) -> Vec<SocketAddr> {
+    let Application { spec, status, .. } = application;
     let id = HostId::new(host.id()).ok();
     let Some(placement) = id.and_then(|id| status.placement.get(&id)) else {
         return Vec::new();
@@ -275,8 +276,8 @@ pub fn instance_addresses(
         .map_or(&spec.image, |template| &template.image)
         .is_none()
     {
-        return set
-            .numbers(spec.instances)
+        return application
+            .web_numbers(set)
             .filter_map(|number| Some(host.spec.socket(placement.port(number)?)))
             .collect();
     }

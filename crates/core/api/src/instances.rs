@@ -2,18 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::canary::Canary;
 use crate::isolation::ApplicationFlows;
+use crate::process::{GRACE_PERIOD_S_DEFAULT, ProcessSpec};
 use crate::workload::BucketSpec;
 use crate::{AppId, Condition, DcId, HostId};
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
 pub const INSTANCES_MAX: u16 = 32;
+/// The offset of the workers' numbers, which follow those of the web instances of both revisions.
+pub const FIRST_WORKER: u16 = 2 * INSTANCES_MAX;
+/// The instance number under which release and scheduled commands log.
+pub const COMMAND_NUMBER: u16 = 4 * INSTANCES_MAX;
 /// The condition that is true once the current spec has been ready in every data center.
 pub const UPDATED: &str = "Updated";
 /// The environment variable in which an agent passes an [`InstanceTemplate`] to a sidecar, as JSON.
@@ -23,7 +31,7 @@ pub const ENV_TEMPLATE: &str = "DUJIANG_TEMPLATE";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct InstanceTemplate {
-    /// The executable.
+    /// The executable of the web process; empty if there is none.
     pub command: String,
     /// The container image; `None` for a process.
     pub image: Option<String>,
@@ -45,8 +53,43 @@ pub struct InstanceTemplate {
     pub cpu_millis: Option<u32>,
     /// The applications that it calls.
     pub services: Vec<AppId>,
+    /// Workers, scheduled commands and the release command, by name.
+    pub processes: BTreeMap<String, ProcessSpec>,
+    /// Seconds that a stopping process has to finish its work.
+    pub grace_period_s: Option<u32>,
     /// Its bucket.
     pub bucket: Option<BucketSpec>,
+}
+
+impl InstanceTemplate {
+    /// The time that a stopping process has to finish its work.
+    pub fn grace_period(&self) -> Duration {
+        Duration::from_secs(self.grace_period_s.unwrap_or(GRACE_PERIOD_S_DEFAULT).into())
+    }
+
+    /// The template of another program, given with its arguments, that has the same code, environment and limits.
+    #[must_use]
+    pub fn with_command(&self, command: &[String]) -> Self {
+        Self {
+            command: command.first().cloned().unwrap_or_default(),
+            args: command.iter().skip(1).cloned().collect(),
+            probe: None,
+            metrics: None,
+            processes: BTreeMap::new(),
+            ..self.clone()
+        }
+    }
+}
+
+/// The instances of one worker process in an [`InstanceSet`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkerGroup<'a> {
+    /// The name of the process.
+    pub name: &'a str,
+    /// Its program and arguments.
+    pub command: &'a [String],
+    /// The numbers of its instances.
+    pub numbers: Range<u16>,
 }
 
 /// A release whose signature the control plane has verified.
@@ -77,7 +120,7 @@ pub struct InstanceSet {
 
 impl InstanceSet {
     /// The numbers of `count` instances.
-    pub fn numbers(self, count: u16) -> std::ops::Range<u16> {
+    pub fn numbers(self, count: u16) -> Range<u16> {
         self.first..self.first + count
     }
 
@@ -127,10 +170,13 @@ impl InstancePlacement {
     /// An update runs the old and the new revision side by side.
     pub const PORTS_PER_INSTANCE: usize = 2;
 
-    /// The port of the instance with this number; `None` until one is allocated.
+    /// The port of the instance with this number; `None` for a worker, and until one is allocated.
     pub fn port(&self, number: u16) -> Option<u16> {
         let instance = usize::from(number % INSTANCES_MAX);
         let set = usize::from(number / INSTANCES_MAX);
+        if number >= FIRST_WORKER {
+            return None;
+        }
 
         self.ports
             .get(instance * Self::PORTS_PER_INSTANCE + set)
@@ -160,6 +206,15 @@ pub struct ApplicationStatus {
     pub revisions: Vec<InstanceRevision>,
     /// The highest revision so far. A number is never reused, because stopping instances still report it.
     pub last_revision: u64,
+    /// A restart has retired the revisions up to this one: they are replaced even if their template is current.
+    pub retired_revision: u64,
+    /// The revision of a canary whose release command has not succeeded. Its instances do not start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_revision: Option<u64>,
+    /// By scheduled process, when its last run was started, or else when its schedule took effect.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub scheduled_at: BTreeMap<String, Timestamp>,
     /// The hosts that run its instances. No other host receives its keys, secrets or releases.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub placement: BTreeMap<HostId, InstancePlacement>,
@@ -208,7 +263,7 @@ impl ApplicationStatus {
         if let Some(known) = self
             .revisions
             .iter()
-            .find(|known| known.template == *template)
+            .find(|known| known.number > self.retired_revision && known.template == *template)
         {
             return known.number;
         }

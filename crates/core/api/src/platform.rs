@@ -1,6 +1,7 @@
 //! Specs of data centers and applications.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -11,8 +12,11 @@ use crate::auth::AuthSpec;
 use crate::database_options::DatabaseOptions;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
-use crate::instances::{ApplicationStatus, InstanceTemplate, ReleaseRef};
+use crate::instances::{
+    ApplicationStatus, FIRST_WORKER, InstanceSet, InstanceTemplate, ReleaseRef, WorkerGroup,
+};
 pub use crate::network::Network;
+use crate::process::ProcessSpec;
 use crate::telemetry::{Slo, TelemetrySpec};
 use crate::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec};
 use crate::{AppId, DcId, HostId, RegionId, Resource};
@@ -163,7 +167,7 @@ pub type Application = Resource<ApplicationSpec, ApplicationStatus>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApplicationSpec {
-    /// Executable to run. A bare name is looked up in the directory of `dujiang`, then in `PATH`.
+    /// Executable of the web process; empty if there is none. A bare name is looked up in the directory of `dujiang`, then in `PATH`.
     pub command: String,
     /// The container image in which the command runs on Kubernetes. Without one, it runs as a process on the hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -178,10 +182,10 @@ pub struct ApplicationSpec {
     /// Whether it is built on the Rust SDK. It then runs without a sidecar, and holds its own credentials. Cannot change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sdk: bool,
-    /// Arguments, in which `$(PORT)` is replaced. With the SDK, they follow the platform's own.
+    /// Arguments, in which `$(NAME)` is replaced by a variable. With the SDK, they follow the platform's own.
     #[serde(default)]
     pub args: Vec<String>,
-    /// Extra environment. Secrets do not belong here.
+    /// Extra environment. Without the SDK, `$(NAME)`, `$(config.KEY)` and `$(secret.KEY)` are replaced in its values.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
     /// Small text files for the working directory, by relative path. Not with the SDK.
@@ -215,6 +219,15 @@ pub struct ApplicationSpec {
     /// A bucket at `AWS_ENDPOINT_URL`. Removing this field keeps the `Bucket`. Not with the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BucketSpec>,
+    /// Workers, scheduled commands and the release command, by name. Not with the SDK.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub processes: BTreeMap<String, ProcessSpec>,
+    /// Seconds that a stopping process has to finish its work; 30 by default. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace_period_s: Option<u32>,
+    /// The first rollout, while its release command has not succeeded. No instance starts until then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<String>,
     /// Scheduled jobs. Not with the SDK.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobSpec>,
@@ -255,6 +268,63 @@ pub struct ApplicationSpec {
 }
 
 impl Application {
+    /// Whether the instances of a set wait for the release command.
+    pub fn is_held(&self, set: InstanceSet) -> bool {
+        self.spec.held_by.is_some() || self.status.held_revision == Some(set.revision)
+    }
+
+    /// The numbers of a set's web instances.
+    pub fn web_numbers(&self, set: InstanceSet) -> Range<u16> {
+        let command = self
+            .status
+            .template(set.revision)
+            .map_or(&self.spec.command, |template| &template.command);
+        set.numbers(if command.is_empty() {
+            0
+        } else {
+            self.spec.instances
+        })
+    }
+
+    /// The workers of a set in `dc`. A canary has none, because no route could limit their share of the jobs.
+    pub fn workers(&self, dc: &DcId, set: InstanceSet) -> Vec<WorkerGroup<'_>> {
+        let processes = match self.status.template(set.revision) {
+            None => &self.spec.processes,
+            Some(template)
+                if self.status.instances_in(dc).serving == set
+                    || *template == self.spec.template() =>
+            {
+                &template.processes
+            }
+            Some(_) => return Vec::new(),
+        };
+
+        let mut groups = Vec::new();
+        let mut first = FIRST_WORKER + set.first;
+        for (name, process) in processes {
+            let numbers = first..first.saturating_add(process.worker_count(name));
+            first = numbers.end;
+            if !numbers.is_empty() {
+                groups.push(WorkerGroup {
+                    name,
+                    command: &process.command,
+                    numbers,
+                });
+            }
+        }
+
+        groups
+    }
+
+    /// The numbers of a set's web instances and workers in `dc`.
+    pub fn instance_numbers(&self, dc: &DcId, set: InstanceSet) -> Vec<u16> {
+        let workers = self
+            .workers(dc, set)
+            .into_iter()
+            .flat_map(|group| group.numbers);
+        self.web_numbers(set).chain(workers).collect()
+    }
+
     /// Whether it is neither suspended nor deleted.
     pub fn is_active(&self) -> bool {
         !self.spec.suspended && self.metadata.deleted_at.is_none()
@@ -275,6 +345,44 @@ impl Application {
 }
 
 impl ApplicationSpec {
+    /// Whether it only holds settings for its first deployment.
+    pub fn is_placeholder(&self) -> bool {
+        self.suspended
+            && self.template() == InstanceTemplate::default()
+            && self.routes.is_empty()
+            && self.hostnames.is_empty()
+            && !self.sdk
+            && !self.database
+            && self.cache.is_none()
+    }
+
+    /// Its workers per host.
+    pub fn worker_count(&self) -> u64 {
+        self.processes
+            .iter()
+            .map(|(name, process)| u64::from(process.worker_count(name)))
+            .sum()
+    }
+
+    /// Its web instances and workers per host.
+    pub fn instance_count(&self) -> u64 {
+        let web = if self.command.is_empty() {
+            0
+        } else {
+            self.instances
+        };
+        u64::from(web) + self.worker_count()
+    }
+
+    /// How many of its processes can run at once on `hosts` hosts: the instances, and one run of each schedule.
+    pub fn process_count(&self, hosts: u64) -> u64 {
+        let scheduled = self
+            .processes
+            .values()
+            .filter(|process| process.schedule.is_some());
+        hosts * self.instance_count() + scheduled.count() as u64
+    }
+
     /// Whether its cache is persistent and replicated.
     pub fn has_durable_cache(&self) -> bool {
         self.cache.is_some_and(|cache| cache.durable)
@@ -289,6 +397,8 @@ impl ApplicationSpec {
     pub fn template(&self) -> InstanceTemplate {
         let Self {
             command,
+            processes,
+            grace_period_s,
             image,
             release,
             args,
@@ -314,6 +424,8 @@ impl ApplicationSpec {
             memory_mib,
             cpu_millis,
             services,
+            processes,
+            grace_period_s,
         }
     }
 

@@ -177,22 +177,12 @@ pub struct InstanceReport {
 impl InstanceReport {
     /// The report of an instance that is not started until `dependency` is ready.
     pub fn waiting_for(dependency: Dependency, address: SocketAddr, revision: u64) -> Self {
-        let name = match dependency {
-            Dependency::Credentials => "its credentials",
-            Dependency::Gateway => "the gateway",
-            Dependency::Database => "its database",
-            Dependency::Cache => "its cache",
-            Dependency::Bucket => "its bucket",
-            Dependency::Release => "its release",
-            Dependency::Sandbox => "a host that enforces isolation",
-        };
-
         Self {
             address,
             ready: false,
             pid: None,
             starts: 0,
-            note: format!("waiting for {name}"),
+            note: dependency.note(),
             revision,
             waiting: true,
             failure: None,
@@ -218,8 +208,31 @@ pub enum Dependency {
     Bucket,
     /// The downloaded files of its release.
     Release,
+    /// The success of the release command of its first rollout.
+    ReleaseCommand,
+    /// The exit of the stopping instance that has its name, port or user.
+    Predecessor,
     /// The isolation that production requires.
     Sandbox,
+}
+
+impl Dependency {
+    /// Says that something waits for it.
+    pub fn note(self) -> String {
+        let name = match self {
+            Self::Credentials => "its credentials",
+            Self::Gateway => "the gateway",
+            Self::Database => "its database",
+            Self::Cache => "its cache",
+            Self::Bucket => "its bucket",
+            Self::Release => "its release",
+            Self::ReleaseCommand => "the release command",
+            Self::Predecessor => "an earlier instance to stop",
+            Self::Sandbox => "a host that enforces isolation",
+        };
+
+        format!("waiting for {name}")
+    }
 }
 
 /// One gateway's view of the routing table.

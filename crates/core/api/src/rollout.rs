@@ -25,6 +25,9 @@ pub struct RolloutSpec {
     pub template: InstanceTemplate,
     /// The requests that they are to receive.
     pub traffic: CanaryTraffic,
+    /// Whether they wait for the release command. Hosts prepare their release and bindings meanwhile.
+    #[serde(default)]
+    pub is_held: bool,
 }
 
 impl Kind for RolloutSpec {

@@ -57,23 +57,28 @@ pub struct JobSpec {
     pub schedule: String,
 }
 
-impl JobSpec {
-    /// The first scheduled time after `at`. Fails if the expression is invalid or has no such time.
-    pub fn next_after(&self, at: Timestamp) -> Result<Timestamp, ParseError> {
-        let second = if self.schedule.split_whitespace().count() == 5 {
-            "0 "
-        } else {
-            ""
-        };
-        let invalid = || ParseError::Schedule {
-            text: self.schedule.clone(),
-        };
+/// The first time after `at` that a cron expression in UTC matches. Fails if it is invalid or has no such time.
+pub fn next_tick(schedule: &str, at: Timestamp) -> Result<Timestamp, ParseError> {
+    let second = if schedule.split_whitespace().count() == 5 {
+        "0 "
+    } else {
+        ""
+    };
+    let invalid = || ParseError::Schedule {
+        text: schedule.to_owned(),
+    };
 
-        let schedule: Schedule = format!("{second}{}", self.schedule)
-            .parse()
-            .map_err(|_| invalid())?;
-        let next = schedule.after(at.to_zoned(TimeZone::UTC)).next();
-        next.map(|time| time.timestamp()).ok_or_else(invalid)
+    let parsed: Schedule = format!("{second}{schedule}")
+        .parse()
+        .map_err(|_| invalid())?;
+    let next = parsed.after(at.to_zoned(TimeZone::UTC)).next();
+    next.map(|time| time.timestamp()).ok_or_else(invalid)
+}
+
+impl JobSpec {
+    /// The [`next_tick`] of its schedule.
+    pub fn next_after(&self, at: Timestamp) -> Result<Timestamp, ParseError> {
+        next_tick(&self.schedule, at)
     }
 }
 

@@ -104,7 +104,9 @@ impl PodQuota {
 
         for application in applications.filter(|application| application.status.has_pods()) {
             let status = &application.status;
-            let pods = status.placement.len() as u64 * u64::from(application.spec.instances);
+            let pods = application
+                .spec
+                .process_count(status.placement.len() as u64);
 
             // The serving revision may have a higher limit than the spec.
             let limit = status.revisions.iter().try_fold(0, |highest, revision| {

@@ -63,7 +63,7 @@ fn demand(spec: &ApplicationSpec) -> (u64, u64) {
     let instances = if spec.image.is_some() {
         0
     } else {
-        u64::from(spec.instances)
+        spec.instance_count()
     };
     let instance_mib = u64::from(spec.memory_mib.unwrap_or_default());
     let cache_mib = spec.cache.map_or(0, |cache| u64::from(cache.memory_mib));

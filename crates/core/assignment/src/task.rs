@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dujiang_api::command::CommandRequest;
 use dujiang_api::drill::HostFault;
 use dujiang_api::readiness::PreflightCheck;
 use dujiang_api::{AppId, HostId, OperationId, UnitId};
@@ -45,6 +46,8 @@ pub enum Work {
         /// The command.
         command: Command,
     },
+    /// Runs a command with an application's bindings. Both its progress and its result are a `CommandOutput`.
+    Command(Box<CommandRequest>),
     /// Runs a preflight check. Its progress is a sentence, and its result the `Findings`.
     Preflight(PreflightCheck),
     /// Injects a drill's fault.
@@ -71,7 +74,7 @@ impl Work {
         match self {
             // By then, the process ID may be that of another session.
             Self::Database { command, .. } => !matches!(command, Command::CancelSession { .. }),
-            Self::Preflight(_) | Self::Fault(_) => false,
+            Self::Command(_) | Self::Preflight(_) | Self::Fault(_) => false,
             // The runner recognizes a run that it has started before.
             Self::ResolveBranch { .. } | Self::Build { .. } => true,
         }

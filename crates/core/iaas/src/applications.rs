@@ -64,9 +64,12 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
         "an application in dev/test cannot share the hostnames of production; use its own instead of `*` or `sdk`",
     )?;
 
+    let is_placeholder = new
+        .typed::<ApplicationSpec>()
+        .is_ok_and(|application| application.spec.is_placeholder());
     for field in ["memory_mib", "cpu_millis"] {
         require(
-            !new.spec[field].is_null(),
+            is_placeholder || !new.spec[field].is_null(),
             &format!("spec.{field}"),
             "is required for the environment's quota",
         )?;

@@ -251,10 +251,10 @@ impl Inventory {
         for application in self.applications_in(scope) {
             let spec = &application.spec;
             let hosts = self.host_count(application);
-            let instances = u64::from(spec.instances);
-            cpu_millis += hosts * instances * u64::from(spec.cpu_millis.unwrap_or_default());
+            let processes = spec.process_count(hosts);
+            cpu_millis += processes * u64::from(spec.cpu_millis.unwrap_or_default());
 
-            memory_mib += hosts * instances * u64::from(spec.memory_mib.unwrap_or_default());
+            memory_mib += processes * u64::from(spec.memory_mib.unwrap_or_default());
             memory_mib += self.cache_mib(application);
         }
 

@@ -6,6 +6,7 @@ pub mod dora;
 pub mod migrations;
 pub mod operation;
 pub mod pipeline;
+pub mod procfile;
 pub mod project;
 pub mod release;
 

@@ -1,7 +1,7 @@
 //! The parameters and results of the delivery workflows.
 
 use dujiang_api::operation::{OperationSpec, Target};
-use dujiang_api::{Kind as _, params};
+use dujiang_api::{HostId, Kind as _, params};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -90,6 +90,8 @@ pub struct RolloutProgress {
     pub owns_application: bool,
     /// The running migration of the application's units.
     pub migration: Option<String>,
+    /// The host that runs the release command.
+    pub command_host: Option<HostId>,
     /// The canary steps that have started.
     pub steps: Vec<StepAnalysis>,
 }

@@ -6,10 +6,13 @@ use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::ids::check_name;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::RouteRule;
+use dujiang_api::process::WEB;
 use dujiang_api::workload::{AutoscaleSpec, BucketSpec, CacheSpec, JobSpec};
 use dujiang_api::{AppId, DcId, Scope};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+
+use crate::procfile::{self, CommandLine, ProcessDefinition};
 
 /// The name of the file.
 pub const PROJECT_FILE: &str = "dujiang.yaml";
@@ -28,7 +31,7 @@ enum DefinitionError {
     StepName { name: String },
     #[error("pipeline.steps: at most {STEPS_MAX} are allowed, whose timeouts add up to 6 hours")]
     TooLong,
-    #[error("command: must not be empty")]
+    #[error("command: must not be empty, unless `processes` or a Procfile says what to run")]
     NoCommand,
 }
 
@@ -43,7 +46,11 @@ pub struct Project {
     #[serde(default)]
     pub sdk: bool,
     pub image: Option<String>,
-    command: Vec<String>,
+    #[serde(default)]
+    command: CommandLine,
+    #[serde(default)]
+    processes: BTreeMap<String, ProcessDefinition>,
+    grace_period_s: Option<u32>,
     #[serde(default)]
     pub env: BTreeMap<String, String>,
     #[serde(default)]
@@ -114,7 +121,30 @@ pub fn is_inside(path: &str) -> bool {
 }
 
 impl Project {
-    /// Parses and validates the file. The error has the line, if it is known, and the cause.
+    /// Like [`Self::parse`], and takes the commands that the file omits from the text of a Procfile.
+    pub fn parse_with(text: &str, procfile: Option<&str>) -> Result<Self, (Option<usize>, String)> {
+        let mut project = Self::parse(text)?;
+        let commands = procfile::parse(procfile.unwrap_or_default())
+            .map_err(|error| (None, error.to_string()))?;
+
+        for (name, command) in commands {
+            let declared = if name == WEB {
+                &mut project.command
+            } else {
+                &mut project.processes.entry(name).or_default().command
+            };
+            if declared.0.is_empty() {
+                *declared = command;
+            }
+        }
+
+        if project.command.0.is_empty() && project.processes.is_empty() {
+            return Err((None, DefinitionError::NoCommand.to_string()));
+        }
+        Ok(project)
+    }
+
+    /// Parses and validates the file alone. The error has the line, if it is known, and the cause.
     pub fn parse(text: &str) -> Result<Self, (Option<usize>, String)> {
         let project: Self = serde_saphyr::from_str_with_options(
             text,
@@ -172,26 +202,28 @@ impl Project {
             return Err(DefinitionError::TooLong);
         }
 
-        if self.command.is_empty() {
-            Err(DefinitionError::NoCommand)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     /// What an instance runs, without its files.
     pub fn template(&self) -> InstanceTemplate {
         InstanceTemplate {
             bucket: self.bucket,
-            command: self.command.first().cloned().unwrap_or_default(),
+            command: self.command.0.first().cloned().unwrap_or_default(),
             image: self.image.clone(),
-            args: self.command.iter().skip(1).cloned().collect(),
+            args: self.command.0.iter().skip(1).cloned().collect(),
             env: self.env.clone(),
             probe: self.probe.clone(),
             metrics: self.metrics.clone(),
             memory_mib: self.memory_mib,
             cpu_millis: self.cpu_millis,
             services: self.services.clone(),
+            processes: self
+                .processes
+                .iter()
+                .map(|(name, process)| (name.clone(), process.to_spec()))
+                .collect(),
+            grace_period_s: self.grace_period_s,
             ..InstanceTemplate::default()
         }
     }
@@ -212,7 +244,7 @@ impl Project {
 
         let mut parts = vec![
             json!(template),
-            json!({"owner": owner, "sdk": sdk, "suspended": false}),
+            json!({"owner": owner, "sdk": sdk, "suspended": false, "held_by": null}),
         ];
         parts.extend((!sdk).then(|| {
             json!({"autoscale": autoscale, "hostnames": hostnames, "routes": routes,
@@ -259,6 +291,20 @@ pub fn with_fields(mut spec: Value, fields: &Map<String, Value>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn procfile_completes_the_project() {
+        let text = "name: a\nprocesses: {worker: {instances: 2}, release: {command: [sleep, 1]}}";
+        let template = Project::parse_with(text, Some("web: a\nworker: b\nrelease: c"))
+            .unwrap()
+            .template();
+
+        assert_eq!(template.args, ["-c", "exec a"]);
+        assert_eq!(template.processes["worker"].command[2], "exec b");
+        assert_eq!(template.processes["worker"].instances, Some(2));
+        assert_eq!(template.processes["release"].command, ["sleep", "1"]);
+        assert!(Project::parse_with("name: a", None).is_err());
+    }
 
     #[test]
     fn rejects_unsafe_paths_and_ambiguous_steps() {

@@ -29,7 +29,7 @@ use crate::reporter::Reporter;
 use crate::runtime::{DriverContext, Releases};
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
-use crate::{cache_file, executor, faults, host_stats, jwks, purge, server};
+use crate::{cache_file, commands, executor, faults, host_stats, jwks, purge, server};
 
 /// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -101,6 +101,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
 
     let shared = Arc::new(shared);
     background.spawn(purge::run(shared.clone(), resources.clone()));
+    background.spawn(commands::stop_all(&options));
     background.spawn(executor::run(Arc::clone(&shared), resources.clone()));
 
     let report_now = Arc::new(Notify::new());
@@ -220,6 +221,7 @@ impl Agent {
                 return tracing::warn!(host = %name, "this host was removed from the platform");
             }
             self.shared.set_instances(self.instances.report());
+            *lock(&self.shared.commands) = self.instances.commands();
             *lock(&self.shared.storage) = self.instances.storage.report().map(Arc::new);
 
             tokio::select! {
@@ -387,7 +389,11 @@ impl Agent {
         self.shared.closing.store(true, Ordering::Relaxed);
         drop(self.shared.preflight.lock().await);
 
-        self.instances.stop().await;
+        lock(&self.shared.commands).clear();
+        tokio::join!(
+            self.instances.stop(),
+            commands::stop_all(&self.shared.options)
+        );
         self.shared.set_instances(BTreeMap::new());
         stop.send_replace(true);
 

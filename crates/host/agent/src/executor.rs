@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use crate::cache::ResourceCache;
 use crate::runtime::sandboxed;
 use crate::shared::Shared;
-use crate::{builds, faults, preflight};
+use crate::{builds, commands, faults, preflight};
 
 /// How often a command looks for its replica while that is not open.
 const REPLICA_POLL: Duration = Duration::from_millis(100);
@@ -81,6 +81,12 @@ impl Executor for HostExecutor {
             Work::Build { pipeline, run, .. } => {
                 Box::pin(builds::build(&self.shared, pipeline, run, task))
             }
+            Work::Command(request) => Box::pin(commands::run(
+                &self.shared.options,
+                &self.shared.commands,
+                request,
+                task,
+            )),
             Work::Preflight(check) => Box::pin(async move {
                 let findings = Box::pin(preflight::run_check(
                     &self.shared,

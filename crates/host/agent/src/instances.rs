@@ -14,6 +14,7 @@ use dujiang_service::process::{Priority, Spec, tail};
 use tokio::sync::watch;
 
 use crate::cache::ResourceCache;
+use crate::commands::Preparations;
 use crate::jwks::JwksCache;
 use crate::options::Options;
 use crate::runtime::{
@@ -153,6 +154,13 @@ impl Instances {
             .partition(|workload| workload.template.image.is_some());
         self.pods.apply(&view, pods).await;
         self.processes.apply(&view, processes).await;
+    }
+
+    /// The assigned commands, as of the last [`Self::apply`].
+    pub(crate) fn commands(&self) -> Preparations {
+        let mut commands = self.processes.commands();
+        commands.extend(self.pods.commands());
+        commands
     }
 
     /// The status of each process and Pod.

@@ -8,6 +8,7 @@ mod builds;
 mod cache;
 mod cache_file;
 mod certificates;
+mod commands;
 mod endpoint;
 mod error;
 mod executor;

@@ -17,6 +17,7 @@ use dujiang_service::lock;
 use tokio::runtime::Handle;
 
 use crate::certificates::CertificateManager;
+use crate::commands::Preparations;
 use crate::endpoint::Endpoint;
 use crate::error::AgentError;
 use crate::handle::ReplicaHandle;
@@ -46,6 +47,8 @@ pub(crate) struct Shared {
     pub(crate) versions: BTreeMap<String, String>,
     /// Identifies this run of the agent in its reports.
     pub(crate) session: String,
+    /// The assigned commands, as the main loop has last prepared them.
+    pub(crate) commands: Mutex<Preparations>,
     pub(crate) builds: Arc<Builds>,
     /// Held by the running preflight check, until it has removed its copy.
     pub(crate) preflight: tokio::sync::Mutex<()>,
@@ -76,6 +79,7 @@ impl Shared {
             metrics: Metrics::default(),
             handles: Mutex::default(),
             instances: Mutex::default(),
+            commands: Mutex::default(),
             caches: Mutex::default(),
             storage: Mutex::default(),
             leader_seen_ms: AtomicU64::new(boottime_ms()),

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use dujiang_api::process::WORKER_MIN_READY;
 use dujiang_api::report::InstanceReport;
-use dujiang_service::process::{ProcessSupervisor, Spec};
+use dujiang_service::process::{Process, ProcessSupervisor, Spec};
 use dujiang_service::sandbox::read_isolation;
 use futures_util::future::join_all;
 
 /// Time for a process to finish in-flight requests.
-const GRACE: Duration = Duration::from_secs(10);
+pub(crate) const GRACE: Duration = Duration::from_secs(10);
 
 /// A process that should run.
 #[derive(Debug)]
@@ -38,30 +40,44 @@ impl ProcessSet {
         }
     }
 
-    /// Stops the processes that are not desired with the same spec, then starts the missing ones.
-    pub(crate) async fn apply(&mut self, desired: Vec<DesiredProcess>) {
+    /// Gives up the processes that are not desired with the same spec, for the caller to stop.
+    pub(crate) fn take_outdated(
+        &mut self,
+        desired: &[DesiredProcess],
+    ) -> BTreeMap<String, (DesiredProcess, ProcessSupervisor)> {
         let (kept, outdated) = std::mem::take(&mut self.running)
             .into_iter()
             .partition::<BTreeMap<_, _>, _>(|(_, (old, _))| {
                 desired.iter().any(|new| new.spec == old.spec)
             });
         self.running = kept;
-        join_all(
-            outdated
-                .into_values()
-                .map(|(_, supervisor)| supervisor.stop(GRACE)),
-        )
-        .await;
+        outdated
+    }
+
+    /// Stops the processes that are not desired with the same spec, then starts the missing ones.
+    pub(crate) async fn apply(&mut self, desired: Vec<DesiredProcess>) {
+        let outdated = self.take_outdated(&desired).into_values();
+        join_all(outdated.map(|(_, supervisor)| supervisor.stop(GRACE))).await;
 
         for process in desired {
             let running = self
                 .running
                 .remove(&process.spec.name)
                 .map(|(_, supervisor)| supervisor);
+            // Among an application's processes, only workers have no probe.
+            let min_ready = if process.revision > 0 {
+                WORKER_MIN_READY
+            } else {
+                Duration::ZERO
+            };
             let start = || {
-                process
-                    .can_start
-                    .then(|| ProcessSupervisor::start(process.spec.clone(), self.client.clone()))
+                process.can_start.then(|| {
+                    ProcessSupervisor::with_min_ready(
+                        process.spec.clone(),
+                        self.client.clone(),
+                        min_ready,
+                    )
+                })
             };
 
             if let Some(supervisor) = running.or_else(start) {
@@ -94,5 +110,14 @@ impl ProcessSet {
             .iter()
             .map(|(name, entry)| (name.clone(), report(entry)))
             .collect()
+    }
+}
+
+/// Stops the process of a record, if it still runs.
+pub(crate) async fn stop_recorded(record: PathBuf, grace: Duration) {
+    if let Ok(Some(process)) = Process::adopt(&record)
+        && let Err(error) = process.stop(grace).await
+    {
+        tracing::error!(%error, "cannot stop a process");
     }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use dujiang_api::error::chain;
 use futures_util::AsyncBufRead;
 use k8s_openapi::api::core::v1;
-use kube::api::{Api, ApiResource, DeleteParams, ListParams, LogParams, Patch, PatchParams};
+use kube::api::{
+    Api, ApiResource, DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams,
+};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::Request;
 use kube::{Client, Config};
@@ -100,6 +102,11 @@ impl Cluster {
         serde_json::from_value(list["items"].take()).map_err(failed)
     }
 
+    pub(crate) async fn pod(&self, namespace: &str, name: &str) -> Result<Pod, ClusterError> {
+        let request = collection("Pod", namespace).get(name, &GetParams::default());
+        serde_json::from_value(self.send(request).await?).map_err(failed)
+    }
+
     pub(crate) async fn delete(&self, kind: &str, object: &Value) -> Result<(), ClusterError> {
         let collection = collection(kind, text(object, "/metadata/namespace"));
         self.send(collection.delete(text(object, "/metadata/name"), &DeleteParams::background()))
@@ -107,21 +114,21 @@ impl Cluster {
             .map(drop)
     }
 
-    /// Follows a container's log from `seconds` ago. Each line starts with its timestamp.
+    /// Follows a container's log from its start, or from `seconds` ago with a timestamp before each line.
     pub(crate) async fn logs(
         &self,
         namespace: &str,
         pod: &str,
         container: &str,
-        seconds: u64,
+        seconds: Option<u64>,
     ) -> Result<impl AsyncBufRead + use<>, ClusterError> {
         let container = Some(container.to_owned());
-        let since_seconds = seconds.try_into().ok();
+        let since_seconds = seconds.map(u64::cast_signed);
         let params = LogParams {
             container,
             since_seconds,
             follow: true,
-            timestamps: true,
+            timestamps: seconds.is_some(),
             ..LogParams::default()
         };
 

@@ -56,7 +56,7 @@ impl Position {
                 &source.namespace,
                 &source.pod,
                 &source.container,
-                self.since.elapsed().as_secs() + 2,
+                Some(self.since.elapsed().as_secs() + 2),
             )
             .await;
         let mut stream = pin!(stream.map_err(io::Error::other)?);

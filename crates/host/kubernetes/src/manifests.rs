@@ -1,13 +1,18 @@
 //! Builds the Kubernetes objects of a host's workloads.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::LazyLock;
+use std::time::UNIX_EPOCH;
 
-use dujiang_api::bindings::{BINDINGS_FILE, POD_LIVENESS_PORT, Ports};
+use dujiang_api::bindings::{BINDINGS_FILE, CONFIG_FILE, POD_LIVENESS_PORT, Ports, SECRETS_FILE};
 use dujiang_api::canary::ENV_SUPERVISED;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceSet, InstanceTemplate};
 use dujiang_api::platform::{Application, KubernetesSpec, Network};
+use dujiang_api::process::ProcessType;
 use dujiang_api::protocol::Secret;
 use dujiang_api::report::Dependency;
+use dujiang_api::variables::{ExpansionError, Invocation, SettingValues, Variables, expand};
 use dujiang_api::{AppId, HostId, PlatformId, Scope};
 use dujiang_assignment::{PodQuota, Section};
 use serde_json::{Value, json};
@@ -20,14 +25,19 @@ pub const KEYRING_FILE: &str = "keyring.json";
 pub const UNITS_FILE: &str = "units.json";
 pub(crate) const APPLICATION_LABEL: &str = "dujiang.io/application";
 pub(crate) const REVISION_LABEL: &str = "dujiang.io/revision";
+pub(crate) const PROCESS_LABEL: &str = "dujiang.io/process";
+/// Takes the place of the host label on the objects of a command, which its task manages instead of the reconciler.
+const COMMAND_HOST_LABEL: &str = "dujiang.io/command-host";
+const SESSION_LABEL: &str = "dujiang.io/session";
 const HOST_LABEL: &str = "dujiang.io/host";
 const PLATFORM_LABEL: &str = "dujiang.io/platform";
 /// The port on which gateways connect to a Pod.
 pub(crate) const POD_PORT: u16 = 18_443;
 /// The name of the `ResourceQuota` and of the `NetworkPolicy`.
 const POLICY_NAME: &str = "dujiang";
-const TOKEN: &str = "SIDECAR_TOKEN";
-const BUCKET_SECRET: &str = "BUCKET_SECRET";
+pub(crate) const PROGRAM_CONTAINER: &str = "program";
+/// Seconds for which a web process still gets requests after its Pod is deleted.
+const PRE_STOP_S: u64 = 3;
 const SIDECAR_MEMORY_MIB: u64 = 128;
 /// Different users keep the program from reading the sidecar's files through `/proc`.
 const PROGRAM_UID: u32 = 10_001;
@@ -37,15 +47,30 @@ const CPU_OVERCOMMIT: u32 = 10;
 /// During a rollout, old, new and terminating Pods all count toward the quota.
 const QUOTA_HEADROOM: u64 = 3;
 
-/// One revision of an application on one host.
+/// Identifies this run of the agent.
+static SESSION: LazyLock<String> = LazyLock::new(|| {
+    UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_micros()
+        .to_string()
+});
+
+/// One process of one revision of an application on one host.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Workload {
     /// The application's name.
     pub name: AppId,
     /// The application.
     pub application: std::sync::Arc<Application>,
-    /// The revision and its instance numbers.
+    /// The revision.
     pub set: InstanceSet,
+    /// How the process runs.
+    pub process_type: ProcessType,
+    /// The name of the process, or the ID of a command's task.
+    pub process: String,
+    /// The numbers of its instances.
+    pub numbers: Range<u16>,
     /// What its instances run.
     pub template: InstanceTemplate,
     /// What keeps new instances from starting. Running ones are left alone meanwhile.
@@ -58,6 +83,67 @@ pub struct Workload {
     pub token: Secret,
     /// The secret access key of its bucket.
     pub bucket_secret: Secret,
+}
+
+impl Workload {
+    /// Selects the objects of a command.
+    pub(crate) fn selector(&self) -> String {
+        format!("{COMMAND_HOST_LABEL},{PROCESS_LABEL}={}", self.process)
+    }
+
+    /// The program's arguments and variables in a Pod, with the settings as they are now.
+    pub(crate) fn invocation(&self) -> Result<Invocation, ExpansionError> {
+        let template = &self.template;
+        if self.application.spec.sdk {
+            let mut env = template.env.clone();
+            env.insert(ENV_SUPERVISED.to_owned(), "1".to_owned());
+            return Ok(Invocation {
+                args: template.args.clone(),
+                env,
+            });
+        }
+
+        let name = self.name.as_str();
+        let mut bindings =
+            Ports::POD.environment(name, &template.services, &self.token.0, "/dujiang/settings");
+        bindings.insert("HOME".to_owned(), "/tmp".to_owned());
+        if template.bucket.is_some() {
+            bindings.extend(Ports::POD.bucket_environment(name, &self.bucket_secret.0));
+        }
+
+        let values = |file: &str| -> Variables {
+            self.settings
+                .get(file)
+                .and_then(|json| serde_json::from_str(&json.0).ok())
+                .unwrap_or_default()
+        };
+        let settings = SettingValues {
+            config: values(CONFIG_FILE),
+            secrets: values(SECRETS_FILE),
+        };
+        expand(template, &bindings, &settings)
+    }
+
+    /// The invocation as the kubelet gets it. An expanded argument may hold a credential, so it refers to a variable.
+    fn pod_invocation(&self) -> Option<Invocation> {
+        let Invocation { mut args, mut env } = self.invocation().ok()?;
+        for (index, (arg, original)) in args.iter_mut().zip(&self.template.args).enumerate() {
+            if *arg == *original {
+                *arg = literal(original);
+            } else {
+                let variable = format!("DUJIANG_ARGUMENT_{index}");
+                let value = std::mem::replace(arg, format!("$({variable})"));
+                env.insert(variable, value);
+            }
+        }
+
+        Some(Invocation { args, env })
+    }
+}
+
+/// The key of a variable in the workload's Secret. The kubelet reads it at each start, so a new value replaces no Pod.
+fn variable_key(index: usize) -> String {
+    format!("variable-{index}")
 }
 
 /// Everything that a host runs on its data center's cluster.
@@ -101,9 +187,36 @@ impl DesiredState {
         )
     }
 
+    /// Selects the objects of the commands that earlier agents of the host have left behind.
+    pub(crate) fn abandoned_selector(&self) -> String {
+        format!(
+            "{PLATFORM_LABEL}={},{COMMAND_HOST_LABEL}={},{SESSION_LABEL}!={}",
+            self.platform, self.host, *SESSION
+        )
+    }
+
+    /// The labels of all the application's instances on the host, or those of one command.
+    fn labels(&self, workload: &Workload) -> Value {
+        let mut labels = json!({PLATFORM_LABEL: self.platform, APPLICATION_LABEL: workload.name});
+        if workload.process_type == ProcessType::Command {
+            labels[COMMAND_HOST_LABEL] = self.host.as_str().into();
+            labels[SESSION_LABEL] = SESSION.as_str().into();
+            labels[PROCESS_LABEL] = workload.process.as_str().into();
+        } else {
+            labels[HOST_LABEL] = self.host.as_str().into();
+        }
+
+        labels
+    }
+
     /// The name of a workload's Deployment, Secret and `ConfigMap`.
     pub(crate) fn name_of(&self, workload: &Workload) -> String {
-        format!("{}-{}-r{}", workload.name, self.host, workload.set.revision)
+        let revision = format!("{}-{}-r{}", workload.name, self.host, workload.set.revision);
+        match workload.process_type {
+            ProcessType::Web => revision,
+            ProcessType::Worker => format!("{revision}-w{}", workload.numbers.start),
+            ProcessType::Command => format!("command-{}", workload.process),
+        }
     }
 
     /// All objects, each after those that it needs.
@@ -125,8 +238,8 @@ impl DesiredState {
 
         // Only the Deployment waits for a binding: running Pods still need their files renewed.
         let own = workloads().flat_map(|workload| {
-            let may_apply =
-                |object: &Value| workload.waits_for.is_none() || object["kind"] != "Deployment";
+            let can_start = workload.waits_for.is_none() && workload.invocation().is_ok();
+            let may_apply = move |object: &Value| can_start || object["kind"] != "Deployment";
             std::iter::once(self.egress_policy(workload))
                 .chain(self.workload_objects(workload))
                 .filter(may_apply)
@@ -164,7 +277,7 @@ impl DesiredState {
 
     /// Adds the application's flows to the policy of its namespace.
     fn egress_policy(&self, workload: &Workload) -> Value {
-        let labels = json!({PLATFORM_LABEL: self.platform, HOST_LABEL: self.host, APPLICATION_LABEL: workload.name});
+        let labels = self.labels(workload);
         let metadata = json!({"name": self.name_of(workload), "namespace": namespace_of(&workload.application), "labels": labels});
 
         let mut egress = Vec::new();
@@ -188,19 +301,24 @@ impl DesiredState {
             settings,
             ..
         } = workload;
-        let labels = json!({PLATFORM_LABEL: self.platform, HOST_LABEL: self.host, APPLICATION_LABEL: workload.name,
-            REVISION_LABEL: workload.set.revision.to_string()});
+        let mut labels = self.labels(workload);
+        labels[REVISION_LABEL] = workload.set.revision.to_string().into();
+        labels[PROCESS_LABEL] = workload.process.as_str().into();
         let name = self.name_of(workload);
         let metadata =
             json!({"name": name, "namespace": namespace_of(application), "labels": labels});
 
-        let secrets: BTreeMap<_, _> = credentials
+        let invocation = workload.pod_invocation().unwrap_or_default();
+        let variables = invocation
+            .env
+            .values()
+            .enumerate()
+            .map(|(index, value)| (variable_key(index), value));
+        let secrets: BTreeMap<String, &String> = credentials
             .iter()
             .chain(settings)
-            .chain([
-                (&TOKEN, &workload.token),
-                (&BUCKET_SECRET, &workload.bucket_secret),
-            ])
+            .map(|(file, content)| ((*file).to_owned(), &content.0))
+            .chain(variables)
             .collect();
         let secret_volume = |volume: &str, files: &BTreeMap<&str, Secret>| {
             let items: Value = files
@@ -230,32 +348,35 @@ impl DesiredState {
             "enableServiceLinks": false,
             // The sidecar reports the program's CPU time.
             "shareProcessNamespace": true,
-            "terminationGracePeriodSeconds": 15,
+            "terminationGracePeriodSeconds": template.grace_period().as_secs() + PRE_STOP_S,
             "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
-            "containers": [self.program(workload)],
+            "containers": [self.program(workload, &invocation)],
             "volumes": [secret_volume("credentials", credentials), secret_volume("settings", settings),
                 {"name": "files", "configMap": {"name": name, "items": items}}, {"name": "tmp", "emptyDir": {"sizeLimit": "1Gi"}}],
         });
         if !application.spec.sdk {
-            pod["initContainers"] = json!([self.sidecar(template)]);
+            pod["initContainers"] = json!([self.sidecar(template, workload.process_type)]);
         }
+
+        let runner = if workload.process_type == ProcessType::Command {
+            pod["restartPolicy"] = "Never".into();
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": pod})
+        } else {
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": {
+                "replicas": workload.numbers.len(), "selector": {"matchLabels": labels},
+                "template": {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}}})
+        };
 
         [
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": secrets}),
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
-            json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": {
-                "replicas": application.spec.instances, "selector": {"matchLabels": labels},
-                "template": {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}}}),
+            runner,
         ]
     }
 
-    fn program(&self, workload: &Workload) -> Value {
-        let Workload { name, template, .. } = workload;
-        let mut env: BTreeMap<_, _> = template
-            .env
-            .iter()
-            .map(|(name, value)| (name.clone(), literal(value)))
-            .collect();
+    fn program(&self, workload: &Workload, invocation: &Invocation) -> Value {
+        let template = &workload.template;
+        let is_web = workload.process_type == ProcessType::Web;
         let mut command = vec![literal(&template.command)];
         let mut mounts = vec![json!({"name": "tmp", "mountPath": "/tmp"})];
 
@@ -267,56 +388,33 @@ impl DesiredState {
             ];
             command.extend(connection_flags(&files));
             mounts.push(mount("credentials"));
-            env.insert(ENV_SUPERVISED.to_owned(), "1".to_owned());
         } else {
-            env.entry("HOME".to_owned())
-                .or_insert_with(|| "/tmp".to_owned());
-            env.extend(Ports::POD.environment(
-                name.as_str(),
-                &template.services,
-                &format!("$({TOKEN})"),
-                "/dujiang/settings",
-            ));
-            if template.bucket.is_some() {
-                env.extend(
-                    Ports::POD.bucket_environment(name.as_str(), &format!("$({BUCKET_SECRET})")),
-                );
-            }
             mounts.extend(["settings", "files"].map(mount));
         }
 
-        command.extend(
-            template
-                .args
-                .iter()
-                .map(|arg| literal(&arg.replace("$(PORT)", &Ports::POD.program.to_string()))),
-        );
+        command.extend_from_slice(&invocation.args);
 
-        let secret = |key: &str| json!({"name": key, "valueFrom": {"secretKeyRef": {"name": self.name_of(workload), "key": key}}});
+        let secret = self.name_of(workload);
+        let variable = |(index, name): (usize, &String)| json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": variable_key(index)}}});
         let mut container = container(
-            "program",
+            PROGRAM_CONTAINER,
             template.image.as_deref().unwrap_or_default(),
             PROGRAM_UID,
             &command,
         );
-        container["env"] = [TOKEN, BUCKET_SECRET]
-            .map(secret)
-            .into_iter()
-            .chain(
-                env.iter()
-                    .map(|(name, value)| json!({"name": name, "value": value})),
-            )
-            .collect();
+        container["env"] = invocation.env.keys().enumerate().map(variable).collect();
         container["volumeMounts"] = mounts.into();
 
         // The sidecar decides whether the program is hung.
-        if !workload.application.spec.sdk {
+        if is_web && !workload.application.spec.sdk {
             container["livenessProbe"] = json!({"tcpSocket": {"port": POD_LIVENESS_PORT},
                 "periodSeconds": 2, "failureThreshold": 3, "terminationGracePeriodSeconds": 1});
         }
 
         // Gateways and the sidecar finish their requests first.
-        container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 3}}});
+        if is_web {
+            container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": PRE_STOP_S}}});
+        }
         if !template.files.is_empty() {
             container["workingDir"] = "/dujiang/files".into();
         }
@@ -334,11 +432,12 @@ impl DesiredState {
     }
 
     /// A native sidecar container, which starts before the program and stops after it.
-    fn sidecar(&self, template: &InstanceTemplate) -> Value {
+    fn sidecar(&self, template: &InstanceTemplate, process_type: ProcessType) -> Value {
         let flags = connection_flags(&[("identity", IDENTITY_FILE), ("bindings", BINDINGS_FILE)]);
         let command = [
             &["dujiang", "sidecar", "--data=/nonexistent"].map(str::to_owned)[..],
             &flags,
+            &[format!("--process-type={process_type}")],
         ]
         .concat();
         let template = InstanceTemplate {

@@ -6,7 +6,7 @@ use dujiang_api::report::InstanceReport;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
 use kube::core::{NotUsed, Object};
 
-use crate::manifests::POD_PORT;
+use crate::manifests::{POD_PORT, PROGRAM_CONTAINER};
 
 const LOG_LINES: usize = 6;
 
@@ -94,6 +94,43 @@ pub(crate) fn report(pod: &Pod, revision: u64) -> InstanceReport {
     });
 
     report
+}
+
+/// The ID of the program's container while it runs. A restart changes it.
+pub(crate) fn running_program(pod: &Pod) -> Option<&String> {
+    let program = containers(pod).find(|container| container.name == PROGRAM_CONTAINER)?;
+    program
+        .state
+        .as_ref()?
+        .running
+        .as_ref()
+        .and(program.container_id.as_ref())
+}
+
+/// How far the Pod of a command is.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum CommandState {
+    Pending,
+    Running,
+    Exited(i32),
+    Failed(String),
+}
+
+pub(crate) fn command_state(pod: &Pod) -> CommandState {
+    let program = containers(pod).find(|container| container.name == PROGRAM_CONTAINER);
+    let is_interrupted = pod.metadata.deletion_timestamp.is_some();
+
+    match program.and_then(last_exit) {
+        Some(exit) if exit.reason.as_deref() == Some("StartError") => {
+            CommandState::Failed(exit.message.clone().unwrap_or_default())
+        }
+        Some(exit) if !is_interrupted => CommandState::Exited(exit.exit_code),
+        _ if !is_live(pod) => CommandState::Failed("its Pod was evicted or deleted".to_owned()),
+        _ if running_program(pod).is_some() => CommandState::Running,
+        _ => containers(pod)
+            .find_map(failure)
+            .map_or(CommandState::Pending, CommandState::Failed),
+    }
 }
 
 fn last_exit(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use dujiang_api::process::{ProcessType, WORKER_MIN_READY};
 use dujiang_api::report::InstanceReport;
 use futures_util::future::{OptionFuture, join_all};
 use kube::ResourceExt as _;
@@ -13,8 +14,11 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, ClusterError, text};
+use crate::command;
 use crate::logs::{self, LogSource};
-use crate::manifests::{APPLICATION_LABEL, DesiredState, REVISION_LABEL, Workload, namespace_of};
+use crate::manifests::{
+    APPLICATION_LABEL, DesiredState, PROCESS_LABEL, REVISION_LABEL, Workload, namespace_of,
+};
 use crate::pods::{self, Pod};
 use crate::watcher::PodWatcher;
 
@@ -49,6 +53,7 @@ impl KubernetesRuntime {
             applied: None,
             errors: BTreeMap::new(),
             followers: BTreeMap::new(),
+            running_since: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
 
@@ -104,6 +109,8 @@ struct Reconciler {
     /// Why objects were rejected, by object name.
     errors: BTreeMap<String, ClusterError>,
     followers: BTreeMap<LogSource, AbortHandle>,
+    /// When each running container of a worker was first seen, by its ID.
+    running_since: BTreeMap<String, Instant>,
     tasks: JoinSet<()>,
 }
 
@@ -157,11 +164,11 @@ impl Reconciler {
 
         self.applied = None;
         self.watcher = None;
-        Ok(self
-            .cluster
-            .insert((path.clone(), Cluster::connect(path).await?))
-            .1
-            .clone())
+        let cluster = Cluster::connect(path).await?;
+        command::remove_matching(&cluster, &state.abandoned_selector()).await?;
+
+        self.cluster = Some((path.clone(), cluster.clone()));
+        Ok(cluster)
     }
 
     async fn reconcile(&mut self, state: &DesiredState) -> Result<Reports, ClusterError> {
@@ -193,14 +200,16 @@ impl Reconciler {
             self.applied = self.errors.is_empty().then_some((objects, at));
         }
 
-        let pods = self.live_pods(&cluster, state).await?;
+        let pods = self.pods(&cluster, state).await?;
 
         let mut instances = Vec::new();
         for workload in &state.workloads {
             let revision = workload.set.revision.to_string();
             let own = pods.iter().filter(|pod| {
                 let label = |name: &str| pod.labels().get(name).map(String::as_str);
-                label(APPLICATION_LABEL) == Some(workload.name.as_str())
+                pods::is_live(pod)
+                    && label(PROCESS_LABEL) == Some(workload.process.as_str())
+                    && label(APPLICATION_LABEL) == Some(workload.name.as_str())
                     && label(REVISION_LABEL) == Some(revision.as_str())
             });
             instances.extend(
@@ -210,13 +219,24 @@ impl Reconciler {
             );
         }
 
-        self.follow_logs(&cluster, &instances);
+        self.follow_logs(&cluster, &instances, &pods);
+        let running_since = std::mem::take(&mut self.running_since);
         let mut reports = Vec::new();
         for (name, pod, workload) in instances {
-            let report = match pod {
+            let mut report = match pod {
                 Some(pod) => pods::report(pod, workload.set.revision),
                 None => self.missing_pod(state, workload),
             };
+
+            if workload.process_type == ProcessType::Worker {
+                report.address.set_port(0);
+                if let Some(id) = pod.and_then(pods::running_program) {
+                    let since = running_since.get(id).copied().unwrap_or_else(Instant::now);
+                    self.running_since.insert(id.clone(), since);
+                    report.ready = since.elapsed() >= WORKER_MIN_READY;
+                    report.failure.take_if(|_| report.ready);
+                }
+            }
 
             reports.push(probe(&self.client, name, report));
         }
@@ -225,7 +245,7 @@ impl Reconciler {
     }
 
     /// The host's Pods, oldest first.
-    async fn live_pods(
+    async fn pods(
         &mut self,
         cluster: &Cluster,
         state: &DesiredState,
@@ -237,7 +257,7 @@ impl Reconciler {
         };
 
         let mut pods = self.watcher.insert(watcher).pods()?;
-        pods.retain(pods::is_live);
+
         pods.sort_by_key(|pod| (pod.creation_timestamp(), pod.name_any()));
         Ok(pods)
     }
@@ -258,11 +278,22 @@ impl Reconciler {
             Some(dependency) => {
                 InstanceReport::waiting_for(dependency, report.address, report.revision)
             }
-            None => report,
+            None => InstanceReport {
+                failure: workload
+                    .invocation()
+                    .err()
+                    .map(|error| format!("cannot start: {error}")),
+                ..report
+            },
         }
     }
 
-    fn follow_logs(&mut self, cluster: &Cluster, instances: &[(String, Option<&Pod>, &Workload)]) {
+    fn follow_logs(
+        &mut self,
+        cluster: &Cluster,
+        instances: &[(String, Option<&Pod>, &Workload)],
+        all: &[Pod],
+    ) {
         let mut outdated = std::mem::take(&mut self.followers);
         for (name, pod, _) in instances {
             let Some(pod) = *pod else { continue };
@@ -289,15 +320,22 @@ impl Reconciler {
             }
         }
 
-        outdated.values().for_each(AbortHandle::abort);
+        // A terminating Pod still works, for up to its grace period.
+        for (source, follower) in outdated {
+            if all.iter().any(|pod| pod.name_any() == source.pod) {
+                self.followers.insert(source, follower);
+            } else {
+                follower.abort();
+            }
+        }
         while self.tasks.try_join_next().is_some() {}
     }
 }
 
 fn names(workload: &Workload) -> impl Iterator<Item = String> {
     workload
-        .set
-        .numbers(workload.application.spec.instances)
+        .numbers
+        .clone()
         .map(|number| format!("{}-{number}", workload.name))
 }
 
@@ -307,7 +345,7 @@ async fn probe(
     name: String,
     mut report: InstanceReport,
 ) -> (String, InstanceReport) {
-    if !report.address.ip().is_unspecified() {
+    if !report.address.ip().is_unspecified() && report.address.port() != 0 {
         let response = client
             .get(format!("https://{}/readyz", report.address))
             .timeout(PROBE_TIMEOUT)

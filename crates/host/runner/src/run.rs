@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use dujiang_artifact::{BuildOutputs, Metadata, pack, read_text, summarize_tests};
 use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
+use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{BuildStep, PROJECT_FILE, Project};
 use dujiang_release::release::TestSummary;
 use dujiang_service::files;
@@ -225,9 +226,12 @@ impl Run<'_> {
                 name: PROJECT_FILE.to_owned(),
                 error,
             })?;
-        let project = Project::parse(&text).map_err(|(_, cause)| RunError::InvalidProject {
-            file: PROJECT_FILE,
-            cause,
+        let procfile = read_text(&self.project_dir.join(PROCFILE)).ok();
+        let project = Project::parse_with(&text, procfile.as_deref()).map_err(|(_, cause)| {
+            RunError::InvalidProject {
+                file: PROJECT_FILE,
+                cause,
+            }
         })?;
         let junit = project
             .pipeline

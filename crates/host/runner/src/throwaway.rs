@@ -8,7 +8,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dujiang_api::database_options::DatabaseOptions;
+use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::migration::Migration;
+use dujiang_api::process::RELEASE;
+use dujiang_api::variables::{Invocation, SettingValues, expand, refers_to_setting};
 use dujiang_release::project::Project;
 use dujiang_service::files;
 
@@ -97,11 +100,16 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             )?;
             this.env
                 .insert("REDIS_URL", format!("redis://:{password}@127.0.0.1:{port}"));
+            this.env.extend([
+                ("REDIS_HOST", "127.0.0.1".to_owned()),
+                ("REDIS_PORT", port),
+                ("REDIS_PASSWORD", password.clone()),
+            ]);
         }
 
         let port = free_port()?;
         let settings = write(dir, "settings.json", "{}")?;
-        let template = project.template();
+        let mut template = project.template();
         this.env.extend([
             ("HOST", "127.0.0.1".to_owned()),
             ("PORT", port.clone()),
@@ -112,26 +120,46 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             ("SECRETS_FILE", settings),
         ]);
 
-        let variables = template
+        // A build has no access to the application's settings.
+        for value in template
+            .env
+            .values_mut()
+            .filter(|value| refers_to_setting(value))
+        {
+            value.clone_from(&password);
+        }
+
+        if let Some(release) = template.processes.get(RELEASE) {
+            let words = this.env_arguments(&template.with_command(&release.command))?;
+            this.run("env", &words.iter().map(String::as_str).collect::<Vec<_>>())?;
+        }
+        if !template.command.is_empty() {
+            let words = this.env_arguments(&template)?;
+            this.serve(
+                "env",
+                &words.iter().map(String::as_str).collect::<Vec<_>>(),
+                &port,
+            )?;
+        }
+        Ok(this)
+    }
+
+    /// The arguments with which `env` runs the template's program.
+    fn env_arguments(&self, template: &InstanceTemplate) -> Result<Vec<String>, RunError> {
+        let bindings = self
             .env
             .iter()
-            .map(|(name, value)| format!("{name}={value}"));
-        let words: Vec<String> = variables
-            .chain([template.command.clone()])
-            .chain(
-                template
-                    .args
-                    .iter()
-                    .map(|arg| arg.replace("$(PORT)", &port)),
-            )
+            .map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect();
+        let Invocation { args, mut env } = expand(template, &bindings, &SettingValues::default())
+            .map_err(std::io::Error::other)?;
+        env.retain(|name, _| template.env.contains_key(name));
 
-        this.serve(
-            "env",
-            &words.iter().map(String::as_str).collect::<Vec<_>>(),
-            &port,
-        )?;
-        Ok(this)
+        let variables = env.iter().map(|(name, value)| format!("{name}={value}"));
+        Ok(variables
+            .chain([template.command.clone()])
+            .chain(args)
+            .collect())
     }
 
     fn start_database(
@@ -183,7 +211,15 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
             "sh",
             &["-c", &format!("until {ready}; do sleep 0.05; done")],
         )?;
-        self.env.insert("PGPASSWORD", password.to_owned());
+        let variables = [
+            ("PGHOST", "127.0.0.1"),
+            ("PGPORT", port.as_str()),
+            ("PGUSER", "app"),
+            ("PGDATABASE", "postgres"),
+            ("PGPASSWORD", password),
+        ];
+        self.env
+            .extend(variables.map(|(name, value)| (name, value.to_owned())));
 
         // `app` is the superuser of this server, and can switch to any role.
         let roles = options

@@ -1,6 +1,9 @@
 //! Changes a resource's spec with optimistic concurrency, and prints the result.
 
+use std::io::{self, Write as _};
+
 use dujiang_api::operation::OperationResponse;
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{Code, Kind, Object};
 use dujiang_client::{Client, Error, Precondition};
 use dujiang_install::Failure;
@@ -37,6 +40,41 @@ pub(crate) async fn edit<K: Kind>(
             response => return Ok(response?),
         }
     }
+}
+
+/// Creates an application that runs nothing unless it exists, so that it can have settings before its first deployment.
+pub(crate) async fn ensure_application(client: &Client, name: &str) -> Result<(), Failure> {
+    if client
+        .resources::<ApplicationSpec>()
+        .get_opt(name)
+        .await?
+        .is_some()
+    {
+        return Ok(());
+    }
+
+    let placeholder =
+        json!({"spec": {"command": "", "instances": 1, "routes": [], "suspended": true}});
+    let response = client
+        .dynamic(ApplicationSpec::PLURAL)
+        .put(name, &placeholder, Some(Precondition::Absent))
+        .await?;
+    if awaits_approval(&response) {
+        return Err(Failure::rejected(format!(
+            "applications/{name} does not exist, and its creation awaits approval"
+        ))
+        .hint(format!(
+            "repeat this after another user has run `dujiang approve {}`",
+            resources::name(&response)
+        )));
+    }
+
+    // The notice reveals a misspelled name. Standard output is reserved for the result.
+    let _ = writeln!(
+        io::stderr(),
+        "applications/{name} created; it runs nothing until it is deployed"
+    );
+    Ok(())
 }
 
 /// The resource, or an error that names it.

@@ -44,7 +44,8 @@ const LIMITS: Limits = Limits {
     header_timeout: Duration::from_secs(75),
     header_bytes: 32 << 10,
     max_age: None,
-    drain_timeout: Duration::from_secs(6),
+    // The application's grace period replaces it.
+    drain_timeout: Duration::ZERO,
 };
 /// Short, because an idle connection can occupy one of the program's workers.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -92,6 +93,7 @@ pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<T
 pub(crate) async fn serve(
     listener: TlsListener,
     upstream: Upstream,
+    drain_timeout: Duration,
     shutdown: impl Future<Output = ()>,
 ) {
     let admin: Router = Router::new()
@@ -110,9 +112,15 @@ pub(crate) async fn serve(
         }
     };
 
-    Server::per_connection(select, LIMITS)
-        .serve(listener, shutdown)
-        .await;
+    Server::per_connection(
+        select,
+        Limits {
+            drain_timeout,
+            ..LIMITS
+        },
+    )
+    .serve(listener, shutdown)
+    .await;
 }
 
 impl Upstream {

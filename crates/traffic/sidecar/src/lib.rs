@@ -27,28 +27,37 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitStatus;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dujiang_api::bindings::Ports;
 use dujiang_api::instances::InstanceTemplate;
-use dujiang_pki::Identity;
+use dujiang_api::process::ProcessType;
+use dujiang_pki::{Identity, TlsListener};
 use futures_util::FutureExt as _;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
 use crate::context::Context;
 use crate::ingress::Upstream;
 use crate::program::Program;
 pub use crate::program::{Launch, Sandbox};
 
+/// The time between SIGTERM and SIGKILL if requests have used up the grace period.
+const STOP_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+
 /// The sidecar's configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The instance's address, on which gateways connect; `None` on a developer's machine.
+    /// The instance's address, on which gateways connect to a web process, and the kubelet probes any other.
     pub listen: Option<SocketAddr>,
     /// The application's certificate.
     pub identity: Identity,
     /// The file with the application's bindings.
     pub bindings: PathBuf,
+    /// Only a web process receives requests.
+    pub process_type: ProcessType,
     /// What the instance runs.
     pub template: InstanceTemplate,
     /// How to start the program; `None` in a Pod, where the kubelet does.
@@ -106,7 +115,14 @@ async fn serve(
     endpoints.spawn(egress::serve(context.clone(), calls));
 
     let listener = match options.listen {
-        Some(address) => Some(ingress::bind(&context, address).await?),
+        Some(address) if options.process_type == ProcessType::Web => {
+            Some(ingress::bind(&context, address).await?)
+        }
+        Some(address) => {
+            let probes = TcpListener::bind(address).await?;
+            endpoints.spawn(context::accept(probes, |_| std::future::ready(())));
+            None
+        }
         None => None,
     };
     let ports = Ports {
@@ -116,12 +132,20 @@ async fn serve(
         services,
         bucket,
     };
-    let mut program = options
+    let program = options
         .launch
         .as_ref()
         .map(|launch| Program::start(&context, launch, sandbox, &options.template, ports))
         .transpose()?;
     on_start(port);
+
+    let grace = options.template.grace_period();
+    let shutdown: Shutdown<'_> = Box::pin(shutdown);
+    let Some(listener) = listener else {
+        return serve_without_requests(&context, options.process_type, program, grace, shutdown)
+            .await;
+    };
+
     let upstream = Upstream::new(
         context.clone(),
         network.clone(),
@@ -129,15 +153,70 @@ async fn serve(
         &options.template,
         program.is_none(),
     );
+    serve_requests(&context, listener, upstream, program, grace, shutdown).await
+}
+
+type Shutdown<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
+
+/// Resolves when the program exits. In a Pod, the kubelet watches it.
+async fn exited(program: Option<&mut Program>) -> io::Result<Option<ExitStatus>> {
+    match program {
+        Some(program) => program.wait().await.map(Some),
+        None => std::future::pending().await,
+    }
+}
+
+/// The program gets SIGTERM at once, and keeps its endpoints until it has exited.
+async fn serve_without_requests(
+    context: &Context,
+    process_type: ProcessType,
+    mut program: Option<Program>,
+    grace: Duration,
+    shutdown: Shutdown<'_>,
+) -> io::Result<Option<ExitStatus>> {
+    let (stop, stopping) = watch::channel(process_type != ProcessType::Worker);
+    let mut outbox = Box::pin(database::relay_outbox(context, None, stopping));
+    let supervise = async {
+        tokio::select! {
+            status = exited(program.as_mut()) => return status,
+            () = shutdown => {}
+        }
+
+        if let Some(program) = &mut program {
+            program.stop(grace).await?;
+
+            // Status 0 would report an interrupted command as a success.
+            if process_type == ProcessType::Command {
+                return Err(io::Error::other("the command was interrupted"));
+            }
+        }
+        Ok(None)
+    };
+
+    let result = tokio::select! {
+        result = supervise => result,
+        () = &mut outbox, if process_type == ProcessType::Worker => return Ok(None),
+    };
+
+    // An unfinished delivery is repeated when its claim expires.
+    stop.send_replace(true);
+    let _ = timeout(STOP_TIMEOUT_MIN, outbox).await;
+    result
+}
+
+/// The requests in flight finish first, because many servers exit on SIGTERM without waiting for them.
+async fn serve_requests(
+    context: &Context,
+    listener: TlsListener,
+    upstream: Upstream,
+    mut program: Option<Program>,
+    grace: Duration,
+    shutdown: Shutdown<'_>,
+) -> io::Result<Option<ExitStatus>> {
     let (stop, mut stopping) = watch::channel(false);
     let serve = async {
-        let Some(listener) = listener else {
-            shutdown.await;
-            return Ok(());
-        };
-
-        let outbox = database::relay_outbox(&context, &upstream, stopping.clone());
-        let requests = ingress::serve(listener, upstream.clone(), async {
+        let outbox = database::relay_outbox(context, Some(&upstream), stopping.clone());
+        let requests = ingress::serve(listener, upstream.clone(), grace, async {
             drop(stopping.wait_for(|stop| *stop).await);
         });
         let stopped = async {
@@ -146,17 +225,18 @@ async fn serve(
                 error = upstream.monitor() => return Err(error),
             }
             stop.send_replace(true);
-            Ok(())
+            Ok(Instant::now())
         };
-        tokio::try_join!(requests.map(Ok), outbox.map(Ok), stopped).map(drop)
+        tokio::try_join!(requests.map(Ok), outbox.map(Ok), stopped).map(|(.., since)| since)
     };
-    let Some(program) = &mut program else {
-        serve.await?;
-        return Ok(None);
-    };
-    tokio::select! {
-        status = program.wait() => return status.map(Some),
+    let stopping_since = tokio::select! {
+        status = exited(program.as_mut()) => return status,
         result = serve => result?,
+    };
+
+    if let Some(program) = &mut program {
+        let remaining = grace.saturating_sub(stopping_since.elapsed());
+        program.stop(remaining.max(STOP_TIMEOUT_MIN)).await?;
     }
-    program.stop().await.map(|()| None)
+    Ok(None)
 }

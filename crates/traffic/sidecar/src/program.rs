@@ -5,17 +5,15 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use dujiang_api::bindings::Ports;
+use dujiang_api::bindings::{CONFIG_FILE, Ports, SECRETS_FILE};
 use dujiang_api::instances::InstanceTemplate;
-use dujiang_service::sandbox;
+use dujiang_api::variables::{Invocation, SettingValues, expand};
+use dujiang_service::{files, sandbox};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getpid};
 use tokio::process::{Child, Command};
 
 use crate::context::Context;
-
-/// Time between SIGTERM and SIGKILL. With the drain of requests, it fits within the agent's grace period.
-const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Where and as whom the program runs.
 #[derive(Debug, Clone)]
@@ -51,14 +49,10 @@ impl Program {
         template: &InstanceTemplate,
         ports: Ports,
     ) -> io::Result<Self> {
-        let token = context.key.token();
-        let settings = launch.settings.to_string_lossy();
-        let mut variables = template.env.clone();
-        variables.extend(ports.environment(&context.name, &template.services, &token, &settings));
-        if template.bucket.is_some() {
-            variables
-                .extend(ports.bucket_environment(&context.name, &context.key.bucket_secret().0));
-        }
+        let Invocation {
+            args,
+            env: variables,
+        } = invocation(context, launch, template, ports)?;
 
         let mut command = if let Some(sandbox) = &sandbox {
             Command::from(sandbox.command(&template.command, &variables))
@@ -67,12 +61,7 @@ impl Program {
             command.envs(&variables);
             command
         };
-        command.args(
-            template
-                .args
-                .iter()
-                .map(|arg| arg.replace("$(PORT)", &ports.program.to_string())),
-        );
+        command.args(args);
 
         let child = command
             .current_dir(&launch.workdir)
@@ -90,7 +79,8 @@ impl Program {
         status
     }
 
-    pub(crate) async fn stop(&mut self) -> io::Result<()> {
+    /// Sends SIGTERM to the main process, and SIGKILL after `grace`.
+    pub(crate) async fn stop(&mut self, grace: Duration) -> io::Result<()> {
         if let Some(pid) = self.child.id() {
             if let Some(sandbox) = &self.sandbox {
                 sandbox.terminate(pid);
@@ -100,7 +90,7 @@ impl Program {
             }
         }
 
-        let result = match tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await {
+        let result = match tokio::time::timeout(grace, self.child.wait()).await {
             Ok(status) => status.map(drop),
             Err(_) => self.child.kill().await,
         };
@@ -109,6 +99,31 @@ impl Program {
         terminate_group();
         result
     }
+}
+
+/// The program's arguments and variables, with the settings as they are now.
+fn invocation(
+    context: &Context,
+    launch: &Launch,
+    template: &InstanceTemplate,
+    ports: Ports,
+) -> io::Result<Invocation> {
+    let dir = &launch.settings;
+    let mut bindings = ports.environment(
+        &context.name,
+        &template.services,
+        &context.key.token(),
+        &dir.to_string_lossy(),
+    );
+    if template.bucket.is_some() {
+        bindings.extend(ports.bucket_environment(&context.name, &context.key.bucket_secret().0));
+    }
+
+    let settings = SettingValues {
+        config: files::read_json(&dir.join(CONFIG_FILE))?.unwrap_or_default(),
+        secrets: files::read_json(&dir.join(SECRETS_FILE))?.unwrap_or_default(),
+    };
+    expand(template, &bindings, &settings).map_err(io::Error::other)
 }
 
 /// Sends SIGTERM to the program and its descendants, if they are in a process group that this process leads.

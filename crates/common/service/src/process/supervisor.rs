@@ -46,6 +46,11 @@ pub struct ProcessSupervisor {
 impl ProcessSupervisor {
     /// Starts supervising. `client` sends the readiness probes.
     pub fn start(spec: Spec, client: reqwest::Client) -> Self {
+        Self::with_min_ready(spec, client, Duration::ZERO)
+    }
+
+    /// Like [`Self::start`], but a process without a probe is ready only once it has run for `min_ready`.
+    pub fn with_min_ready(spec: Spec, client: reqwest::Client, min_ready: Duration) -> Self {
         let (sender, status) = watch::channel(Status {
             note: "starting".to_owned(),
             ..Status::default()
@@ -56,6 +61,7 @@ impl ProcessSupervisor {
             client,
             status: sender,
             backoff: BACKOFF_MIN,
+            min_ready,
         };
         tokio::spawn(worker.run(stops));
 
@@ -86,6 +92,7 @@ struct Worker {
     client: reqwest::Client,
     status: watch::Sender<Status>,
     backoff: Duration,
+    min_ready: Duration,
 }
 
 type Stops = mpsc::Receiver<(Duration, oneshot::Sender<()>)>;
@@ -206,7 +213,7 @@ impl Worker {
         let exit = loop {
             tokio::select! {
                 exit = process.wait() => break exit,
-                () = self.probe() => {}
+                () = self.probe(started) => {}
                 _ = rotate.tick() => self.rotate().await,
             }
         };
@@ -229,8 +236,9 @@ impl Worker {
     }
 
     /// Probes readiness once, then waits for the probe interval.
-    async fn probe(&self) {
+    async fn probe(&self, started: Instant) {
         let (ready, note) = match &self.spec.ready {
+            None if started.elapsed() < self.min_ready => (false, "started".to_owned()),
             None => (true, "running".to_owned()),
             Some(url) => match self.client.get(url).timeout(PROBE_TIMEOUT).send().await {
                 Ok(response) if response.status().is_success() => (true, "ready".to_owned()),

@@ -140,7 +140,7 @@ pub struct Context {
     /// During an undo, the result that the operation's steps have recorded.
     pub operation_result: Option<Value>,
     /// Set while an operation is admitted again for its approval.
-    pub(super) is_approval: bool,
+    pub is_approval: bool,
     unit_lock: Option<WriteGuard>,
 }
 

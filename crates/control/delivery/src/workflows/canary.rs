@@ -116,17 +116,31 @@ fn preview(operation: &Operation) -> CanaryTraffic {
 }
 
 /// Stages the creation of the `Rollout`.
-async fn request(ctx: &mut Context, records: &Records, operation: &mut Operation) -> ApiResult<()> {
+pub(super) async fn request(
+    ctx: &mut Context,
+    records: &Records,
+    is_held: bool,
+    operation: &mut Operation,
+) -> ApiResult<()> {
     let application = records.application()?;
     let spec = RolloutSpec {
         operation: operation.name().to_owned(),
         operation_uid: operation.metadata.uid.clone(),
         template: Plan::new(&ctx.app, records).await?.spec.template(),
         traffic: preview(operation),
+        is_held,
     };
     let rollout = admission::new_object(application.name(), spec).in_scope(application.scope());
 
-    let reason = format!("{} starts in all data centers", records.release.name());
+    let when = if is_held {
+        " after its release command"
+    } else {
+        ""
+    };
+    let reason = format!(
+        "{} starts in all data centers{when}",
+        records.release.name()
+    );
     operation.status.log("starting", reason, ctx.app.now());
     Ok(ctx.txn.save(&rollout)?)
 }
@@ -143,7 +157,7 @@ pub(super) async fn start(
     if canary.is_none() && !is_first {
         // The controller starts the canary of an existing `Rollout`, or removes that of a finished operation.
         if records.rollout.is_none() {
-            request(ctx, records, operation).await?;
+            request(ctx, records, false, operation).await?;
         }
         return Ok(Progress::Waiting);
     }

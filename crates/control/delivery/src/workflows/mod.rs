@@ -4,6 +4,7 @@ mod canary;
 mod first_rollout;
 mod hold;
 mod plan;
+mod release_command;
 mod rollout;
 mod run;
 mod schema;

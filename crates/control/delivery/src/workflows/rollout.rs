@@ -10,12 +10,14 @@ use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::operation::Operation;
 use dujiang_api::operation::Verdict;
 use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::process::RELEASE;
 use dujiang_api::rollout::RolloutSpec;
 use dujiang_apiserver::App;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_applications::commands;
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec, StageOutcome, StageRecord};
@@ -23,7 +25,7 @@ use dujiang_workflow::{Progress, Step};
 use serde_json::json;
 
 use super::plan::{Mode, Plan, Records, RolloutRequest, put};
-use super::{canary, first_rollout, schema};
+use super::{canary, first_rollout, release_command, schema};
 use crate::support::{competitors, rejected, result_of, wait};
 
 const MIGRATION_TIMEOUT_S: u64 = 24 * 3600;
@@ -34,6 +36,8 @@ pub(super) enum RolloutStep {
     Queue,
     Check,
     Expand,
+    /// Runs the release command.
+    Release,
     Start,
     Verify,
     Analyze,
@@ -58,6 +62,9 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             .while_paused(),
         Step::new(RolloutStep::Expand, "expand")
             .timeout_s(MIGRATION_TIMEOUT_S)
+            .while_paused(),
+        Step::new(RolloutStep::Release, "release")
+            .timeout_s(commands::STEP_TIMEOUT_S)
             .while_paused(),
         Step::new(RolloutStep::Start, "start")
             .timeout_s(600)
@@ -149,9 +156,9 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         let [older, newer] = competitors(&ctx.app, operation, is_sibling);
         let mut progress = result_of::<RolloutProgress>(operation);
 
-        if let Some(newer) =
-            newer.filter(|_| step < RolloutStep::Finalize && progress.migration.is_none())
-        {
+        let is_migrating = progress.migration.is_some()
+            || step == RolloutStep::Release && progress.command_host.is_some();
+        if let Some(newer) = newer.filter(|_| step < RolloutStep::Finalize && !is_migrating) {
             return Err(rejected(format!("{SUPERSEDED} {}", newer.name())));
         }
 
@@ -246,6 +253,7 @@ fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
     !instances.any(|(name, instance)| {
         name.rsplit_once('-')
             .is_some_and(|(of, _)| of == application.id())
+            && instance.address.port() != 0
             && instance.ready
             && ![0, canary.revision].contains(&instance.revision)
     })
@@ -291,11 +299,19 @@ async fn advance<P: RolloutRequest>(
             )
             .await;
         }
+        // An older release may not know the current schema.
+        RolloutStep::Release if !is_rollback => {
+            return release_command::run(ctx, &records, progress, operation).await;
+        }
         RolloutStep::Start => {
             return canary::start(ctx, &records, progress.is_first, operation).await;
         }
         RolloutStep::Verify => return canary::probe(app, &records, operation).await,
-        RolloutStep::Analyze if !progress.is_first && !is_rollback => {
+        RolloutStep::Analyze
+            if !progress.is_first
+                && !is_rollback
+                && !records.application()?.spec.command.is_empty() =>
+        {
             return canary::analyze(ctx, &records, P::MODE, progress, operation).await;
         }
         RolloutStep::Analyze if operation.status.paused => {
@@ -329,6 +345,31 @@ async fn advance<P: RolloutRequest>(
     Ok(Progress::Done)
 }
 
+/// The spec with which migrations, the release command and the canary find their database and cache; `None` if it is current.
+fn preparatory_spec(
+    records: &Records,
+    planned: &ApplicationSpec,
+    mode: Mode,
+    operation: &Operation,
+) -> Option<ApplicationSpec> {
+    let Some(existing) = records.active_application() else {
+        let is_held = mode != Mode::Rollback && planned.processes.contains_key(RELEASE);
+        return Some(ApplicationSpec {
+            held_by: is_held.then(|| operation.name().to_owned()),
+            ..planned.clone()
+        });
+    };
+
+    let mut spec = existing.spec.clone();
+    if planned.database {
+        spec.database = true;
+        spec.database_options.clone_from(&planned.database_options);
+    }
+    spec.cache = spec.cache.or(planned.cache);
+
+    (spec != existing.spec).then_some(spec)
+}
+
 /// Repeats the checks of the request, and creates the application or its database if they are missing.
 async fn check(
     ctx: &mut Context,
@@ -347,26 +388,8 @@ async fn check(
     }
 
     let (plan, findings) = Plan::checked(app, records, mode).await?;
-    match records.active_application() {
-        None => ctx.txn = put(app, name, &plan.spec).await?,
-        // Migrations need the database with its extensions and roles.
-        Some(existing)
-            if plan.spec.database
-                && (!existing.spec.database
-                    || plan.spec.database_options != existing.spec.database_options) =>
-        {
-            ctx.txn = put(
-                app,
-                name,
-                &ApplicationSpec {
-                    database: true,
-                    database_options: plan.spec.database_options.clone(),
-                    ..existing.spec.clone()
-                },
-            )
-            .await?;
-        }
-        Some(_) => {}
+    if let Some(spec) = preparatory_spec(records, &plan.spec, mode, operation) {
+        ctx.txn = put(app, name, &spec).await?;
     }
 
     progress.owns_application = records.active_application().is_none();

@@ -69,6 +69,8 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         Action::ResourcesWrite
         | Action::ResourcesDelete
         | Action::WorkloadsRestore
+        | Action::ApplicationsExec
+        | Action::ApplicationsRestart
         | Action::ApplicationsRun => {
             role == Role::Administrator || role == Role::ApplicationTeam && kind == "applications"
         }

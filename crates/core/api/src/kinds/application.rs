@@ -195,11 +195,7 @@ impl Kind for ApplicationSpec {
 }
 
 fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
-    errors.require(
-        !spec.command.is_empty(),
-        "spec.command",
-        "must not be empty",
-    );
+    super::processes::validate(spec, errors);
 
     let mut words = spec
         .args
@@ -241,6 +237,8 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         ),
         ("spec.bucket", spec.bucket.is_some()),
         ("spec.jobs", !spec.jobs.is_empty()),
+        ("spec.processes", !spec.processes.is_empty()),
+        ("spec.grace_period_s", spec.grace_period_s.is_some()),
         ("spec.autoscale", spec.autoscale.is_some()),
     ] {
         errors.require(

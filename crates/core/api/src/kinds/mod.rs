@@ -3,6 +3,7 @@
 mod application;
 mod datacenter;
 mod host;
+mod processes;
 mod unit;
 
 use crate::registry::Registry;

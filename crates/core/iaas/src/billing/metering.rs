@@ -173,7 +173,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
         let instances = if spec.suspended {
             0
         } else {
-            u64::from(spec.instances) * inventory.host_count(application)
+            spec.instance_count() * inventory.host_count(application)
         };
 
         for (payer, percent) in shares {

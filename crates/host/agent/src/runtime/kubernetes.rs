@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::isolation::Isolation;
+use dujiang_api::process::ProcessType;
 use dujiang_api::report::{Dependency, InstanceReport};
-use dujiang_kubernetes::{DesiredState, KubernetesRuntime, Workload};
+use dujiang_kubernetes::{CommandPod, DesiredState, KubernetesRuntime, Workload};
 
 use super::{HostView, Runtime};
+use crate::commands::{Preparation, Preparations};
 
 const NO_NETWORK_POLICY: &str =
     "the data center does not declare `kubernetes.enforces_network_policy`";
@@ -16,6 +18,7 @@ pub(crate) struct Pods {
     client: reqwest::Client,
     /// `None` while the data center has no cluster.
     runtime: Option<KubernetesRuntime>,
+    commands: Preparations,
     /// That of every Pod.
     isolation: Option<Isolation>,
     /// The instances that production does not run.
@@ -27,6 +30,7 @@ impl Pods {
         Self {
             client,
             runtime: None,
+            commands: Preparations::new(),
             isolation: None,
             refused: BTreeMap::new(),
         }
@@ -39,6 +43,7 @@ impl Runtime for Pods {
             options, resources, ..
         } = view;
         self.refused.clear();
+        self.commands.clear();
         let Some(cluster) = view.dc.kubernetes.clone() else {
             return self.stop().await;
         };
@@ -68,7 +73,7 @@ impl Runtime for Pods {
             }
         }
 
-        let state = DesiredState {
+        let mut state = DesiredState {
             cluster,
             platform: options.identity.name().platform().clone(),
             host: options.host.clone(),
@@ -78,8 +83,21 @@ impl Runtime for Pods {
                 .map(|dc| dc.spec.network)
                 .collect(),
             quotas: resources.pod_quotas.clone(),
-            workloads,
+            workloads: Vec::new(),
         };
+
+        for workload in workloads {
+            if workload.process_type == ProcessType::Command {
+                let task = workload.process.clone();
+                let preparation = match workload.waits_for {
+                    Some(dependency) => Preparation::Waiting(dependency),
+                    None => Preparation::Pod(Box::new(CommandPod::new(&state, workload))),
+                };
+                self.commands.insert(task, preparation);
+            } else if !workload.numbers.is_empty() {
+                state.workloads.push(workload);
+            }
+        }
 
         match &self.runtime {
             Some(runtime) => runtime.update(&state),
@@ -105,6 +123,10 @@ impl Runtime for Pods {
 
         reports.extend(self.refused.clone());
         reports
+    }
+
+    fn commands(&self) -> Preparations {
+        self.commands.clone()
     }
 
     async fn stop(&mut self) {

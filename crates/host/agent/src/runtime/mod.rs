@@ -23,6 +23,7 @@ pub(crate) use self::kubernetes::Pods;
 pub(crate) use self::processes::Processes;
 pub(crate) use self::releases::Releases;
 pub(crate) use self::workloads::HostView;
+use crate::commands::Preparations;
 
 /// A way of running instances. `tests/e2e/runtime` is the conformance suite.
 pub(crate) trait Runtime {
@@ -31,6 +32,9 @@ pub(crate) trait Runtime {
 
     /// The status of each instance, by name.
     fn report(&self) -> BTreeMap<String, InstanceReport>;
+
+    /// How each workload that is a command is to be run. Its task does that, because it must happen only once.
+    fn commands(&self) -> Preparations;
 
     /// Stops all instances.
     async fn stop(&mut self);

@@ -4,24 +4,57 @@
 //! working directory per instance.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io};
 
 use dujiang_api::bindings::BINDINGS_FILE;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
+use dujiang_api::process::ProcessType;
 use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::Workload;
-use dujiang_service::files;
-use dujiang_service::process::Priority;
+use dujiang_service::process::{Priority, Record, Spec};
+use dujiang_service::{files, logging, proc};
+use futures_util::future::join_all;
 use nix::unistd::geteuid;
 use serde_json::json;
+use tokio::task::JoinHandle;
 
 use super::{HostView, Releases, Runtime, sandboxed};
-use crate::supervised::{DesiredProcess, ProcessSet};
+use crate::commands::{self, Preparation, Preparations};
+use crate::supervised::{DesiredProcess, GRACE, ProcessSet, stop_recorded};
 
 /// A user ID is this plus a port of the application, which is unique on a host. The range is above the default subordinate IDs.
 pub(super) const UID_BASE: u32 = 500_000;
+
+/// Marks the sidecar of an application.
+const ENV_APPLICATION_UID: &str = "DUJIANG_APPLICATION_UID";
+/// Longer than any grace period, which the sidecar of an unknown instance enforces itself.
+const ORPHAN_GRACE: Duration = Duration::from_secs(600);
+
+/// What an instance holds until it has exited.
+#[derive(Debug, Clone)]
+struct Reservation {
+    application_uid: String,
+    /// The application's directory.
+    dir: PathBuf,
+    release: Option<PathBuf>,
+    uid: u32,
+    grace: Duration,
+}
+
+/// An instance within its grace period.
+#[derive(Debug)]
+struct Stopping {
+    reservation: Reservation,
+    report: InstanceReport,
+    task: JoinHandle<()>,
+}
+
+/// Why a workload cannot start, with the failure that causes it.
+type Obstacle = (Dependency, Option<String>);
 
 #[derive(Debug)]
 pub(crate) struct Processes {
@@ -29,6 +62,12 @@ pub(crate) struct Processes {
     releases: Releases,
     /// The instances whose dependencies are not ready. Some may have started earlier.
     waiting: BTreeMap<String, InstanceReport>,
+    /// Those of the desired instances, by name.
+    reservations: BTreeMap<String, Reservation>,
+    stopping: BTreeMap<String, Stopping>,
+    commands: Preparations,
+    /// The directory of the process records, once the instances that an earlier agent has left are stopping.
+    records: Option<PathBuf>,
 }
 
 impl Processes {
@@ -37,6 +76,130 @@ impl Processes {
             instances: ProcessSet::new(client),
             releases,
             waiting: BTreeMap::new(),
+            reservations: BTreeMap::new(),
+            stopping: BTreeMap::new(),
+            commands: Preparations::new(),
+            records: None,
+        }
+    }
+
+    /// Writes a workload's files, and fetches its release.
+    fn prepare(
+        &mut self,
+        view: &HostView<'_>,
+        workload: &Workload,
+        reservation: &Reservation,
+    ) -> Option<Obstacle> {
+        let Reservation { dir, uid, .. } = reservation;
+
+        // A stopping instance of another application must not see this one's files.
+        let mut others = self
+            .stopping
+            .values()
+            .map(|stopping| &stopping.reservation)
+            .chain(self.reservations.values());
+        if others.any(|other| {
+            other.application_uid != reservation.application_uid
+                && (other.uid == *uid || other.dir == *dir)
+        }) {
+            return Some((Dependency::Predecessor, None));
+        }
+
+        let written = write_files(view, dir, workload, *uid);
+        if let Some(refusal) = sandboxed::refusal(view.resources) {
+            return Some((Dependency::Sandbox, Some(refusal)));
+        }
+        if let Some(release) = &workload.template.release
+            && let Err(failure) = self.releases.ensure(release, &release.dir(dir))
+        {
+            return Some((Dependency::Release, failure));
+        }
+        if let Err(error) = written {
+            tracing::error!(path = %dir.display(), %error, "cannot write an application's files");
+            return Some((
+                Dependency::Credentials,
+                Some(format!("cannot get its files: {error}")),
+            ));
+        }
+
+        workload.waits_for.map(|dependency| (dependency, None))
+    }
+
+    /// Stops the outdated instances in the background, and defers the desired ones that need their names or ports.
+    fn retire(&mut self, desired: &mut [DesiredProcess]) {
+        for (name, (process, supervisor)) in self.instances.take_outdated(desired) {
+            let Some(reservation) = self.reservations.remove(&name) else {
+                continue;
+            };
+
+            let report = InstanceReport {
+                note: "stopping".to_owned(),
+                ..InstanceReport::waiting_for(
+                    Dependency::Predecessor,
+                    process.address,
+                    process.revision,
+                )
+            };
+            let task = tokio::spawn(supervisor.stop(reservation.grace + GRACE));
+            self.stopping.insert(
+                name,
+                Stopping {
+                    reservation,
+                    report,
+                    task,
+                },
+            );
+        }
+
+        for process in desired {
+            let address = process.address;
+            let is_port_taken = address.port() != 0
+                && self
+                    .stopping
+                    .values()
+                    .any(|stopping| stopping.report.address == address);
+            if is_port_taken || self.stopping.contains_key(&process.spec.name) {
+                process.can_start = false;
+                let report =
+                    InstanceReport::waiting_for(Dependency::Predecessor, address, process.revision);
+                self.waiting.insert(process.spec.name.clone(), report);
+            }
+        }
+    }
+
+    /// A worker that was replaced while no agent ran would otherwise take jobs forever.
+    fn stop_orphans(&mut self, records: PathBuf) {
+        for (name, record) in recorded_instances(&records) {
+            if !self.reservations.contains_key(&name) && !self.stopping.contains_key(&name) {
+                tokio::spawn(stop_recorded(record, ORPHAN_GRACE));
+            }
+        }
+        self.records = Some(records);
+    }
+
+    fn remove_unused_files(&mut self, root: &Path, mut used: Vec<Reservation>) {
+        used.extend(
+            self.stopping
+                .values()
+                .map(|stopping| stopping.reservation.clone()),
+        );
+        let releases: Vec<PathBuf> = used
+            .iter()
+            .filter_map(|reservation| reservation.release.clone())
+            .collect();
+        self.releases.retain(&releases);
+
+        remove_others(root, |name| {
+            used.iter()
+                .any(|reservation| reservation.dir.ends_with(name))
+        });
+        for dir in used
+            .iter()
+            .map(|reservation| reservation.dir.join("releases"))
+        {
+            remove_others(&dir, |name| {
+                releases.contains(&dir.join(name).with_extension(""))
+            });
         }
     }
 }
@@ -45,90 +208,140 @@ impl Runtime for Processes {
     async fn apply(&mut self, view: &HostView<'_>, workloads: Vec<Workload>) {
         let root = view.options.dir().join("apps");
         let mut desired = Vec::new();
-        let mut releases = Vec::new();
+        let mut used = Vec::new();
+        let mut reservations = BTreeMap::new();
         self.waiting.clear();
+        self.commands.clear();
+        self.stopping
+            .retain(|_, stopping| !stopping.task.is_finished());
+
         for workload in &workloads {
             let port = |number| view.placement(&workload.name)?.port(number);
             let Some(first_port) = port(0) else {
                 continue;
             };
 
-            let uid = UID_BASE + u32::from(first_port);
             let dir = root.join(workload.name.as_str());
-            let has_files = write_files(view, &dir, workload, uid)
-                    .inspect_err(|error| tracing::error!(path = %dir.display(), %error, "cannot write an application's files"))
-                    .is_ok();
-            let can_start = has_files && workload.waits_for.is_none();
-            let release = workload
-                .template
-                .release
-                .as_ref()
-                .map(|release| (release, release.dir(&dir)));
-
-            let pending = match sandboxed::refusal(view.resources) {
-                Some(refusal) => Some((Dependency::Sandbox, Some(refusal))),
-                None => release
+            let reservation = Reservation {
+                application_uid: workload.application.metadata.uid.clone(),
+                release: workload
+                    .template
+                    .release
                     .as_ref()
-                    .and_then(|(release, dir)| self.releases.ensure(release, dir).err())
-                    .map(|failure| (Dependency::Release, failure)),
+                    .map(|release| release.dir(&dir)),
+                uid: UID_BASE + u32::from(first_port),
+                grace: workload.template.grace_period(),
+                dir,
             };
-            releases.extend(release.map(|(_, dir)| dir));
-            for number in workload.set.numbers(workload.application.spec.instances) {
+            let obstacle = self.prepare(view, workload, &reservation);
+
+            if workload.process_type == ProcessType::Command {
+                let preparation = match obstacle.clone() {
+                    Some((Dependency::Sandbox, Some(refusal))) => Preparation::Refused(refusal),
+                    Some((dependency, _)) => Preparation::Waiting(dependency),
+                    None => Preparation::Process(Box::new(command(view, workload, &reservation))),
+                };
+                self.commands.insert(workload.process.clone(), preparation);
+            }
+
+            for number in workload.numbers.clone() {
                 // An added instance gets its port a moment later, if the host has room for it.
-                let Some(port) = port(number) else {
+                let is_worker = workload.process_type == ProcessType::Worker;
+                let Some(port) = port(number).or(is_worker.then_some(0)) else {
                     continue;
                 };
 
-                let process = DesiredProcess {
-                    can_start,
-                    ..instance(view, workload, &dir, number, port, uid)
-                };
-                if let Some(dependency) = pending
-                    .as_ref()
-                    .map(|(dependency, _)| *dependency)
-                    .or(workload.waits_for)
-                {
-                    let mut report =
-                        InstanceReport::waiting_for(dependency, process.address, process.revision);
-                    report.failure = pending.clone().and_then(|(_, failure)| failure);
-                    self.waiting.insert(process.spec.name.clone(), report);
+                let name = format!("{}-{number}", workload.name);
+                let address = view.host.socket(port);
+                let revision = workload.set.revision;
+                if let Some((dependency, failure)) = obstacle.clone() {
+                    let report = InstanceReport {
+                        failure,
+                        ..InstanceReport::waiting_for(dependency, address, revision)
+                    };
+                    self.waiting.insert(name.clone(), report);
+
+                    if matches!(
+                        dependency,
+                        Dependency::Predecessor | Dependency::Release | Dependency::Sandbox
+                    ) {
+                        continue;
+                    }
                 }
 
-                if pending.is_none() {
-                    desired.push(process);
-                }
+                let workdir = reservation.dir.join(number.to_string());
+                desired.push(DesiredProcess {
+                    spec: sidecar(view, workload, &reservation, &name, workdir, address),
+                    address,
+                    can_start: obstacle.is_none(),
+                    revision,
+                });
+                reservations.insert(name, reservation.clone());
             }
+            used.push(reservation);
         }
 
+        self.retire(&mut desired);
+        self.reservations = reservations;
         self.instances.apply(desired).await;
-        self.releases.retain(&releases);
-        remove_others(&root, |name| {
-            workloads
-                .iter()
-                .any(|workload| workload.name.as_str() == name)
-        });
 
-        for dir in workloads
-            .iter()
-            .map(|workload| root.join(workload.name.as_str()).join("releases"))
-        {
-            remove_others(&dir, |name| {
-                releases.contains(&dir.join(name).with_extension(""))
-            });
+        if view.resources.synced && self.records.is_none() {
+            self.stop_orphans(view.options.dir().join("run"));
         }
+        self.remove_unused_files(&root, used);
     }
 
     fn report(&self) -> BTreeMap<String, InstanceReport> {
-        self.waiting
-            .clone()
-            .into_iter()
+        let stopping = self
+            .stopping
+            .iter()
+            .map(|(name, stopping)| (name.clone(), stopping.report.clone()));
+        stopping
+            .chain(self.waiting.clone())
             .chain(self.instances.report())
             .collect()
     }
 
-    async fn stop(&mut self) {
-        self.instances.apply(Vec::new()).await;
+    fn commands(&self) -> Preparations {
+        self.commands.clone()
     }
+
+    /// The host's databases wait for this, so it cuts longer grace periods short.
+    async fn stop(&mut self) {
+        let supervised = self.instances.report();
+        let mut others = self
+            .records
+            .as_deref()
+            .map(recorded_instances)
+            .unwrap_or_default();
+        others.retain(|name, _| !supervised.contains_key(name));
+
+        let stops = others
+            .into_values()
+            .map(|record| stop_recorded(record, GRACE));
+        tokio::join!(self.instances.apply(Vec::new()), join_all(stops));
+    }
+}
+
+/// The record of each running instance, by its name.
+fn recorded_instances(dir: &Path) -> BTreeMap<String, PathBuf> {
+    let paths = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    let instance = |path: PathBuf| {
+        let record: Record = files::read_json(&path).ok()??;
+        proc::env_var(record.pid, ENV_APPLICATION_UID).map(|_| (record.name, path))
+    };
+
+    paths
+        .filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "json")
+        })
+        .filter_map(instance)
+        .collect()
 }
 
 /// Removes the subdirectories that are no longer needed.
@@ -174,17 +387,40 @@ fn write_files(view: &HostView<'_>, dir: &Path, workload: &Workload, uid: u32) -
     })
 }
 
-fn instance(
+fn command(view: &HostView<'_>, workload: &Workload, reservation: &Reservation) -> Spec {
+    let dir = commands::directory(view.options, &workload.process);
+    let name = format!("command-{}", workload.process);
+    let mut spec = sidecar(
+        view,
+        workload,
+        reservation,
+        &name,
+        dir.join("work"),
+        view.host.socket(0),
+    );
+
+    spec.log = dir.join("output");
+    spec.record = dir.join(commands::RECORD_FILE);
+    // The sidecar shares the command's output.
+    spec.env
+        .insert(logging::ENV_FILTER.to_owned(), "error".to_owned());
+    spec
+}
+
+/// The process that runs one instance or command in its sandbox.
+fn sidecar(
     view: &HostView<'_>,
     workload: &Workload,
-    dir: &Path,
-    number: u16,
-    port: u16,
-    uid: u32,
-) -> DesiredProcess {
+    reservation: &Reservation,
+    name: &str,
+    workdir: PathBuf,
+    address: SocketAddr,
+) -> Spec {
+    let dir = reservation.dir.as_path();
+    let uid = reservation.uid;
+    let is_web = workload.process_type == ProcessType::Web;
     let options = view.options;
     let template = &workload.template;
-    let address = view.host.socket(port);
     let flag = |name: &str, path: PathBuf| format!("--{name}={}", path.display());
 
     let packaged = template
@@ -198,13 +434,17 @@ fn instance(
     } else {
         let args = vec![
             "sidecar".to_owned(),
-            format!("--listen={address}"),
+            if is_web {
+                format!("--listen={address}")
+            } else {
+                format!("--process-type={}", workload.process_type)
+            },
             flag(
                 "identity",
                 options.application_identity_file(&workload.name),
             ),
             flag("bindings", dir.join(BINDINGS_FILE)),
-            flag("workdir", dir.join(number.to_string())),
+            flag("workdir", workdir),
             format!("--uid={uid}"),
         ];
 
@@ -218,27 +458,22 @@ fn instance(
         )
     };
 
-    let name = format!("{}-{number}", workload.name);
     let mut spec = options.process(
-        &name,
+        name,
         options.program.clone(),
         args,
         format!("https://{address}/readyz"),
         Priority::Serving,
     );
+    spec.ready.take_if(|_| !is_web);
     spec.env.extend(env);
     // A later application with the same name and template must not adopt this process.
     spec.env.insert(
-        "DUJIANG_APPLICATION_UID".to_owned(),
+        ENV_APPLICATION_UID.to_owned(),
         workload.application.metadata.uid.clone(),
     );
 
-    DesiredProcess {
-        spec,
-        address,
-        can_start: true,
-        revision: workload.set.revision,
-    }
+    spec
 }
 
 /// Resolves a bare command name next to the agent's executable, falling back to `PATH`.

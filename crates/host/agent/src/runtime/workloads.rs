@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use dujiang_api::bindings::{BINDINGS_FILE, Bindings, CONFIG_FILE, SECRETS_FILE};
 use dujiang_api::host::HostSpec;
-use dujiang_api::instances::{DataCenterInstances, InstancePlacement};
+use dujiang_api::instances::{DataCenterInstances, InstancePlacement, InstanceTemplate};
 use dujiang_api::platform::{Application, DataCenterSpec};
+use dujiang_api::process::{ProcessType, WEB};
 use dujiang_api::protocol::Secret;
 use dujiang_api::report::Dependency;
 use dujiang_api::units_file::UnitsFile;
 use dujiang_api::{AppId, UnitId};
+use dujiang_assignment::Work;
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
 use dujiang_pki::{ApplicationKey, Bundle, Keyring};
 use serde::Serialize;
@@ -102,37 +104,94 @@ impl HostView<'_> {
                 (CONFIG_FILE, json_file(config)),
                 (SECRETS_FILE, json_file(secrets.unwrap_or_default())),
             ]);
-            let DataCenterInstances { serving, idle } =
-                application.status.instances_in(&self.options.dc);
-            workloads.extend(idle.into_iter().chain([serving]).map(|set| {
-                let lacks_bucket = !self.resources.s3_gateways.contains_key(name)
-                    && application
-                        .status
-                        .template(set.revision)
-                        .is_some_and(|template| template.bucket.is_some());
-                Workload {
-                    name: name.clone(),
-                    application: application.clone(),
-                    set,
-                    waits_for: waits_for.or(lacks_bucket.then_some(Dependency::Bucket)),
-                    template: application
-                        .status
-                        .template(set.revision)
-                        .cloned()
-                        .unwrap_or_else(|| application.spec.template()),
-                    credentials: credentials.clone(),
-                    settings: settings.clone(),
-                    bucket_secret: keys
-                        .as_ref()
-                        .map(|(key, _)| key.bucket_secret())
+            let base = Workload {
+                name: name.clone(),
+                application: application.clone(),
+                set: application.status.instances_in(&self.options.dc).serving,
+                process_type: ProcessType::Web,
+                process: WEB.to_owned(),
+                numbers: 0..0,
+                template: InstanceTemplate::default(),
+                waits_for,
+                credentials,
+                settings,
+                bucket_secret: keys
+                    .as_ref()
+                    .map(|(key, _)| key.bucket_secret())
+                    .unwrap_or_default(),
+                token: Secret(
+                    keys.as_ref()
+                        .map(|(key, _)| key.token())
                         .unwrap_or_default(),
-                    token: Secret(
-                        keys.as_ref()
-                            .map(|(key, _)| key.token())
-                            .unwrap_or_default(),
-                    ),
-                }
-            }));
+                ),
+            };
+            workloads.extend(self.instances(&base));
+            workloads.extend(self.commands(&base));
+        }
+
+        for workload in &mut workloads {
+            if workload.template.bucket.is_some()
+                && !self.resources.s3_gateways.contains_key(&workload.name)
+            {
+                workload.waits_for.get_or_insert(Dependency::Bucket);
+            }
+        }
+
+        workloads
+    }
+
+    /// The web process and the workers of each revision. The former keeps the release on the host, even without instances.
+    fn instances(&self, base: &Workload) -> Vec<Workload> {
+        let application = &base.application;
+        let DataCenterInstances { serving, idle } =
+            application.status.instances_in(&self.options.dc);
+
+        let mut workloads = Vec::new();
+        for set in idle.into_iter().chain([serving]) {
+            let hold = application
+                .is_held(set)
+                .then_some(Dependency::ReleaseCommand);
+            let web = Workload {
+                set,
+                numbers: application.web_numbers(set),
+                template: application
+                    .status
+                    .template(set.revision)
+                    .cloned()
+                    .unwrap_or_else(|| application.spec.template()),
+                waits_for: base.waits_for.or(hold),
+                ..base.clone()
+            };
+
+            for group in application.workers(&self.options.dc, set) {
+                workloads.push(Workload {
+                    process_type: ProcessType::Worker,
+                    process: group.name.to_owned(),
+                    numbers: group.numbers,
+                    template: web.template.with_command(group.command),
+                    ..web.clone()
+                });
+            }
+            workloads.push(web);
+        }
+
+        workloads
+    }
+
+    /// The application's commands among the host's tasks.
+    fn commands(&self, base: &Workload) -> Vec<Workload> {
+        let mut workloads = Vec::new();
+        for (task, work) in &self.resources.tasks {
+            if let Work::Command(request) = &**work
+                && request.application_uid == base.application.metadata.uid
+            {
+                workloads.push(Workload {
+                    process_type: ProcessType::Command,
+                    process: task.clone(),
+                    template: request.template.clone(),
+                    ..base.clone()
+                });
+            }
         }
 
         workloads

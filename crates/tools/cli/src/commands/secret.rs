@@ -51,6 +51,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         ),
         Command::Unset(target) => (target, None),
     };
+    if value.is_some() {
+        context.block_on(edit::ensure_application(&context.client()?, application))?;
+    }
+
     let response =
         context.block_on(edit::<SecretSpec>(&context.client()?, application, |old| {
             let mut spec = old.map(|old| old.spec).unwrap_or_default();

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 
 use dujiang_api::instances::ENV_TEMPLATE;
+use dujiang_api::process::ProcessType;
 use dujiang_install::Failure;
 use dujiang_service::{files, logging};
 use dujiang_sidecar::{Launch, Options, Sandbox};
@@ -22,7 +23,10 @@ Example:
 pub struct Args {
     /// Listen address for the gateway
     #[arg(long, value_name = "ADDR")]
-    listen: SocketAddr,
+    listen: Option<SocketAddr>,
+    /// web, worker or command
+    #[arg(long, value_name = "TYPE", default_value = "web")]
+    process_type: ProcessType,
     /// The application's bindings; its settings are in the same directory
     #[arg(long, value_name = "FILE")]
     bindings: PathBuf,
@@ -41,7 +45,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
     let template = serde_json::from_str(&std::env::var(ENV_TEMPLATE).unwrap_or_default());
     let options = Options {
-        listen: Some(args.listen),
+        listen: args.listen,
+        process_type: args.process_type,
         identity: context.required_identity()?,
         bindings: args.bindings.clone(),
         launch: args.workdir.clone().map(|workdir| Launch {

@@ -34,11 +34,14 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(40);
 /// The longest error response whose detail is recorded.
 const PROBLEM_BYTES_MAX: usize = 2_048;
 /// Claims messages for longer than a delivery. The claim is replicated, and therefore so are the messages.
-const CLAIM: &str = "BEGIN;
+fn claim(takes_jobs: bool) -> String {
+    format!("BEGIN;
     UPDATE outbox.messages SET attempts = attempts + 1, next_attempt_at = now() + interval '30 seconds' WHERE id = ANY (ARRAY(
-        SELECT id FROM outbox.messages WHERE next_attempt_at <= now() ORDER BY next_attempt_at LIMIT 16 FOR UPDATE SKIP LOCKED
+        SELECT id FROM outbox.messages WHERE next_attempt_at <= now() AND ({takes_jobs} OR NOT is_job)
+        ORDER BY next_attempt_at LIMIT 16 FOR UPDATE SKIP LOCKED
     )) RETURNING id, service, path, headers, is_job, body;
-    SELECT dujiang.before_commit(); COMMIT; SELECT dujiang.after_commit()";
+    SELECT dujiang.before_commit(); COMMIT; SELECT dujiang.after_commit()")
+}
 
 /// Why a message was not delivered.
 struct DeliveryError {
@@ -47,10 +50,10 @@ struct DeliveryError {
     is_final: bool,
 }
 
-/// Works until `stopping`, and then finishes the messages that it has claimed.
+/// Works until `stopping`, and then finishes the messages that it has claimed. Without `upstream`, it leaves jobs to others.
 pub(crate) async fn relay_outbox(
     context: &Context,
-    upstream: &Upstream,
+    upstream: Option<&Upstream>,
     mut stopping: watch::Receiver<bool>,
 ) {
     let mut sessions = Vec::<(Primary, ServerSession)>::new();
@@ -71,7 +74,9 @@ pub(crate) async fn relay_outbox(
                 .map(|index| previous.swap_remove(index).1);
 
             // Neither a canary nor a revision that has never been ready takes jobs.
-            if session.is_none() && !(upstream.is_stable() && upstream.is_ready()) {
+            if session.is_none()
+                && upstream.is_some_and(|upstream| !(upstream.is_stable() && upstream.is_ready()))
+            {
                 continue;
             }
 
@@ -109,7 +114,7 @@ pub(crate) async fn relay_outbox(
 
 struct Worker<'a> {
     context: &'a Context,
-    upstream: &'a Upstream,
+    upstream: Option<&'a Upstream>,
     primary: &'a Primary,
 }
 
@@ -124,7 +129,7 @@ impl Worker<'_> {
             self.schedule(&mut session, &job).await?;
         }
 
-        let rows = session.query(CLAIM).await?;
+        let rows = session.query(claim(self.upstream.is_some())).await?;
         let messages: Vec<&[Bytes; 6]> = rows
             .iter()
             .filter_map(|row| row[..].try_into().ok())
@@ -219,7 +224,7 @@ impl Worker<'_> {
                 header.ok_or_else(|| invalid(format!("the header {name:?} is invalid")))?
             ]);
         }
-        let response = if is_job == "t" {
+        let response = if let Some(upstream) = self.upstream.filter(|_| is_job == "t") {
             let Primary { unit, epoch, .. } = self.primary;
             let request = Request::post(path)
                 .header(HEADER_UNIT, unit.as_str())
@@ -230,7 +235,7 @@ impl Worker<'_> {
                 .map_err(|error| invalid(error.to_string()))?;
             request.headers_mut().extend(parsed);
 
-            self.upstream
+            upstream
                 .send(request)
                 .await
                 .map_err(|problem| transient(problem.detail))?

@@ -71,14 +71,16 @@ pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Read
 /// A value of a workflow's parameter. One that names a resource in a scope names the victim's.
 pub(super) fn parameter(name: &str) -> Value {
     match name {
-        "database" | "into" | "object" | "pipeline" | "snapshot" | "unit" | "wave" => json!(NAME),
+        "application" | "database" | "into" | "object" | "pipeline" | "snapshot" | "unit"
+        | "wave" => json!(NAME),
         "release" => json!(format!("{NAME}-1")),
         "plan" => json!({"application": NAME, "revision": 1, "lock_timeout_ms": 1}),
         "job" => json!({"migrate": parameter("plan")}),
+        "command" => json!(["a"]),
         "kind" => json!("units"),
-        "copy" | "dc" | "from" | "host" | "member" | "pool" | "reason" | "stage" | "to" | "uid"
-        | "version" => json!("a"),
-        "generation" | "pid" | "wave_size" => json!(1),
+        "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason" | "stage"
+        | "to" | "uid" | "version" => json!("a"),
+        "generation" | "pid" | "timeout_s" | "wave_size" => json!(1),
         "as_of" => json!("2020-01-01T00:00:00Z"),
         // These are optional, and name no resource in a scope.
         "attended" | "change" | "commit" | "full" | "home" | "moves" | "rate" | "seconds"
@@ -147,6 +149,8 @@ pub(super) const DENIED: &[&str] = &[
     "POST /v1/applications/{name}/bindings",
     "POST /v1/applications/{name}/database-credentials",
     "GET /v1/applications/{name}/reports/{report}",
+    "GET /v1/applications/{name}/operations/{id}/output",
+    "POST /v1/applications/{name}/operations/{id}/cancel",
     "GET /v1/applications/{name}/schema",
     "POST /v1/applications/{name}/tokens",
     "GET /v1/evidence",

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use dujiang_api::bindings::{BINDINGS_FILE, CONFIG_FILE, LocalBindings, SECRETS_FILE};
 use dujiang_api::database_access::DatabaseCredentialsRequest;
+use dujiang_api::process::ProcessType;
 use dujiang_client::Client;
 use dujiang_install::Failure;
 use dujiang_pki::{Bundle, Identity, SigningRequest};
@@ -51,6 +52,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         identity: Identity::from_bundle(&bundle).map_err(failed)?,
         bindings: settings.path().join(BINDINGS_FILE),
         template: project.template(),
+        process_type: ProcessType::Web,
         launch: Some(Launch {
             workdir: dir.to_owned(),
             settings: settings.path().to_owned(),

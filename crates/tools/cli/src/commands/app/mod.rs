@@ -1,12 +1,15 @@
 //! `dujiang app`: creates, deploys, runs and scales applications.
 
+mod exec;
 mod local;
 pub(super) mod project;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_api::command::RestartApplication;
 use dujiang_api::host::HostSpec;
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_api::{AppId, ConditionStatus, ScopeLevel};
@@ -20,6 +23,7 @@ use self::project::Template;
 use super::{apply, log_search};
 use crate::context::Context;
 use crate::edit::{self, edit, existing};
+use crate::operations::{self, StartOptions};
 use crate::output::{self, Format};
 use crate::progress::Progress;
 use crate::provision::awaits_approval;
@@ -83,6 +87,20 @@ enum Command {
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
+    /// Run a command once with an application's code and bindings, and exit with its status
+    #[command(after_help = "Example:\n  dujiang app exec hello -- python3 --version")]
+    Exec(exec::ExecArgs),
+    /// Print the output of a command that you requested, for example after its approval; Ctrl-C stops the command
+    #[command(after_help = "Example:\n  dujiang app attach hello exec-hello-019b5f3a7c2e41d0")]
+    Attach(exec::AttachArgs),
+    /// Replace the instances, one data center at a time; the old ones serve until the new ones are ready
+    #[command(after_help = "Example:\n  dujiang app restart hello")]
+    Restart {
+        /// The application
+        name: AppId,
+        #[command(flatten)]
+        options: StartOptions,
+    },
     /// Change the number of instances
     #[command(after_help = "Example:\n  dujiang app scale hello --instances 2")]
     Scale {
@@ -133,6 +151,14 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 &project,
                 dir,
             ))
+        }
+        Command::Exec(args) => context.block_on(exec::exec(&context.client()?, args)),
+        Command::Attach(args) => context.block_on(exec::attach(&context.client()?, args)),
+        Command::Restart { name, options } => {
+            let restart = RestartApplication {
+                application: name.clone(),
+            };
+            operations::start(&OperationSpec::new(&restart), options, context)
         }
         Command::Logs {
             name,

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use dujiang_api::{AppId, Scope};
 use dujiang_install::Failure;
+use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_service::files;
 use serde_json::{Map, Value};
@@ -89,7 +90,9 @@ pub(crate) fn read(dir: &Path) -> Result<Project, Failure> {
     let text = fs::read_to_string(&path).map_err(|error| {
         Failure::file("read", &path)(error).hint("`dujiang app new NAME` creates a project")
     })?;
-    Project::parse(&text)
+    let procfile = fs::read_to_string(dir.join(PROCFILE)).ok();
+
+    Project::parse_with(&text, procfile.as_deref())
         .map_err(|(_, cause)| Failure::usage(format!("{}: {cause}", path.display())))
 }
 

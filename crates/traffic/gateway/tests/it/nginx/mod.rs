@@ -5,6 +5,7 @@ use std::path::Path;
 
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::platform::{RouteLimits, RouteRule};
+use dujiang_api::process::ProcessType;
 use dujiang_routing::RoutingTable;
 use dujiang_sidecar::{Launch, Options};
 use serde_json::json;
@@ -50,6 +51,7 @@ fn sidecar_options(fixture: &Fixture, listen: SocketAddr, dir: &Path) -> Options
             args: vec![format!("{SCRIPTS}/program.py")],
             ..InstanceTemplate::default()
         },
+        process_type: ProcessType::Web,
         launch: Some(Launch {
             workdir: dir.to_owned(),
             settings: dir.to_owned(),

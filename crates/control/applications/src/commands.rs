@@ -1,0 +1,128 @@
+//! Runs an operation's command on one of the application's hosts, at most once.
+
+use dujiang_api::command::{CommandOutput, CommandRequest};
+use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::operation::Operation;
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::process::{ProcessSpec, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{AppId, Code, HostId};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_assignment::{TaskState, Work};
+use dujiang_hosts::tasks;
+use jiff::SignedDuration;
+
+/// The timeout of a step that runs a command. The host enforces the command's own.
+pub const STEP_TIMEOUT_S: u64 = TIMEOUT_S_MAX as u64 + 3_600;
+/// How long a command waits for a host and for its bindings.
+const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
+/// After this long without a report of its host, the outcome of a command is unknown.
+const HOST_TIMEOUT_MS: u64 = 60_000;
+
+/// One run of a command.
+pub struct Command<'a> {
+    /// The application whose bindings it gets.
+    pub application: &'a Application,
+    /// The code, environment and limits.
+    pub template: &'a InstanceTemplate,
+    /// The command and its timeout.
+    pub process: &'a ProcessSpec,
+    /// Whether its output also goes to the application's log.
+    pub is_logged: bool,
+}
+
+pub(crate) fn rejected(detail: String) -> ApiError {
+    ApiError::new(Code::Rejected, detail)
+}
+
+/// The application; an error if it is suspended or deleted.
+pub(crate) async fn require_active(app: &App, id: &AppId) -> ApiResult<Application> {
+    let application = app.require::<ApplicationSpec>(id.as_str()).await?;
+    if !application.is_active() {
+        return Err(rejected(format!(
+            "{} is not running; deploy it first",
+            application.name()
+        )));
+    }
+
+    Ok(application)
+}
+
+impl Command<'_> {
+    /// Advances the command, and returns its output once it has exited, with any status.
+    ///
+    /// The caller stores `host` in the operation between calls. The task starts only after that, so that no other
+    /// leader can choose a second host. Fails with 409 if the command cannot start, times out or loses its host.
+    pub async fn poll(
+        &self,
+        app: &App,
+        operation: &mut Operation,
+        host: &mut Option<HostId>,
+    ) -> ApiResult<Option<CommandOutput>> {
+        let Some(chosen) = host.clone() else {
+            *host = self.choose_host(app);
+            return match host {
+                Some(_) => Ok(None),
+                None => wait_to_start(app, operation, "waiting for a host").map(|()| None),
+            };
+        };
+
+        let work = Work::Command(Box::new(CommandRequest {
+            application: AppId::new(self.application.id()).map_err(ApiError::internal)?,
+            application_uid: self.application.metadata.uid.clone(),
+            template: self.template.with_command(&self.process.command),
+            timeout_s: self.process.timeout_s.unwrap_or(TIMEOUT_S_DEFAULT),
+            is_logged: self.is_logged,
+        }));
+
+        match tasks::poll(app, operation, "command", &chosen, work).await? {
+            TaskState::Succeeded(output) => serde_json::from_value(output).map(Some).map_err(ApiError::internal),
+            TaskState::Failed(cause) => Err(rejected(format!("the command failed: {cause}"))),
+            TaskState::Blocked(reason) if reason != tasks::UNREACHABLE => wait_to_start(app, operation, &reason).map(|()| None),
+            TaskState::Blocked(_) if is_lost(app, &chosen) => Err(rejected(
+                "the command's host is unreachable, so its outcome is unknown; check its effect before you repeat it".to_owned(),
+            )),
+            TaskState::Blocked(_) | TaskState::Running(_) => Ok(None),
+        }
+    }
+
+    /// A reporting host, preferably that of a primary.
+    fn choose_host(&self, app: &App) -> Option<HostId> {
+        let cache = app.cache();
+        let key = self.application.key();
+        let home = cache
+            .referring::<UnitSpec>(&key)
+            .find_map(|unit| unit.status.host_in(&unit.status.home));
+
+        let hosts = self.application.status.placement.keys();
+        hosts
+            .filter(|host| app.is_reporting(host))
+            .min_by_key(|host| Some(*host) != home)
+            .cloned()
+    }
+}
+
+fn is_lost(app: &App, host: &HostId) -> bool {
+    let reported_at = app.observed().agents.get(host).map(|seen| seen.at);
+    reported_at.map_or_else(|| app.now_ms(), |at| app.age_ms(at)) > HOST_TIMEOUT_MS
+}
+
+/// Logs each reason once, and fails when the step has waited too long.
+fn wait_to_start(app: &App, operation: &mut Operation, reason: &str) -> ApiResult<()> {
+    let status = &mut operation.status;
+    if status
+        .step
+        .as_ref()
+        .is_some_and(|step| step.since + START_TIMEOUT < app.now())
+    {
+        return Err(rejected(format!(
+            "the command has not started: it is still {reason}"
+        )));
+    }
+
+    if status.events.iter().all(|event| event.reason != reason) {
+        status.log("waiting", reason, app.now());
+    }
+    Ok(())
+}

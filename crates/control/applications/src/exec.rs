@@ -1,0 +1,252 @@
+//! The workflows `exec` and `scheduled-run`, and the endpoints for the requester of an `exec`.
+
+use axum::extract::{Path, State};
+use axum::{Extension, Json};
+use dujiang_access::Action;
+use dujiang_api::Code;
+use dujiang_api::command::{CommandOutput, CommandResult, ExecCommand, RunScheduled};
+use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params as _};
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::process::{ProcessSpec, TIMEOUT_S_MAX};
+use dujiang_apiserver::App;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::router::Routes;
+use dujiang_assignment::TaskState;
+use dujiang_cache::transaction;
+use dujiang_hosts::tasks;
+use dujiang_pki::ApplicationKey;
+use dujiang_workflow::{Progress, Step};
+use serde_json::{from_value, to_value};
+use utoipa_axum::routes;
+
+use crate::admission::check_command;
+use crate::commands::{Command, STEP_TIMEOUT_S, rejected, require_active};
+
+/// Commands are outside the quota, so an application runs only this many at a time.
+const CONCURRENT_MAX: usize = 4;
+const COMMAND_BYTES_MAX: usize = 4 << 10;
+const STEPS: &[Step<()>] = &[Step::new((), "run").timeout_s(STEP_TIMEOUT_S)];
+
+pub(crate) fn routes(all: &mut Routes) {
+    all.add(Action::ApplicationsExec, routes!(get_command_output));
+    all.add(Action::ApplicationsExec, routes!(cancel_command));
+}
+
+pub(crate) struct ExecWorkflow;
+
+impl Workflow for ExecWorkflow {
+    type Params = ExecCommand;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = STEPS;
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::ApplicationsExec);
+    const EVIDENCE: bool = false;
+
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &ExecCommand,
+    ) -> ApiResult<Admission> {
+        let line = params.command.join(" ");
+        if params.command.first().is_none_or(String::is_empty)
+            || line.len() > COMMAND_BYTES_MAX
+            || line.contains('\0')
+        {
+            return Err(ApiError::invalid(
+                "params.command: must name a program, in at most 4 KiB and without NUL",
+            ));
+        }
+        if !(1..=TIMEOUT_S_MAX).contains(&params.timeout_s.unwrap_or(1)) {
+            return Err(ApiError::invalid(format!(
+                "params.timeout_s: must be between 1 and {TIMEOUT_S_MAX}"
+            )));
+        }
+
+        let application = require_active(&ctx.app, &params.application).await?;
+        let name = application.name();
+        if application.spec.sdk {
+            return Err(rejected(format!(
+                "{name} is built on the SDK, and has no bindings for other programs"
+            )));
+        }
+        if !caller.has_certificate() && !ctx.is_approval {
+            check_command(&application.spec)?;
+        }
+
+        let target = params.target();
+        let running =
+            ctx.active(move |other| other.spec.is::<ExecCommand>() && other.spec.target == target);
+        if running.len() >= CONCURRENT_MAX {
+            return Err(rejected(format!(
+                "{name} has {CONCURRENT_MAX} unfinished commands; wait for one, or cancel it"
+            )));
+        }
+
+        Ok(Admission::new(format!(
+            "run {:?} with the bindings of {name}",
+            params.command
+        )))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &ExecCommand,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let application = require_active(&ctx.app, &params.application).await?;
+        let process = ProcessSpec {
+            command: params.command.clone(),
+            timeout_s: params.timeout_s,
+            ..ProcessSpec::default()
+        };
+
+        advance(&ctx.app, &application, &process, operation).await
+    }
+}
+
+pub(crate) struct ScheduledRunWorkflow;
+
+impl Workflow for ScheduledRunWorkflow {
+    type Params = RunScheduled;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = STEPS;
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = None;
+    const EVIDENCE: bool = false;
+
+    async fn admit(_: &mut Context, _: &Caller, params: &RunScheduled) -> ApiResult<Admission> {
+        Ok(Admission::new(format!("run {}", params.process)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RunScheduled,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let application = require_active(&ctx.app, &params.application).await?;
+        let process = application
+            .spec
+            .processes
+            .get(&params.process)
+            .ok_or_else(|| rejected(format!("the process {} was removed", params.process)))?;
+
+        advance(&ctx.app, &application, process, operation).await
+    }
+}
+
+fn result_of(operation: &Operation) -> CommandResult {
+    from_value(operation.status.result.clone().unwrap_or_default()).unwrap_or_default()
+}
+
+async fn advance(
+    app: &App,
+    application: &Application,
+    process: &ProcessSpec,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let command = Command {
+        application,
+        template: &application.spec.template(),
+        process,
+        is_logged: operation.spec.is::<RunScheduled>(),
+    };
+    let mut result = result_of(operation);
+    result.output = command.poll(app, operation, &mut result.host).await?;
+
+    let mut progress = Progress::Waiting;
+    if let Some(output) = &mut result.output {
+        output.text = if command.is_logged {
+            String::new()
+        } else {
+            // No secret can have the operation's key as its name, so the text cannot be decrypted as one.
+            let key = ApplicationKey::of(&app.trust.secret, &application.metadata);
+            key.encrypt(&operation.key(), &output.text)
+                .map_err(ApiError::internal)?
+        };
+
+        let code = output.exit_code.unwrap_or(1);
+        let reason = format!("the command exited with status {code}");
+        if code == 0 {
+            operation.status.log("completed", reason, app.now());
+            progress = Progress::Done;
+        } else {
+            // An error would discard the result.
+            operation
+                .status
+                .finish(OperationState::Failed, "failed", reason, app.now());
+        }
+    }
+
+    operation.status.result = Some(to_value(result).map_err(ApiError::internal)?);
+    Ok(progress)
+}
+
+/// Returns the output so far of a command that the caller has requested.
+#[utoipa::path(get, path = "/v1/applications/{name}/operations/{id}/output", tag = "operations",
+    params(("name" = String, Path), ("id" = String, Path)), responses((status = 200, body = CommandOutput)))]
+async fn get_command_output(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path((name, id)): Path<(String, String)>,
+) -> ApiResult<Json<CommandOutput>> {
+    let application = app.require::<ApplicationSpec>(&name).await?;
+    let operation = own_command(&app, &caller, &name, &id).await?;
+
+    if let Some(mut output) = result_of(&operation).output {
+        let key = ApplicationKey::of(&app.trust.secret, &application.metadata);
+        output.text = key
+            .decrypt(&operation.key(), &output.text)
+            .ok_or_else(|| ApiError::not_found("Operation", &id))?;
+        return Ok(Json(output));
+    }
+
+    Ok(Json(match tasks::state_of(&app, &operation) {
+        Some(TaskState::Running(output)) => from_value(output).unwrap_or_default(),
+        _ => CommandOutput::default(),
+    }))
+}
+
+/// Stops a command that the caller has requested, within the application's grace period.
+#[utoipa::path(post, path = "/v1/applications/{name}/operations/{id}/cancel", tag = "operations",
+    params(("name" = String, Path), ("id" = String, Path)), responses((status = 200, body = Operation)))]
+async fn cancel_command(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path((name, id)): Path<(String, String)>,
+) -> ApiResult<Json<Operation>> {
+    transaction(|| async {
+        let mut operation = own_command(&app, &caller, &name, &id).await?;
+        dujiang_workflow::cancel(&mut operation, &caller.name, app.now())?;
+        app.save(operation).await.map(Json)
+    })
+    .await
+}
+
+/// The operation `id`, if it is a command of the caller in `application`. An approval covers only that one person.
+async fn own_command(
+    app: &App,
+    caller: &Caller,
+    application: &str,
+    id: &str,
+) -> ApiResult<Operation> {
+    let operation = app.resources.get::<OperationSpec>(id).await?;
+    let operation = operation
+        .filter(|operation| {
+            operation.spec.is::<ExecCommand>() && operation.spec.target.name == application
+        })
+        .ok_or_else(|| ApiError::not_found("Operation", id))?;
+
+    if operation.spec.requested_by != caller.name {
+        return Err(ApiError::new(
+            Code::Forbidden,
+            "only the user who requested a command can attach to it",
+        ));
+    }
+    Ok(operation)
+}

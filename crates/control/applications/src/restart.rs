@@ -1,0 +1,119 @@
+//! The `restart` workflow: retires an application's revisions, so that the controller rolls the same template out again.
+
+use dujiang_access::Action;
+use dujiang_api::ConditionStatus;
+use dujiang_api::command::RestartApplication;
+use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::rollout::RolloutSpec;
+use dujiang_apiserver::App;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_workflow::{Progress, Step};
+
+use crate::commands::{rejected, require_active};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RestartStep {
+    Start,
+    Finalize,
+}
+
+pub(crate) struct RestartWorkflow;
+
+impl Workflow for RestartWorkflow {
+    type Params = RestartApplication;
+    type Step = RestartStep;
+
+    const STEPS: &'static [Step<RestartStep>] = &[
+        Step::new(RestartStep::Start, "start").timeout_s(60),
+        Step::new(RestartStep::Finalize, "finalize").timeout_s(1_800),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::ApplicationsRestart);
+    const EVIDENCE: bool = false;
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        params: &RestartApplication,
+    ) -> ApiResult<Admission> {
+        let application = require_active(&ctx.app, &params.application).await?;
+        check_no_canary(&ctx.app, &application).await?;
+
+        let target = params.target();
+        let others = ctx.active(move |other| {
+            other.spec.is::<RestartApplication>() && other.spec.target == target
+        });
+        if let Some(other) = others.first() {
+            return Err(rejected(format!("{} already restarts it", other.name())));
+        }
+
+        Ok(Admission::harmless(format!(
+            "restart the instances of {}",
+            application.name()
+        )))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RestartApplication,
+        step: RestartStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut application = require_active(&ctx.app, &params.application).await?;
+        check_no_canary(&ctx.app, &application).await?;
+
+        if step == RestartStep::Start {
+            application.status.retired_revision = application.status.last_revision;
+            application.status.conditions.clear();
+            ctx.txn.save(&application)?;
+            return Ok(Progress::Done);
+        }
+
+        match application.status.conditions.first() {
+            Some(condition) if condition.status == ConditionStatus::False => {
+                Err(rejected(condition.reason.clone()))
+            }
+            // A data center that is down follows when it returns.
+            Some(condition)
+                if condition.status == ConditionStatus::True
+                    || condition.reason.starts_with("no host in") =>
+            {
+                operation
+                    .status
+                    .log("completed", &condition.reason, ctx.app.now());
+                Ok(Progress::Done)
+            }
+            _ => Ok(Progress::Waiting),
+        }
+    }
+
+    /// Returns to the old instances, if any still run.
+    async fn undo(ctx: &mut Context, params: &RestartApplication, _: RestartStep) -> ApiResult<()> {
+        let stored = ctx
+            .app
+            .resources
+            .get::<ApplicationSpec>(params.application.as_str())
+            .await?;
+        if let Some(mut application) = stored.filter(|stored| stored.status.retired_revision > 0) {
+            application.status.retired_revision = 0;
+            application.status.conditions.clear();
+            ctx.txn.save(&application)?;
+        }
+
+        Ok(())
+    }
+}
+
+/// A data center runs two revisions at most.
+async fn check_no_canary(app: &App, application: &Application) -> ApiResult<()> {
+    match app.resources.get::<RolloutSpec>(application.id()).await? {
+        Some(rollout) => Err(rejected(format!(
+            "{} is replacing the instances; wait for it",
+            rollout.spec.operation
+        ))),
+        None => Ok(()),
+    }
+}

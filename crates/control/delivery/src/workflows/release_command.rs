@@ -1,0 +1,89 @@
+//! The step of a rollout that runs the release command, before any instance of the release starts.
+
+use dujiang_api::operation::Operation;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::process::RELEASE;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::Context;
+use dujiang_applications::commands::Command;
+
+use dujiang_release::operation::RolloutProgress;
+use dujiang_workflow::Progress;
+
+use super::canary;
+use super::plan::{Plan, Records, put};
+use crate::support::rejected;
+
+/// The end of the output that the operation quotes. The application's log has all of it.
+const QUOTED_BYTES_MAX: usize = 4 << 10;
+
+/// Runs the command if the release has one, and then lets the instances start.
+pub(super) async fn run(
+    ctx: &mut Context,
+    records: &Records,
+    progress: &mut RolloutProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let app = &ctx.app.clone();
+    let application = records.application()?;
+
+    let rollout = records
+        .rollout
+        .as_ref()
+        .filter(|rollout| rollout.spec.operation_uid == operation.metadata.uid);
+    let template = match rollout {
+        Some(rollout) => rollout.spec.template.clone(),
+        None if progress.is_first => application.spec.template(),
+        None => Plan::new(app, records).await?.spec.template(),
+    };
+
+    if let Some(process) = template.processes.get(RELEASE) {
+        // A held canary makes the hosts fetch the release, and creates a bucket that it is the first to declare.
+        if !progress.is_first && canary::canary_of(application, &operation.metadata.uid).is_none() {
+            if records.rollout.is_none() {
+                canary::request(ctx, records, true, operation).await?;
+            }
+            return Ok(Progress::Waiting);
+        }
+
+        let command = Command {
+            application,
+            template: &template,
+            process,
+            is_logged: true,
+        };
+        let Some(output) = command
+            .poll(app, operation, &mut progress.command_host)
+            .await?
+        else {
+            return Ok(Progress::Waiting);
+        };
+
+        let code = output.exit_code.unwrap_or(1);
+        let report = format!(
+            "the release command exited with status {code}\n{}",
+            output.tail(QUOTED_BYTES_MAX)
+        );
+        if code != 0 {
+            return Err(rejected(report.trim_end()));
+        }
+        operation
+            .status
+            .log("release", report.trim_end(), app.now());
+    }
+
+    if application.spec.held_by.is_some() {
+        let spec = ApplicationSpec {
+            held_by: None,
+            ..application.spec.clone()
+        };
+        ctx.txn = put(app, application.id(), &spec).await?;
+    }
+    if let Some(mut rollout) = rollout.cloned() {
+        rollout.spec.is_held = false;
+        rollout.metadata.generation += 1;
+        ctx.txn.save(&rollout)?;
+    }
+
+    Ok(Progress::Done)
+}

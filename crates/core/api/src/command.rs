@@ -1,0 +1,113 @@
+//! Commands that run once with an application's code and bindings, and the operations on its processes.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::instances::InstanceTemplate;
+use crate::operation::Target;
+use crate::platform::ApplicationSpec;
+use crate::{AppId, HostId, Kind as _, params};
+
+fn target(application: &AppId) -> Target {
+    Target::new(ApplicationSpec::PLURAL, application.as_str())
+}
+
+params! {
+    /// Runs a command once, with an application's code and bindings.
+    ExecCommand = "exec", |params| target(&params.application), {
+        /// The name of the application.
+        pub application: AppId,
+        /// The program and its arguments. They are recorded in the audit log.
+        pub command: Vec<String>,
+        /// Seconds after which it is stopped; one hour by default.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub timeout_s: Option<u32>,
+    }
+    /// Runs a scheduled process for one tick. Only the controller starts it.
+    RunScheduled = "scheduled-run", |params| target(&params.application), {
+        /// The name of the application.
+        pub application: AppId,
+        /// The name of the process.
+        pub process: String,
+    }
+    /// Replaces an application's instances, one data center at a time.
+    RestartApplication = "restart", |params| target(&params.application), {
+        /// The name of the application.
+        pub application: AppId,
+    }
+}
+
+/// A command, as a host receives it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandRequest {
+    /// The application whose bindings it gets.
+    pub application: AppId,
+    /// That application's UID, so that it never runs for a later namesake.
+    pub application_uid: String,
+    /// What it runs.
+    pub template: InstanceTemplate,
+    /// Seconds after which it is stopped.
+    pub timeout_s: u32,
+    /// Whether its output also goes to the application's log.
+    pub is_logged: bool,
+}
+
+/// The end of a command's standard output and error, and its exit status.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct CommandOutput {
+    /// The number of bytes before `text`, which were dropped.
+    pub offset: usize,
+    /// At most the last 64 KiB. Invalid UTF-8 is replaced.
+    pub text: String,
+    /// `None` until it has exited. After a signal, 128 plus its number.
+    pub exit_code: Option<i32>,
+}
+
+impl CommandOutput {
+    /// The longest `text`, which keeps an operation within one store value.
+    pub const BYTES_MAX: usize = 64 << 10;
+
+    /// Appends text, and drops the oldest beyond the limit.
+    pub fn push(&mut self, text: &str) {
+        self.text.push_str(text);
+
+        let dropped = self.text.len() - self.tail(Self::BYTES_MAX).len();
+        self.text.drain(..dropped);
+        self.offset += dropped;
+    }
+
+    /// The whole characters within the last `bytes`.
+    pub fn tail(&self, bytes: usize) -> &str {
+        let length = self.text.len();
+        (length.saturating_sub(bytes)..length)
+            .find_map(|start| self.text.get(start..))
+            .unwrap_or_default()
+    }
+}
+
+/// What an operation records about its command.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CommandResult {
+    /// The host that runs it.
+    pub host: Option<HostId>,
+    /// Set once it has exited. The text is encrypted, because more users can read an operation than its output.
+    pub output: Option<CommandOutput>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drops_whole_characters_and_counts_them() {
+        let mut output = CommandOutput::default();
+        output.push(&"都".repeat(30_000));
+        output.push("end");
+
+        assert!(output.text.len() <= CommandOutput::BYTES_MAX);
+        assert_eq!(output.offset + output.text.len(), 90_003);
+        assert_eq!(output.tail(7), "都end");
+    }
+}

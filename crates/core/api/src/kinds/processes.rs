@@ -1,0 +1,112 @@
+//! Validation of an application's process types.
+
+use jiff::Timestamp;
+
+use crate::FieldErrors;
+use crate::ids::check_name;
+use crate::instances::INSTANCES_MAX;
+use crate::platform::ApplicationSpec;
+use crate::process::{ProcessSpec, RELEASE, TIMEOUT_S_MAX, WEB};
+use crate::variables::refers_to_setting;
+use crate::workload::next_tick;
+
+const PROCESSES_MAX: usize = 16;
+/// A rollout may wait for the instances of the last but one revision, and its steps time out after ten minutes.
+const GRACE_PERIOD_S_MAX: u64 = 500;
+const SETTING_IN_ARGUMENT: &str =
+    "an argument cannot refer to a secret or to the configuration; map it to a variable in `env`";
+
+pub(super) fn validate(spec: &ApplicationSpec, errors: &mut FieldErrors) {
+    errors.range(
+        "spec.grace_period_s",
+        spec.grace_period_s.unwrap_or(1),
+        1..=GRACE_PERIOD_S_MAX,
+    );
+    errors.require(
+        !spec.args.iter().any(|arg| refers_to_setting(arg)),
+        "spec.args",
+        SETTING_IN_ARGUMENT,
+    );
+
+    errors.length("spec.processes", spec.processes.len(), 0..=PROCESSES_MAX);
+    for (name, process) in spec.processes.iter().take(PROCESSES_MAX) {
+        validate_process(name, process, errors);
+    }
+
+    errors.require(
+        spec.worker_count() <= u64::from(INSTANCES_MAX),
+        "spec.processes",
+        format!("at most {INSTANCES_MAX} workers can run on each host"),
+    );
+    errors.require(
+        spec.worker_count() == 0 || spec.cache.is_none_or(|cache| cache.durable),
+        "spec.cache",
+        "workers run in every data center, and share only a durable cache; set `durable: true`",
+    );
+    errors.require(
+        spec.release.is_some() || !spec.processes.contains_key(RELEASE),
+        "spec.processes.release",
+        "runs only in the rollout of a release; use `dujiang app deploy`",
+    );
+
+    if spec.command.is_empty() && !spec.is_placeholder() {
+        let has_process = spec.processes.keys().any(|name| name != RELEASE);
+        let takes_requests =
+            !spec.routes.is_empty() || !spec.jobs.is_empty() || spec.autoscale.is_some();
+        errors.require(
+            has_process && !takes_requests,
+            "spec.command",
+            "must not be empty, unless there are workers or scheduled processes, and no routes, jobs or autoscaling",
+        );
+    }
+}
+
+fn validate_process(name: &str, process: &ProcessSpec, errors: &mut FieldErrors) {
+    let field = &format!("spec.processes.{name}");
+    errors.check(field, check_name(name));
+    errors.require(name != WEB, field, "the web process is `command`");
+
+    let command = &process.command;
+    errors.require(
+        command.first().is_some_and(|program| !program.is_empty())
+            && !command.iter().any(|word| word.contains('\0')),
+        field,
+        "the command must not be empty or contain NUL",
+    );
+    errors.require(
+        !command.iter().any(|word| refers_to_setting(word)),
+        field,
+        SETTING_IN_ARGUMENT,
+    );
+
+    if process.is_worker(name) {
+        errors.require(
+            process.timeout_s.is_none(),
+            field,
+            "a worker has no `timeout_s`",
+        );
+    } else {
+        errors.require(
+            process.instances.is_none(),
+            field,
+            "only a worker has `instances`",
+        );
+        errors.range(
+            &format!("{field}.timeout_s"),
+            process.timeout_s.unwrap_or(1),
+            1..=TIMEOUT_S_MAX.into(),
+        );
+    }
+
+    if let Some(schedule) = &process.schedule {
+        errors.require(
+            name != RELEASE,
+            field,
+            "the release command has no `schedule`",
+        );
+        errors.check(
+            &format!("{field}.schedule"),
+            next_tick(schedule, Timestamp::UNIX_EPOCH).map(drop),
+        );
+    }
+}

@@ -1,0 +1,85 @@
+//! An application's process types, named as in a Procfile (ADR 0083).
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::de::value::{Error, StrDeserializer};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The name of the process that serves requests.
+pub const WEB: &str = "web";
+/// The name of the command that runs once in each rollout.
+pub const RELEASE: &str = "release";
+/// Seconds between the request to stop and SIGKILL, unless the application sets them. Kubernetes has the same default.
+pub const GRACE_PERIOD_S_DEFAULT: u32 = 30;
+/// Seconds after which a command is stopped, unless it sets them.
+pub const TIMEOUT_S_DEFAULT: u32 = 3_600;
+/// The longest timeout of a command, in seconds.
+pub const TIMEOUT_S_MAX: u32 = 86_400;
+/// A worker has no probe. It is ready once it has run for this long, as with Kubernetes' `minReadySeconds`.
+pub const WORKER_MIN_READY: std::time::Duration = std::time::Duration::from_secs(3);
+
+/// A process besides the web process: the release command if it is named `release`, a scheduled command if it has a
+/// schedule, and otherwise a worker.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProcessSpec {
+    /// The program and its arguments, in which `$(NAME)` is replaced by a variable.
+    pub command: Vec<String>,
+    /// A worker's instances per host; 1 by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instances: Option<u16>,
+    /// A cron expression in UTC: five fields, or six that start with the second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
+    /// Seconds after which a release or scheduled command is stopped; one hour by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_s: Option<u32>,
+}
+
+impl ProcessSpec {
+    /// Whether the process with this name runs permanently.
+    pub fn is_worker(&self, name: &str) -> bool {
+        name != RELEASE && self.schedule.is_none()
+    }
+
+    /// Its instances per host; 0 unless it is a worker.
+    pub fn worker_count(&self, name: &str) -> u16 {
+        if self.is_worker(name) {
+            self.instances.unwrap_or(1)
+        } else {
+            0
+        }
+    }
+}
+
+/// How a runtime and a sidecar treat a program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProcessType {
+    /// It serves requests on a port.
+    Web,
+    /// It runs permanently, without a port.
+    Worker,
+    /// It runs once.
+    Command,
+}
+
+impl fmt::Display for ProcessType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Web => "web",
+            Self::Worker => "worker",
+            Self::Command => "command",
+        })
+    }
+}
+
+impl FromStr for ProcessType {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        Self::deserialize(StrDeserializer::<Error>::new(text))
+    }
+}

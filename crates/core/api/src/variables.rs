@@ -1,0 +1,175 @@
+//! Expands `$(NAME)` in a program's environment and arguments.
+//!
+//! As in Kubernetes, an unknown name stays as it is, `$$(NAME)` yields `$(NAME)`, and a result is not expanded again.
+
+use std::collections::BTreeMap;
+
+use crate::instances::InstanceTemplate;
+
+/// The size of all inserted values. A short template could otherwise repeat a long one until the agent runs out of memory.
+const INSERTED_BYTES_MAX: usize = 128 << 10;
+
+/// Values by name.
+pub type Variables = BTreeMap<String, String>;
+
+/// An application's configuration and secrets, in plain text.
+#[derive(Default)]
+pub struct SettingValues {
+    /// The values of `$(config.KEY)`.
+    pub config: Variables,
+    /// The values of `$(secret.KEY)`.
+    pub secrets: Variables,
+}
+
+/// What a program is started with. It contains secrets.
+#[derive(Default)]
+pub struct Invocation {
+    /// The arguments, without the program.
+    pub args: Vec<String>,
+    /// The bindings and the application's own variables.
+    pub env: Variables,
+}
+
+/// Why a program's variables have no values.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ExpansionError {
+    #[error(
+        "the variable {variable} needs the {kind} {key}, which is not set; use `dujiang {kind} set`"
+    )]
+    MissingSetting {
+        variable: String,
+        kind: &'static str,
+        key: String,
+    },
+    #[error(
+        "the references in env and args expand to more than 128 KiB; read large values from CONFIG_FILE"
+    )]
+    TooLarge,
+}
+
+/// Expands the template's `env` with `bindings` and `settings`, and then its arguments with the resulting variables.
+///
+/// `env` overrides any binding except `PORT`, on which the sidecar expects the program.
+pub fn expand(
+    template: &InstanceTemplate,
+    bindings: &Variables,
+    settings: &SettingValues,
+) -> Result<Invocation, ExpansionError> {
+    let mut budget = INSERTED_BYTES_MAX;
+    let mut env = bindings.clone();
+    for (variable, text) in template.env.iter().filter(|(name, _)| *name != "PORT") {
+        let value = substitute(text, &mut budget, &|name| {
+            let (kind, values, key) = match name.split_once('.') {
+                Some(("config", key)) => ("config", &settings.config, key),
+                Some(("secret", key)) => ("secret", &settings.secrets, key),
+                _ => return Ok(bindings.get(name).cloned()),
+            };
+
+            values
+                .get(key)
+                .cloned()
+                .map(Some)
+                .ok_or_else(|| ExpansionError::MissingSetting {
+                    variable: variable.clone(),
+                    kind,
+                    key: key.to_owned(),
+                })
+        })?;
+        env.insert(variable.clone(), value);
+    }
+
+    let mut args = Vec::new();
+    for arg in &template.args {
+        args.push(substitute(arg, &mut budget, &|name| {
+            Ok(env.get(name).cloned())
+        })?);
+    }
+
+    Ok(Invocation { args, env })
+}
+
+/// Whether the text refers to a setting, which only a variable can.
+pub fn refers_to_setting(text: &str) -> bool {
+    text.contains("$(secret.") || text.contains("$(config.")
+}
+
+/// The value of a name; `None` if it is unknown.
+type Lookup = Result<Option<String>, ExpansionError>;
+
+fn substitute(
+    text: &str,
+    budget: &mut usize,
+    lookup: &dyn Fn(&str) -> Lookup,
+) -> Result<String, ExpansionError> {
+    let mut result = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once("$(") {
+        let escaped = before.strip_suffix('$');
+        result.push_str(escaped.unwrap_or(before));
+
+        if escaped.is_none()
+            && let Some((name, tail)) = after.split_once(')')
+            && let Some(value) = lookup(name)?
+        {
+            *budget = budget
+                .checked_sub(value.len())
+                .ok_or(ExpansionError::TooLarge)?;
+            result.push_str(&value);
+            rest = tail;
+        } else {
+            result.push_str("$(");
+            rest = after;
+        }
+    }
+
+    Ok(result + rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expanded(text: &str) -> Result<String, ExpansionError> {
+        let one = |name: &str, value: &str| Variables::from([(name.to_owned(), value.to_owned())]);
+        let template = InstanceTemplate {
+            env: one("VALUE", text),
+            args: vec!["$(VALUE)".to_owned()],
+            ..InstanceTemplate::default()
+        };
+        let settings = SettingValues {
+            config: one("long", &"x".repeat(10_000)),
+            secrets: one("a.b", "$(PORT)"),
+        };
+
+        let invocation = expand(&template, &one("PORT", "80"), &settings)?;
+        assert_eq!(invocation.args[0], invocation.env["VALUE"]);
+        Ok(invocation.args.concat())
+    }
+
+    #[test]
+    fn expands_known_names_once() {
+        for (text, expected) in [
+            ("a:$(PORT)/$(PORT)", "a:80/80"),
+            ("$$(PORT) $$ $PORT", "$(PORT) $$ $PORT"),
+            ("$(expr $(PORT) + 1) $(", "$(expr 80 + 1) $("),
+            ("$(secret.a.b)", "$(PORT)"),
+        ] {
+            assert_eq!(expanded(text).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn rejects_missing_settings_and_unbounded_growth() {
+        assert!(
+            expanded("$(secret.other)")
+                .unwrap_err()
+                .to_string()
+                .contains("VALUE needs the secret other")
+        );
+        assert_eq!(
+            expanded(&"$(config.long)".repeat(20)),
+            Err(ExpansionError::TooLarge)
+        );
+    }
+}

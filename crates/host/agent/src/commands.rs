@@ -1,0 +1,243 @@
+//! Runs the command of a task once its runtime has prepared it, and reports its output.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dujiang_api::command::{CommandOutput, CommandRequest};
+use dujiang_api::instances::COMMAND_NUMBER;
+use dujiang_api::report::Dependency;
+use dujiang_kubernetes::CommandPod;
+use dujiang_service::process::{Process, Spec, rotate};
+use dujiang_service::{files, lock};
+use dujiang_tasks::{TaskError, TaskHandle};
+use futures_util::future::join_all;
+use serde_json::{Value, to_value};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::options::Options;
+use crate::supervised::{GRACE, stop_recorded};
+
+/// The process record in a command's [`directory`].
+pub(crate) const RECORD_FILE: &str = "record.json";
+/// The exit status that `timeout(1)` uses.
+const EXIT_TIMED_OUT: i32 = 124;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a runtime has made of a command.
+#[derive(Debug, Clone)]
+pub(crate) enum Preparation {
+    Waiting(Dependency),
+    /// It cannot run on this host, for this reason.
+    Refused(String),
+    Process(Box<Spec>),
+    Pod(Box<CommandPod>),
+}
+
+/// By task ID.
+pub(crate) type Preparations = BTreeMap<String, Preparation>;
+
+/// Holds the record, the output and the working directory of the command of a task.
+pub(crate) fn directory(options: &Options, task: &str) -> PathBuf {
+    options.dir().join("commands").join(task)
+}
+
+/// Stops the commands that exist now. An agent cannot learn the exit status of those that another has started.
+pub(crate) fn stop_all(options: &Options) -> impl Future<Output = ()> + use<> {
+    let entries = fs::read_dir(directory(options, ""))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let stops: Vec<_> = entries.map(|entry| remove(entry.path(), GRACE)).collect();
+
+    async move {
+        join_all(stops).await;
+    }
+}
+
+async fn remove(dir: PathBuf, grace: Duration) {
+    stop_recorded(dir.join(RECORD_FILE), grace).await;
+    if let Ok(Err(error)) = spawn_blocking(move || files::remove_dir(&dir)).await {
+        tracing::warn!(%error, "cannot remove the directory of a command");
+    }
+}
+
+/// Returns a [`CommandOutput`] if the command exits or times out. It is stopped if its task is withdrawn.
+pub(crate) async fn run(
+    options: &Options,
+    preparations: &Mutex<Preparations>,
+    request: &CommandRequest,
+    task: &TaskHandle,
+) -> Result<Value, TaskError> {
+    let log = options
+        .dir()
+        .join(format!("log/{}-{COMMAND_NUMBER}.log", request.application));
+    let mut recorder = Recorder {
+        task,
+        log: request.is_logged.then_some(log),
+        output: CommandOutput::default(),
+        incomplete: Vec::new(),
+    };
+    let limit = Duration::from_secs(request.timeout_s.into());
+
+    let code = loop {
+        if !task.is_assigned() {
+            return Err("the task was withdrawn".into());
+        }
+
+        let preparation = lock(preparations).get(task.id()).cloned();
+        match preparation {
+            Some(Preparation::Process(spec)) => {
+                let grace = request.template.grace_period() + GRACE;
+                let code = run_process(&spec, limit, &mut recorder).await;
+                remove(directory(options, task.id()), grace).await;
+                break code?;
+            }
+            Some(Preparation::Pod(pod)) => {
+                break Box::pin(run_pod(&pod, limit, &mut recorder)).await?;
+            }
+            Some(Preparation::Refused(reason)) => return Err(reason.into()),
+            Some(Preparation::Waiting(dependency)) => task.set_blocked(dependency.note()),
+            None => task.set_blocked("waiting for its host".to_owned()),
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+
+    if code.is_none() {
+        let cause = if task.is_assigned() {
+            "timed out"
+        } else {
+            "was cancelled"
+        };
+        recorder.write(format!("\nthe command {cause}\n").as_bytes());
+    }
+    recorder.output.exit_code = Some(code.unwrap_or(EXIT_TIMED_OUT));
+    Ok(to_value(recorder.output)?)
+}
+
+/// Resolves when a command must stop.
+async fn interrupted(task: &TaskHandle, limit: Duration) {
+    let withdrawn = async {
+        while task.is_assigned() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(limit, withdrawn).await;
+}
+
+async fn run_pod(
+    pod: &CommandPod,
+    limit: Duration,
+    recorder: &mut Recorder<'_>,
+) -> Result<Option<i32>, TaskError> {
+    let task = recorder.task;
+    recorder.publish();
+
+    let mut write = |bytes: &[u8]| recorder.write(bytes);
+    let code = tokio::select! {
+        code = pod.run(limit + GRACE, &mut write) => code.map(Some),
+        () = interrupted(task, limit) => Ok(None),
+    };
+
+    if let Err(error) = pod.remove().await {
+        tracing::warn!(%error, "cannot delete the Pod of a command");
+    }
+    Ok(code?)
+}
+
+async fn run_process(
+    spec: &Spec,
+    limit: Duration,
+    recorder: &mut Recorder<'_>,
+) -> Result<Option<i32>, TaskError> {
+    let task = recorder.task;
+    recorder.publish();
+
+    fs::create_dir_all(files::parent(&spec.log))?;
+    files::write_atomically(&spec.log, b"", files::MODE_SECRET)?;
+    let process = Process::start(spec)?;
+
+    tokio::select! {
+        code = follow(&process, &spec.log, recorder) => Ok(Some(code?)),
+        () = interrupted(task, limit) => Ok(None),
+    }
+}
+
+/// Copies the output of a process until it has exited, and returns its exit status.
+async fn follow(process: &Process, path: &Path, recorder: &mut Recorder<'_>) -> io::Result<i32> {
+    let file = File::open(path)?;
+    let mut buffer = vec![0; CommandOutput::BYTES_MAX];
+    let mut position = 0;
+    loop {
+        let exit = timeout(POLL_INTERVAL, process.wait()).await;
+        let end = file.metadata()?.len();
+        while position < end {
+            let length = file.read_at(&mut buffer, position)?;
+            if length == 0 {
+                break;
+            }
+            recorder.write(&buffer[..length]);
+            position += length as u64;
+            tokio::task::yield_now().await;
+        }
+
+        if let Ok(exit) = exit {
+            return Ok(exit.status.unwrap_or(128 + exit.signal.unwrap_or_default()));
+        }
+
+        rotate(path)?;
+        if file.metadata()?.len() < position {
+            position = 0;
+        }
+    }
+}
+
+/// Turns a command's output into the progress of its task.
+struct Recorder<'a> {
+    task: &'a TaskHandle,
+    /// The application's log file, if the output belongs there too.
+    log: Option<PathBuf>,
+    output: CommandOutput,
+    /// The start of a character that the next write may complete.
+    incomplete: Vec<u8>,
+}
+
+impl Recorder<'_> {
+    fn write(&mut self, bytes: &[u8]) {
+        if let Some(path) = &self.log
+            && let Err(error) = append(path, bytes)
+        {
+            tracing::warn!(%error, "cannot log the output of a command");
+        }
+
+        let mut pending = std::mem::take(&mut self.incomplete);
+        pending.extend_from_slice(bytes);
+        let trailing = pending
+            .utf8_chunks()
+            .last()
+            .map_or(0, |chunk| chunk.invalid().len());
+        self.incomplete = pending.split_off(pending.len() - trailing);
+
+        self.output.push(&String::from_utf8_lossy(&pending));
+        self.publish();
+    }
+
+    fn publish(&self) {
+        self.task
+            .set_progress(to_value(&self.output).unwrap_or_default());
+    }
+}
+
+fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(path)?
+        .write_all(bytes)?;
+    rotate(path)
+}

@@ -1,0 +1,160 @@
+//! Runs a command once, in a Pod that is never restarted or recreated.
+
+use std::time::Duration;
+
+use dujiang_api::command::CommandOutput;
+use futures_util::AsyncReadExt as _;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{Cluster, ClusterError, REQUEST_TIMEOUT, failed, text};
+use crate::manifests::{DesiredState, PROGRAM_CONTAINER, Workload, namespace_of};
+use crate::pods::{self, CommandState};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Consecutive failed requests after which the outcome is unknown.
+const FAILURES_MAX: u32 = 120;
+/// The kinds of a command's own objects.
+const KINDS: [&str; 4] = ["Pod", "Secret", "ConfigMap", "NetworkPolicy"];
+
+/// Why a command has no exit status.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CommandError(String);
+
+impl From<ClusterError> for CommandError {
+    fn from(error: ClusterError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// A command whose bindings are ready.
+#[derive(Debug, Clone)]
+pub struct CommandPod {
+    /// Has the command as its only workload.
+    state: DesiredState,
+}
+
+impl CommandPod {
+    /// The command `workload` on the cluster of `state`.
+    pub fn new(state: &DesiredState, workload: Workload) -> Self {
+        Self {
+            state: DesiredState {
+                workloads: vec![workload],
+                ..state.clone()
+            },
+        }
+    }
+
+    /// Creates the Pod, passes its output to `write`, and returns its exit status. Kubernetes stops it after `deadline`.
+    pub async fn run(
+        &self,
+        deadline: Duration,
+        write: &mut (dyn FnMut(&[u8]) + Send),
+    ) -> Result<i32, CommandError> {
+        let workload = &self.state.workloads[0];
+        workload
+            .invocation()
+            .map_err(|error| CommandError(error.to_string()))?;
+
+        let cluster = Cluster::connect(&self.state.cluster.kubeconfig).await?;
+        for mut object in self.state.objects() {
+            if object["kind"] == "Pod" {
+                object["spec"]["activeDeadlineSeconds"] = deadline.as_secs().into();
+            }
+            apply(&cluster, &object).await?;
+        }
+
+        let namespace = namespace_of(&workload.application);
+        let name = self.state.name_of(workload);
+        let mut is_copied = false;
+        loop {
+            match observe(&cluster, &namespace, &name).await? {
+                CommandState::Failed(cause) => return Err(CommandError(cause)),
+                CommandState::Running | CommandState::Exited(_) if !is_copied => {
+                    is_copied = true;
+                    if let Err(error) = copy_output(&cluster, &namespace, &name, write).await {
+                        write(format!("\nthe remaining output is lost: {error}\n").as_bytes());
+                    }
+                }
+                CommandState::Exited(code) => return Ok(code),
+                CommandState::Pending | CommandState::Running => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Deletes its objects, which stops it within its grace period.
+    pub async fn remove(&self) -> Result<(), CommandError> {
+        let cluster = Cluster::connect(&self.state.cluster.kubeconfig).await?;
+        Ok(remove_matching(&cluster, &self.state.workloads[0].selector()).await?)
+    }
+}
+
+/// Deletes the objects of the commands that match a label selector.
+pub(crate) async fn remove_matching(cluster: &Cluster, selector: &str) -> Result<(), ClusterError> {
+    for kind in KINDS {
+        for object in cluster.list(kind, selector).await? {
+            cluster.delete(kind, &object).await?;
+        }
+    }
+
+    Ok(())
+}
+
+/// A new namespace admits Pods only once it has a service account and the status of its quota.
+async fn apply(cluster: &Cluster, object: &Value) -> Result<(), ClusterError> {
+    for _ in 1..FAILURES_MAX {
+        let Err(error) = cluster.apply(object).await else {
+            return Ok(());
+        };
+
+        let name = text(object, "/metadata/name");
+        tracing::debug!(name, %error, "cannot create an object of a command");
+        sleep(POLL_INTERVAL).await;
+    }
+
+    cluster.apply(object).await
+}
+
+async fn observe(
+    cluster: &Cluster,
+    namespace: &str,
+    name: &str,
+) -> Result<CommandState, ClusterError> {
+    let mut failures = 0;
+    loop {
+        match cluster.pod(namespace, name).await {
+            Ok(pod) => return Ok(pods::command_state(&pod)),
+            Err(error) if failures == FAILURES_MAX => return Err(error),
+            Err(_) => failures += 1,
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Follows the program's log until it exits.
+async fn copy_output(
+    cluster: &Cluster,
+    namespace: &str,
+    name: &str,
+    write: &mut (dyn FnMut(&[u8]) + Send),
+) -> Result<(), ClusterError> {
+    let mut stream = Box::pin(
+        cluster
+            .logs(namespace, name, PROGRAM_CONTAINER, None)
+            .await?,
+    );
+    let mut buffer = vec![0; CommandOutput::BYTES_MAX];
+    loop {
+        match timeout(REQUEST_TIMEOUT, stream.read(&mut buffer)).await {
+            Ok(Ok(0)) => return Ok(()),
+            Ok(length) => write(&buffer[..length.map_err(failed)?]),
+            // The stream of a lost node never ends.
+            Err(elapsed) => {
+                if observe(cluster, namespace, name).await? != CommandState::Running {
+                    return Err(failed(elapsed));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,2 @@
+name: shop
+processes: { worker: { command: php worker.php } }
