@@ -128,6 +128,8 @@ async fn exchange(program: &Path, cpu: Duration, input: &[u8]) -> io::Result<Vec
         .arg(format!("--data={}", MEMORY_MIB << 20))
         .arg(format!("--cpu={}", cpu.as_secs_f64().ceil()))
         .arg("--core=0")
+        // The server's own requests and leases come first.
+        .args(["/usr/bin/nice", "--adjustment=5"])
         .arg(program)
         .arg(SUBCOMMAND)
         .env_clear()

@@ -26,6 +26,11 @@ use crate::error::{ApiError, ApiResult};
 const SEATS: usize = 2;
 /// Requests of one tenant that wait for a seat: several console page loads.
 const QUEUE_LENGTH_MAX: usize = 64;
+/// A tenant with more waiting requests has a backlog. A browser opens six connections.
+const BACKLOG_LENGTH: usize = 16;
+/// During a backlog, a seat stays empty for this long before each request. Audited commits are sequential, so a burst at
+/// full speed would put two of them ahead of every other write.
+const BACKLOG_PACING: Duration = Duration::from_millis(100);
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(10);
 /// A slower request is waiting for an upload, a host or a subprocess, and continues without its seat.
 const SEAT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -35,8 +40,8 @@ const CPU_SHARE: u32 = 10;
 const CPU_BURST: Duration = Duration::from_secs(15);
 /// Event streams of one tenant: an eighth of the server's.
 const STREAMS_MAX: usize = 32;
-/// Slows down a client that ignores `Retry-After`.
-const REFUSAL_DELAY: Duration = Duration::from_millis(250);
+/// Slows down a client that ignores `Retry-After`, to the rate that it asks for.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 /// Credentials whose flow is remembered.
 const CREDENTIALS_MAX: usize = 4_096;
 
@@ -165,6 +170,10 @@ impl Flow {
             return Err(self.refuse("slow requests").await);
         };
         drop(place);
+
+        if QUEUE_LENGTH_MAX - self.queue.available_permits() > BACKLOG_LENGTH {
+            sleep(BACKLOG_PACING).await;
+        }
 
         if self.exceeds_cpu_share() {
             drop(seat);
