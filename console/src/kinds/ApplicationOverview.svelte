@@ -6,6 +6,7 @@
   import InstanceTable from '../components/resources/InstanceTable.svelte';
   import ConfigHistory from '../components/services/ConfigHistory.svelte';
   import ConsumerTable from '../components/services/ConsumerTable.svelte';
+  import ProcessTable from '../components/services/ProcessTable.svelte';
   import RolloutStatus from '../components/services/RolloutStatus.svelte';
   import MetricPanels from '../components/telemetry/MetricPanels.svelte';
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
@@ -21,6 +22,7 @@
 
 {#if application}<RolloutStatus {application} />{/if}
 <InstanceTable items={live.instances.filter((instance) => instance.application === name)} />
+{#if application}<ProcessTable {application} />{/if}
 <MetricPanels panels={panelsOf.application(name)} />
 <ConsumerTable application={name} />
 <ConfigHistory {name} />

@@ -1,5 +1,5 @@
 /** Derives application instances, rollouts and configuration changes from resources and agent reports. */
-import type { AgentView, Application, ConfigVersion, InstanceReport, Status } from '../api/generated';
+import type { AgentView, Application, ConfigVersion, InstanceReport, InstanceSet, ProcessSpec, Status } from '../api/generated';
 import { changedFields } from './resource';
 import type { Tone } from './unit';
 
@@ -28,6 +28,20 @@ function applicationOf(instance: string): string | null {
   return /^(.+)-\d+$/.exec(processName(instance))?.[1] ?? null;
 }
 
+/** The offset of the workers' instance numbers. */
+const FIRST_WORKER = 64;
+
+/** A process's instances per host; 0 unless it is a worker. */
+export const workerCount = (name: string, { schedule, instances }: ProcessSpec) => (name === 'release' || schedule ? 0 : (instances ?? 1));
+
+/** The numbers of a set's web instances and workers. */
+function instanceNumbers({ spec, status }: Application, set: InstanceSet | undefined): number[] {
+  const { command, processes } = status.revisions?.find(({ number }) => number === set?.revision)?.template ?? spec;
+  const workers = Object.entries(processes ?? {}).reduce((sum, [name, process]) => sum + workerCount(name, process), 0);
+  const range = (offset: number, length: number) => Array.from({ length }, (_, index) => offset + (set?.first ?? 0) + index);
+  return [...range(0, command ? spec.instances : 0), ...range(FIRST_WORKER, workers)];
+}
+
 const UNREPORTED: Pick<AgentView, 'reporting' | 'instances'> = { reporting: false, instances: {} };
 
 /** All desired and running instances. `applications` is empty for users who cannot read resources. */
@@ -39,12 +53,13 @@ export function listInstances(status: Status, applications: Record<string, Appli
     const names = new Set(Object.keys(agent.instances));
     const reported = new Set([...names].map(processName));
     const idle = new Set<string>();
-    for (const [application, { spec, status }] of Object.entries(applications)) {
+    for (const [application, resource] of Object.entries(applications)) {
+      const { spec, status } = resource;
       if (!spec.data_centers?.includes(dc)) continue;
       const sets = status.data_centers?.[dc];
-      const namesFrom = (first: number) => Array.from({ length: spec.instances }, (_, index) => `${application}-${first + index}`);
-      for (const name of namesFrom(sets?.serving.first ?? 0)) if (!reported.has(name)) names.add(name);
-      for (const name of sets?.idle ? namesFrom(sets.idle.first) : []) idle.add(name);
+      const namesOf = (set?: InstanceSet) => instanceNumbers(resource, set).map((number) => `${application}-${number}`);
+      for (const name of namesOf(sets?.serving)) if (!reported.has(name)) names.add(name);
+      for (const name of sets?.idle ? namesOf(sets.idle) : []) idle.add(name);
     }
     return [...names].flatMap((name) => {
       const application = applicationOf(name);

@@ -22,9 +22,10 @@ from delivery import Pipelines, Rollouts, Standards
 from failures import Failures
 from forge import Forge
 from migration import CardDemo, Imports, Waves
+from processes import Processes
 from sql_compatibility import Postgres
 
-__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Pipelines", "Postgres", "Rollouts", "Standards", "Waves"]
+__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Pipelines", "Postgres", "Processes", "Rollouts", "Standards", "Waves"]
 
 
 class TimedResult(unittest.TextTestResult):

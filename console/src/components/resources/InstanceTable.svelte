@@ -28,7 +28,7 @@
         {/if}
         {#if state === 'unready'}<p class="small muted" lang="en">{report?.note}</p>{/if}
       </td>
-      <td><code>{report?.address}</code></td>
+      <td>{#if report?.address.endsWith(':0')}{t().instances.worker}{:else}<code>{report?.address}</code>{/if}</td>
       <td class="number">{report?.revision}</td>
       <td class="number">{report?.pid}</td>
       <td class="number">{report?.starts}</td>

@@ -159,6 +159,7 @@ export const messages = {
   instances: {
     states: { ready: 'Ready', unready: 'Not ready', absent: 'Not started', unknown: 'Unknown' },
     idle: 'Receives no requests',
+    worker: 'Worker',
     notIsolated: 'Isolation not enforced:',
     ready: (ready: number, total: number) => `${ready} of ${total} ready`,
   },

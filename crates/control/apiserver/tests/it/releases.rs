@@ -20,7 +20,7 @@ pub(crate) fn package(env: &Value, migrations: &[&str]) -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
     let text =
         json!({"name": "web", "command": ["web"], "env": env, "cpu_millis": 10, "memory_mib": 16,
-        "database": !migrations.is_empty()})
+        "database": !migrations.is_empty(), "processes": {"release": {"command": "migrate"}, "worker": {"command": "work"}}})
         .to_string();
     fs::write(dir.path().join(PROJECT_FILE), &text).unwrap();
     fs::create_dir(dir.path().join("migrations")).unwrap();

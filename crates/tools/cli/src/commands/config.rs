@@ -58,6 +58,10 @@ enum Command {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    if let Command::Set { application, .. } = &args.command {
+        context.block_on(edit::ensure_application(&context.client()?, application))?;
+    }
+
     let client = context.client()?;
     let response = match &args.command {
         Command::Set {

@@ -292,6 +292,9 @@ fn data_centers(status: &Status) -> Table {
             .map(|(id, instance)| (instance_name(id), instance))
             .map(|(name, instance)| match (agent.reporting, instance.ready) {
                 (false, _) => format!("{name} unknown"),
+                (true, true) if instance.revision > 0 && instance.address.port() == 0 => {
+                    format!("{name} ready (worker)")
+                }
                 (true, true) => format!("{name} ready"),
                 (true, false) => format!("{name} not ready ({})", instance.note),
             });

@@ -272,3 +272,17 @@ async fn pods_survive_failures() {
     };
     run_suite(&cluster, "Failures", Some(PYTHON_IMAGE));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn workers_and_commands_run_as_processes() {
+    run_suite(&empty_platform().await, "Processes", None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root and Kubernetes"]
+async fn workers_and_commands_run_as_pods() {
+    if let Some(cluster) = kubernetes_platform("workers_and_commands_run_as_pods").await {
+        run_suite(&cluster, "Processes", Some(PYTHON_IMAGE));
+    }
+}

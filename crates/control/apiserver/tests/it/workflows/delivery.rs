@@ -5,6 +5,7 @@ use dujiang_api::canary::{CanarySample, TrackSample};
 use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::rollout::RolloutSpec;
+use dujiang_assignment::Work;
 use dujiang_cache::ResourceCache;
 use serde_json::{Value, json};
 
@@ -119,6 +120,7 @@ impl Case for DeliveryCase {
     }
 
     async fn prepare(&mut self) -> Value {
+        self.hosts.world.state().executed.clear();
         match self.kind.as_str() {
             "pipeline-run" => json!({"pipeline": id(PIPELINE)}),
             "lift-hold" => json!({"pipeline": id(PIPELINE), "stage": "dev"}),
@@ -179,6 +181,18 @@ impl Case for DeliveryCase {
             .await;
 
         let succeeded = operation.status.state == OperationState::Succeeded;
+        if self.kind.ends_with("rollout") {
+            let executed = std::mem::take(&mut self.hosts.world.state().executed);
+            let commands = executed
+                .iter()
+                .filter(|(_, work)| matches!(work, Work::Command(_)))
+                .count();
+            assert!(
+                commands == 1 || commands == 0 && !succeeded,
+                "the release command ran {commands} times"
+            );
+        }
+
         if self.kind == "rollout" {
             let world = self.hosts.world.state();
             let applied = world

@@ -1,5 +1,6 @@
 //! The workflow engine in the server. Each service has a file of cases, into whose every step the harness injects faults.
 
+mod applications;
 mod cloud;
 mod databases;
 mod delivery;
@@ -15,6 +16,7 @@ use crate::server::TestServer;
 
 /// The workflows that have a case.
 const COVERED: &[&[&str]] = &[
+    applications::KINDS,
     cloud::KINDS,
     databases::KINDS,
     delivery::KINDS,
