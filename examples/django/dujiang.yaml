@@ -16,7 +16,7 @@ env:
   DB_USER: $(PGUSER)
   DB_PASSWORD: $(PGPASSWORD)
 probe: /healthz
-cpu_millis: 500
+cpu_millis: 1000
 memory_mib: 256
 hostnames: [archive.localhost]
 routes: [{ prefix: / }]

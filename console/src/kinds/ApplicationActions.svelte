@@ -1,12 +1,40 @@
-<!-- Toolbar button that issues access tokens for an SDK application without an external identity provider. -->
+<!-- Toolbar buttons that restart an application, run a command, and issue access tokens for an SDK application without an external identity provider. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
+  import { OperationStarter } from '../api/resources';
   import AppTokenDialog from '../components/access/AppTokenDialog.svelte';
+  import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
+  import FormDialog from '../components/ui/FormDialog.svelte';
   import { t } from '../i18n/index.svelte';
+  import { pathTo } from '../model/routes';
+  import { navigate } from '../router.svelte';
 
   let { name }: { name: string } = $props();
+
+  const starter = new OperationStarter();
+  let command = $state('');
+
+  const application = $derived(live.applications[name]);
+
+  async function exec() {
+    const operation = await starter.start('exec', { application: name, command: ['/bin/sh', '-c', command] });
+    navigate(pathTo('operations', operation.metadata.name));
+  }
 </script>
+
+{#if application && !application.spec.suspended}
+  <WorkflowButton type="restart" params={{ application: name }} subject={application.metadata.name} permission="applications.restart" />
+  {#if !application.spec.sdk}
+    <ActionButton label={t().workflows.exec} permission="applications.exec">
+      {#snippet dialog(onclose)}
+        <FormDialog title={t().workflows.exec} onsubmit={exec} {onclose}>
+          <label>{t().fields.command} <input required autocapitalize="none" spellcheck="false" bind:value={command} /></label>
+        </FormDialog>
+      {/snippet}
+    </ActionButton>
+  {/if}
+{/if}
 
 {#if live.applications[name]?.spec.sdk && !live.applications[name].spec.auth}
   <ActionButton label={t().appToken.title} permission="app-tokens.issue">

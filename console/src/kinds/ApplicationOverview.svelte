@@ -27,5 +27,5 @@
 <ConsumerTable application={name} />
 <ConfigHistory {name} />
 {#if units.length > 0 && session.can('metrics.read')}<SloTable application={name} />{/if}
-<RelatedOperations plural="units" names={units} />
+<RelatedOperations plural="units" names={units} application={name} />
 <RecentLogs query="process={name}" />

@@ -16,6 +16,7 @@
   import OperationControls from '../components/operations/OperationControls.svelte';
   import OperationTable from '../components/operations/OperationTable.svelte';
   import RequestedChanges from '../components/operations/RequestedChanges.svelte';
+  import CommandOutput from '../components/services/CommandOutput.svelte';
   import Topology from '../components/topology/Topology.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Properties from '../components/ui/Properties.svelte';
@@ -69,6 +70,9 @@
   </details>
   {#if spec.type === 'fleet'}<WaveProgress {operation} />{/if}
   {#if spec.type === 'pipeline-run'}{#key id}<RunProgress {operation} />{/key}{/if}
+  {#if spec.type === 'exec' && spec.requested_by === session.user}
+    {#key id}<CommandOutput application={name} operation={id} />{/key}
+  {/if}
   {#if spec.params['release']}<CanaryAnalysis {operation} />{/if}
   <Section title={t().operations.events}><EventTimeline {operation} /></Section>
   {#if spec.type === 'drill' && live.status}

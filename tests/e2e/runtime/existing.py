@@ -69,8 +69,7 @@ def use(deployments):
         django.execute("python", "-c", (ROOT / "tests/e2e/runtime/programs/s3_client.py").read_text())
         for dc in DATA_CENTERS:
             path = f"/documents/?{unique('marker')}"
-            django.via(dc).get(path)
-            wait_for(f"the instance in {dc} to log a request to its own gateway", lambda: path in django.log(dc))
+            wait_for(f"the instance in {dc} to serve its own gateway", lambda: django.via(dc).get(path) and path in django.log(dc))
 
 
 def redeploy(deployments):

@@ -18,7 +18,7 @@
     <li class:failed={operation.status.state === 'failed' && n === events.length - 1}>
       <span class="elapsed">{formatOffset(Date.parse(event.at) - start)} s</span>
       <strong>{eventLabel(t().events, event.name)}</strong>
-      <span class="muted" lang="en">{event.reason}</span>
+      <span class="muted" style:white-space="pre-wrap" lang="en">{event.reason}</span>
     </li>
   {/each}
   {#if !isFinished(operation)}

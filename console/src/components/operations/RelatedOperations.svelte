@@ -1,4 +1,4 @@
-<!-- The most recent operations on some resources of one kind. -->
+<!-- The most recent operations on some resources of one kind, and optionally on their application. -->
 <script lang="ts">
   import { live } from '../../api/live.svelte';
   import { t } from '../../i18n/index.svelte';
@@ -6,10 +6,14 @@
   import Section from '../ui/Section.svelte';
   import OperationTable from './OperationTable.svelte';
 
-  let { plural, names }: { plural: string; names: string[] } = $props();
+  let { plural, names, application }: { plural: string; names: string[]; application?: string } = $props();
 
   const MAX_ROWS = 10;
-  const operations = $derived(live.operations.filter((operation) => names.some((name) => affects(operation, plural, name))));
+  const operations = $derived(
+    live.operations.filter(
+      (operation) => names.some((name) => affects(operation, plural, name)) || (application && affects(operation, 'applications', application)),
+    ),
+  );
 </script>
 
 {#if operations.length > 0}

@@ -160,6 +160,7 @@ export const messages = {
     states: { ready: 'Ready', unready: 'Not ready', absent: 'Not started', unknown: 'Unknown' },
     idle: 'Receives no requests',
     worker: 'Worker',
+    output: 'Output',
     notIsolated: 'Isolation not enforced:',
     ready: (ready: number, total: number) => `${ready} of ${total} ready`,
   },

@@ -160,6 +160,7 @@ export const messages = {
     states: { ready: '就绪', unready: '未就绪', absent: '未启动', unknown: '未知' },
     idle: '不接收请求',
     worker: '后台进程',
+    output: '输出',
     notIsolated: '隔离未生效：',
     ready: (ready: number, total: number) => `${ready}/${total} 就绪`,
   },

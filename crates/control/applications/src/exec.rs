@@ -26,6 +26,7 @@ use crate::commands::{Command, STEP_TIMEOUT_S, rejected, require_active};
 
 /// Commands are outside the quota, so an application runs only this many at a time.
 const CONCURRENT_MAX: usize = 4;
+/// With quotes and escapes. The audit log keeps only the digest of a much larger request.
 const COMMAND_BYTES_MAX: usize = 4 << 10;
 const STEPS: &[Step<()>] = &[Step::new((), "run").timeout_s(STEP_TIMEOUT_S)];
 
@@ -50,10 +51,10 @@ impl Workflow for ExecWorkflow {
         caller: &Caller,
         params: &ExecCommand,
     ) -> ApiResult<Admission> {
-        let line = params.command.join(" ");
+        let line = format!("{:?}", params.command);
         if params.command.first().is_none_or(String::is_empty)
             || line.len() > COMMAND_BYTES_MAX
-            || line.contains('\0')
+            || params.command.concat().contains('\0')
         {
             return Err(ApiError::invalid(
                 "params.command: must name a program, in at most 4 KiB and without NUL",
@@ -86,8 +87,7 @@ impl Workflow for ExecWorkflow {
         }
 
         Ok(Admission::new(format!(
-            "run {:?} with the bindings of {name}",
-            params.command
+            "run {line} with the bindings of {name}"
         )))
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dujiang_api::bindings::{CONFIG_FILE, Ports, SECRETS_FILE};
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::variables::{Invocation, SettingValues, expand};
-use dujiang_service::{files, sandbox};
+use dujiang_service::{files, proc, sandbox};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getpid};
 use tokio::process::{Child, Command};
@@ -98,6 +98,18 @@ impl Program {
         // Not earlier, because bubblewrap is in the group, and takes the program along when it dies.
         terminate_group();
         result
+    }
+}
+
+impl Drop for Program {
+    /// Kills the descendants of a program that still runs. Without a PID namespace, hung ones would survive it.
+    fn drop(&mut self) {
+        let Some(pid) = self.child.id() else { return };
+
+        for descendant in proc::descendants_of(pid.cast_signed()).unwrap_or_default() {
+            // It fails only if the process has already exited.
+            let _ = kill(Pid::from_raw(descendant), Signal::SIGKILL);
+        }
     }
 }
 

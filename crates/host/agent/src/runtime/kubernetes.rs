@@ -56,17 +56,23 @@ impl Runtime for Pods {
             }
         });
         if resources.platform.is_production && !cluster.enforces_network_policy {
+            let refusal = format!("production requires isolation, but {NO_NETWORK_POLICY}");
             for workload in workloads.drain(..) {
+                if workload.process_type == ProcessType::Command {
+                    self.commands.insert(
+                        workload.process.clone(),
+                        Preparation::Refused(refusal.clone()),
+                    );
+                }
+
                 let mut report = InstanceReport::waiting_for(
                     Dependency::Sandbox,
                     view.host.socket(0),
                     workload.set.revision,
                 );
-                report.failure = Some(format!(
-                    "production requires isolation, but {NO_NETWORK_POLICY}"
-                ));
+                report.failure = Some(refusal.clone());
 
-                for number in workload.set.numbers(workload.application.spec.instances) {
+                for number in workload.numbers.clone() {
                     self.refused
                         .insert(format!("{}-{number}", workload.name), report.clone());
                 }

@@ -184,7 +184,7 @@ async fn drill_evidence_verifies_offline() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full: whole-platform scenario"]
+#[ignore = "full: needs root, because production runs only isolated programs"]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn production_drill_requires_approval() {
     let cluster = Cluster::prepare().unwrap();

@@ -278,5 +278,5 @@ async fn tenant_chooses_no_local_source_and_in_production_no_git_server() {
         pipeline("https://git.example/other"),
     )
     .await;
-    assert_eq!(status, 200, "{body}");
+    assert_eq!(status, 202, "it only awaits approval: {body}");
 }
