@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use dujiang_release::project::Project;
+use dujiang_release::project::{NODE_DIR, PYTHON_DIR, Project};
 
 use crate::error::{ArtifactError, file_error};
 
 pub(crate) const METADATA_BYTES_MAX: u64 = 32 << 20;
-const FILES_MAX: usize = 100_000;
+pub(crate) const FILES_MAX: usize = 200_000;
+const DEPENDENCY_DIRS: [&str; 2] = [PYTHON_DIR, NODE_DIR];
 pub(crate) const METADATA_DIR: &str = ".dujiang/";
 
 /// Fails if a path leads out of the project through a link, with which a commit could package files of the build host.
@@ -24,26 +25,50 @@ pub(crate) fn check_inside(dir: &Path, name: &str) -> Result<(), ArtifactError> 
     }
 }
 
-/// The paths of the project's `files`, with directories expanded and links followed.
+/// The paths of the project's `files`, or of its whole tree if it has neither those nor an image.
 pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<String>, ArtifactError> {
+    if project.files.is_empty() && project.image.is_none() {
+        return expand(dir, children(dir)?);
+    }
+
+    let mut roots = project.files.clone();
+    for name in &roots {
+        check_inside(dir, name)?;
+    }
+
+    if project.image.is_none() {
+        let installed = DEPENDENCY_DIRS
+            .iter()
+            .filter(|name| dir.join(name).exists());
+        roots.extend(installed.map(ToString::to_string));
+    }
+    expand(dir, roots)
+}
+
+/// Whether a package manager has installed the file.
+pub(crate) fn is_dependency(name: &str) -> bool {
+    name.split_once('/')
+        .is_some_and(|(first, _)| DEPENDENCY_DIRS.contains(&first))
+}
+
+/// Replaces directories by the regular files and symbolic links within them. Links are not followed.
+pub(crate) fn expand(
+    dir: &Path,
+    mut pending: Vec<String>,
+) -> Result<BTreeSet<String>, ArtifactError> {
     let mut files = BTreeSet::new();
-    let mut pending = project.files.clone();
     while let Some(name) = pending.pop() {
-        check_inside(dir, &name)?;
         let path = dir.join(&name);
-        let metadata = fs::metadata(&path).map_err(file_error("read", &path))?;
+        let metadata = fs::symlink_metadata(&path).map_err(file_error("read", &path))?;
+        let is_special = !metadata.is_file() && !metadata.is_symlink();
+
         if metadata.is_dir() {
-            for entry in fs::read_dir(&path).map_err(file_error("list", &path))? {
-                pending.push(format!(
-                    "{name}/{}",
-                    entry
-                        .map_err(file_error("list", &path))?
-                        .file_name()
-                        .display()
-                ));
-            }
-        } else if !metadata.is_file() || name.starts_with(METADATA_DIR) || files.len() >= FILES_MAX
-        {
+            pending.extend(
+                children(&path)?
+                    .iter()
+                    .map(|child| format!("{name}/{child}")),
+            );
+        } else if is_special || name.starts_with(METADATA_DIR) || files.len() >= FILES_MAX {
             return Err(ArtifactError::NotPackable {
                 name,
                 limit: FILES_MAX,
@@ -55,4 +80,16 @@ pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<Strin
     }
 
     Ok(files)
+}
+
+fn children(dir: &Path) -> Result<Vec<String>, ArtifactError> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir).map_err(file_error("list", dir))? {
+        let name = entry.map_err(file_error("list", dir))?.file_name();
+        if name != ".git" {
+            names.push(name.display().to_string());
+        }
+    }
+
+    Ok(names)
 }

@@ -14,4 +14,4 @@ pub use error::{ArtifactError, JunitError};
 pub use junit::summarize_tests;
 pub use layout::{Layout, SignedImage};
 pub use metadata::{BuildOutputs, Metadata, read_text};
-pub use package::{PACKAGE_BYTES_MAX, pack, read_metadata, unpack};
+pub use package::{PACKAGE_BYTES_MAX, extract, pack, pack_source, read_metadata, unpack, validate};

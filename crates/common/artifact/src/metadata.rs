@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_api::migration::Migration;
+use dujiang_api::process::RELEASE;
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_release::release::{Provenance, TestSummary, is_commit};
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::digest::sha256_of_file;
 use crate::error::{ArtifactError, file_error};
-use crate::files::{METADATA_BYTES_MAX, check_inside, list_files};
+use crate::files::{METADATA_BYTES_MAX, check_inside, is_dependency, list_files};
 use crate::junit::summarize_tests;
 
 const PROVENANCE_FILE: &str = "provenance.json";
@@ -50,7 +51,7 @@ pub struct BuildOutputs {
 pub struct Metadata(pub BTreeMap<String, String>);
 
 impl Metadata {
-    /// Gathers the metadata of the project in `dir`. Without an SBOM, it generates one of the packaged files.
+    /// Gathers the metadata of the project in `dir`. Without an SBOM, it generates one of the project's own packaged files.
     pub fn collect(
         dir: &Path,
         project: &Project,
@@ -66,8 +67,11 @@ impl Metadata {
                 .map(ToString::to_string),
         );
 
+        // With a release command, the directory belongs to the project's own migration tool.
+        let has_release_command = project.template().processes.contains_key(RELEASE);
         let migrations = fs::read_dir(dir.join(MIGRATIONS))
             .into_iter()
+            .filter(|_| !has_release_command)
             .flatten()
             .flatten()
             .map(|entry| PathBuf::from(entry.file_name()));
@@ -93,7 +97,8 @@ impl Metadata {
             files.insert(format!("{TESTS}{index}.xml"), read(path)?);
         }
 
-        let packaged = list_files(dir, project)?;
+        let mut packaged = list_files(dir, project)?;
+        packaged.retain(|name| !is_dependency(name) && !dir.join(name).is_symlink());
         if project.image.is_some() {
             let inline: Result<BTreeMap<_, _>, _> = packaged
                 .iter()
@@ -128,7 +133,7 @@ impl Metadata {
             })
     }
 
-    /// The project, with its image pinned to the built one.
+    /// The project, with the image that was built, if any.
     pub fn project(&self) -> Result<Project, ArtifactError> {
         let mut project = Project::parse_with(self.file(PROJECT_FILE)?, self.file(PROCFILE).ok())
             .map_err(|(_, cause)| ArtifactError::InvalidProject {
@@ -136,15 +141,24 @@ impl Metadata {
             cause,
         })?;
         if project.image.is_some() {
-            let image = self.provenance()?.image.or(project.image).filter(|image| {
-                image
-                    .rsplit_once("@sha256:")
-                    .is_some_and(|(_, hash)| is_commit(hash))
-            });
-            project.image = Some(image.ok_or(ArtifactError::UnpinnedImage)?);
+            project.image = self.provenance()?.image.or(project.image);
         }
 
         Ok(project)
+    }
+
+    /// Fails if the project names its image by a tag, whose content the signature would not cover.
+    pub fn check_pinned(&self) -> Result<(), ArtifactError> {
+        let is_pinned = |image: String| {
+            image
+                .rsplit_once("@sha256:")
+                .is_some_and(|(_, hash)| is_commit(hash))
+        };
+        if self.project()?.image.is_none_or(is_pinned) {
+            Ok(())
+        } else {
+            Err(ArtifactError::UnpinnedImage)
+        }
     }
 
     /// The commit and the image.

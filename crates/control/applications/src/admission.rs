@@ -191,7 +191,7 @@ pub fn required_privileges(
 }
 
 /// Rejects the changes with which a user could run code as the platform, or take another application's requests.
-fn check_privileges(
+pub fn check_privileges(
     new: &ApplicationSpec,
     old: Option<&ApplicationSpec>,
     has_own_user: bool,

@@ -14,6 +14,7 @@ use dujiang_apiserver::visibility::Visibility;
 use dujiang_apiserver::{App, admission};
 use dujiang_artifact::{
     ArtifactError, Layout, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata, registry,
+    sha256_of_file, validate,
 };
 use dujiang_cluster::Cluster;
 use dujiang_pki::ReleaseKey;
@@ -26,7 +27,7 @@ use dujiang_store::Txn;
 use futures_util::{Stream, StreamExt as _};
 use jiff::Timestamp;
 use tempfile::TempDir;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::time::timeout;
 
 use crate::support::rejected;
@@ -35,6 +36,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a directory without a release may still belong to an upload in progress.
 const ORPHAN_AGE: Duration = Duration::from_secs(7 * 3600);
 const PACKAGE_FILE: &str = "package";
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// Runs file or process work on a blocking thread. Its error rejects the request.
 async fn blocking<T: Send + 'static>(
@@ -91,6 +93,20 @@ impl ArtifactStore {
                 dir: self.dir.clone(),
                 error,
             })
+    }
+
+    /// The uploaded source of a run. [`retain`] removes one that a crash has left.
+    pub(crate) fn source(&self, run: &str) -> PathBuf {
+        self.dir.join(run).join(PACKAGE_FILE)
+    }
+
+    /// Makes a received package the source of a run.
+    pub(crate) fn keep_source(&self, staging: &TempDir, run: &str) -> ApiResult<()> {
+        fs::rename(staging, self.dir.join(run)).map_err(ApiError::internal)
+    }
+
+    pub(crate) fn remove_source(&self, run: &str) -> ApiResult<()> {
+        files::remove_dir(&self.dir.join(run)).map_err(ApiError::internal)
     }
 
     fn install(&self, staged: &Layout, digest: &str) -> Result<Layout, StorageError> {
@@ -175,6 +191,7 @@ pub(crate) async fn receive<E: std::error::Error>(
     let mut size = 0;
     let mut file = tokio::fs::File::create(staging.path().join(PACKAGE_FILE))
         .await
+        .map(|file| BufWriter::with_capacity(BUFFER_BYTES, file))
         .map_err(ApiError::internal)?;
     let incomplete = |cause: &dyn std::fmt::Display| {
         ApiError::new(
@@ -203,6 +220,12 @@ pub(crate) async fn receive<E: std::error::Error>(
         .await
         .map_err(ApiError::internal)
         .map(|()| staging)
+}
+
+/// The SHA-256 of a received package, in hexadecimal.
+pub(crate) async fn digest(staging: &TempDir) -> ApiResult<String> {
+    let package = staging.path().join(PACKAGE_FILE);
+    blocking(move || Ok(sha256_of_file(&package)?)).await
 }
 
 /// Checks a release's files, and the application that results from them, against the standards.
@@ -246,6 +269,7 @@ pub(crate) async fn create(
     let package = staging.path().join(PACKAGE_FILE);
     let path = package.clone();
     let (metadata, provenance, tests) = blocking(move || {
+        validate(&path)?;
         let metadata = read_metadata(&path)?;
         metadata.migrations()?;
         Ok((metadata.clone(), metadata.provenance()?, metadata.tests()?))
@@ -273,7 +297,15 @@ pub(crate) async fn create(
 
     let findings = check_standards(app, &metadata, options, None).await?.len();
     // The server parses YAML and SBOMs only after the sandbox has done so within its limits.
-    let components = blocking(move || Ok(metadata.project().and(metadata.components())?)).await?;
+    let components = blocking(move || {
+        metadata.project()?;
+        // The zone of a deployment decides whether a tag suffices.
+        if origin != ReleaseOrigin::BuiltFromUpload {
+            metadata.check_pinned()?;
+        }
+        Ok(metadata.components()?)
+    })
+    .await?;
 
     let store = store(app);
     let remote = remote(app).await?;

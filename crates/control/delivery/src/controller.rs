@@ -146,6 +146,7 @@ impl Controller for Outcomes {
         if !operation.spec.is::<RunPipeline>() {
             record_failure(cluster, &operation).await?;
         } else if finished_at > Some(cluster.now() - RESEND_WINDOW) {
+            artifacts::store(cluster).remove_source(id)?;
             conclude_run(&self.0, operation).await;
         }
         Ok(Action::Done)

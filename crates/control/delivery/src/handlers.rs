@@ -1,5 +1,9 @@
 //! HTTP handlers for webhooks, packages, run logs, the control of rollouts and delivery metrics.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, Request, State};
@@ -8,26 +12,28 @@ use axum::response::{IntoResponse as _, Response};
 use data_encoding::HEXLOWER_PERMISSIVE;
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::{Code, Kind as _};
+use dujiang_api::{AppId, Code, Kind as _, Scope};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::scopes::RequestScope;
 use dujiang_apiserver::{App, body, proxy};
 use dujiang_release::build::{BuildLog, BuildProgress};
 use dujiang_release::dora::DeliveryMetrics;
 use dujiang_release::operation::{RunPipeline, rollout_of};
 use dujiang_release::pipeline::{PipelineSpec, WEBHOOK_SECRET};
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec};
+use dujiang_service::lock;
 use ring::hmac;
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::io::ReaderStream;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use crate::support::{rejected, result_of};
-use crate::{artifacts, source};
+use crate::{artifacts, deploy, source};
 
 /// The header of Gitea and GitHub: `sha256=` and the HMAC of the body in hexadecimal.
 const SIGNATURE_HEADER: &str = "x-hub-signature-256";
@@ -35,13 +41,17 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Attempts of a write that races with a workflow.
 const ATTEMPTS: usize = 8;
 
-/// Bounds the temporary space, and the processes that replayed webhooks can start.
-static UPLOADS: Semaphore = Semaphore::const_new(4);
+/// Concurrent uploads of one tenant, which bounds their temporary space.
+const UPLOADS_MAX: usize = 4;
+
+static UPLOADS: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
+/// Bounds the processes that replayed webhooks can start.
 static WEBHOOKS: Semaphore = Semaphore::const_new(8);
 
 pub(crate) fn routes(all: &mut Routes) {
     all.add(Action::WebhooksReceive, routes!(receive_webhook));
     all.add(Action::ReleasesCreate, routes!(upload_release));
+    all.add(Action::ResourcesWrite, routes!(upload_source));
     all.add(Action::ReleasesPromote, routes!(control_operation));
     all.add(Action::LogsRead, routes!(get_run_log));
     all.add(Action::ResourcesRead, routes!(get_delivery_metrics));
@@ -117,7 +127,7 @@ async fn upload_release(
         )));
     }
 
-    let _permit = UPLOADS.try_acquire().map_err(|_| busy())?;
+    let _permit = upload_permit(pipeline.scope())?;
     let staging = artifacts::receive(&app, body.into_data_stream()).await?;
     let release = artifacts::create(
         &app,
@@ -140,6 +150,35 @@ async fn upload_release(
         .into_response())
 }
 
+/// Builds a release of an application from a tar archive of its source, as `dujiang app deploy` sends it. Returns the run.
+#[utoipa::path(put, path = "/v1/applications/{name}/content", tag = "delivery", params(("name" = String, Path,)),
+    request_body(content = String, content_type = "application/octet-stream"), responses((status = 201, body = Operation)))]
+async fn upload_source(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Extension(RequestScope(scope)): Extension<RequestScope>,
+    Path(name): Path<AppId>,
+    body: Body,
+) -> ApiResult<(StatusCode, Json<Operation>)> {
+    let environment = scope.unwrap_or_else(Scope::built_in);
+    let _permit = upload_permit(&environment)?;
+    let run = deploy::start(&app, &caller, &name, &environment, body).await?;
+
+    Ok((StatusCode::CREATED, Json(run)))
+}
+
+/// Counts an upload against the limit of the scope's tenant, until the permit is dropped.
+fn upload_permit(scope: &Scope) -> ApiResult<OwnedSemaphorePermit> {
+    let mut uploads = lock(&UPLOADS);
+    uploads.retain(|_, permits| Arc::strong_count(permits) > 1);
+
+    let tenant = scope.tenant().unwrap_or_default().to_owned();
+    let permits = uploads
+        .entry(tenant)
+        .or_insert_with(|| Arc::new(Semaphore::new(UPLOADS_MAX)));
+    Arc::clone(permits).try_acquire_owned().map_err(|_| busy())
+}
+
 async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(
     attempt: impl Fn() -> F,
 ) -> ApiResult<T> {
@@ -160,6 +199,10 @@ pub(crate) async fn download_release(
     Path(name): Path<String>,
 ) -> ApiResult<Response> {
     let package = artifacts::open(&app, &app.require::<ReleaseSpec>(&name).await?.spec).await?;
+    send_package(package).await
+}
+
+pub(crate) async fn send_package(package: PathBuf) -> ApiResult<Response> {
     let file = tokio::fs::File::open(package)
         .await
         .map_err(ApiError::internal)?;

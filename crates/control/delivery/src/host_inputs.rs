@@ -1,9 +1,12 @@
 //! What an agent downloads because it is too large or too secret for its assignment. That assignment is the authorization.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::{Code, HostId};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -11,14 +14,18 @@ use dujiang_apiserver::router::Routes;
 use dujiang_assignment::Work;
 use dujiang_hosts::assigned_work;
 use dujiang_release::build::BuildRequest;
-use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET};
+use dujiang_release::mirror::PackageMirrorSpec;
+use dujiang_release::operation::RunPipeline;
+use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit};
 use serde_json::json;
 use utoipa_axum::routes;
 
-use crate::{handlers, source};
+use crate::support::rejected;
+use crate::{artifacts, handlers, source};
 
 pub(crate) fn routes(all: &mut Routes) {
     all.add(Action::AgentsReport, routes!(get_task_input));
+    all.add(Action::AgentsReport, routes!(download_task_source));
     all.add(Action::AgentsReport, routes!(download_assigned_release));
 }
 
@@ -45,19 +52,47 @@ async fn get_task_input(
             Ok(Json(source::repository(&app, &pipeline).await?).into_response())
         }
         Some(Work::Build {
-            pipeline, commit, ..
+            pipeline,
+            commit,
+            run,
         }) => {
             let pipeline = app.require::<PipelineSpec>(pipeline.as_str()).await?;
-            Ok(Json(build_request(&app, pipeline, commit).await?).into_response())
+            Ok(Json(build_request(&app, pipeline, run.as_str(), commit).await?).into_response())
         }
         _ => Err(not_assigned(&host, &id)),
     }
 }
 
-async fn build_request(app: &App, pipeline: Pipeline, commit: String) -> ApiResult<BuildRequest> {
-    let repository = source::repository(app, &pipeline).await?;
-    let mut secrets = source::secrets(app, pipeline.id()).await?;
-    secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
+async fn build_request(
+    app: &App,
+    pipeline: Pipeline,
+    run: &str,
+    commit: String,
+) -> ApiResult<BuildRequest> {
+    let mut repository = None;
+    let mut secrets = BTreeMap::new();
+    if !is_implicit(&pipeline) {
+        repository = Some(source::repository(app, &pipeline).await?);
+        secrets = source::secrets(app, pipeline.id()).await?;
+        secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
+    }
+
+    // An operator's release can have privileges, so it must not inherit what another user's build has cached.
+    let mut cache_owner = pipeline.metadata.uid.clone();
+    let params = app.require::<OperationSpec>(run).await?.spec.params;
+    let params: RunPipeline = serde_json::from_value(params).map_err(ApiError::internal)?;
+    if params.trusted_upload {
+        cache_owner.push_str("-trusted");
+    }
+
+    let mut mirrors = if app.policies.spec().production {
+        BTreeMap::new()
+    } else {
+        PackageMirrorSpec::public()
+    };
+    for mirror in app.cache().list::<PackageMirrorSpec>() {
+        mirrors.insert(mirror.name().to_owned(), mirror.spec.clone());
+    }
 
     // The runner evaluates rules without a sandbox. A tenant's run in this server's, before it signs the release.
     let mut rulebook = dujiang_standards_service::rulebook(app, pipeline.scope()).await?;
@@ -69,12 +104,37 @@ async fn build_request(app: &App, pipeline: Pipeline, commit: String) -> ApiResu
         .last()
         .map(|stage| stage.scope(pipeline.scope()));
     Ok(BuildRequest {
+        pipeline: pipeline.id().to_owned(),
+        cache_owner,
         repository,
+        mirrors,
         commit,
         secrets,
         rulebook: json!(rulebook),
         environment,
     })
+}
+
+/// Downloads the uploaded source for one of the host's builds. Only the server that received it has it.
+#[utoipa::path(get, path = "/v1/agents/{host}/tasks/{id}/content", tag = "agents",
+    params(("host" = String, Path), ("id" = String, Path)),
+    responses((status = 200, body = String, content_type = "application/octet-stream")))]
+async fn download_task_source(
+    State(app): State<App>,
+    Path((host, id)): Path<(HostId, String)>,
+) -> ApiResult<Response> {
+    let cache = app.cache.linearizable().await?;
+    let Some(Work::Build { run, .. }) = assigned_work(&cache, &host, &id) else {
+        return Err(not_assigned(&host, &id));
+    };
+
+    let source = artifacts::store(&app).source(run.as_str());
+    if !source.exists() {
+        return Err(rejected(
+            "this server does not have the upload; deploy again",
+        ));
+    }
+    handlers::send_package(source).await
 }
 
 /// Downloads the package of a release that one of the host's applications runs.

@@ -5,6 +5,7 @@
 mod admission;
 mod artifacts;
 mod controller;
+mod deploy;
 mod git_servers;
 mod handlers;
 mod host_inputs;

@@ -2,7 +2,7 @@
 
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_apiserver::error::ApiResult;
-use dujiang_applications::{Privilege, required_privileges};
+use dujiang_applications::{Privilege, check_privileges, required_privileges};
 use dujiang_release::pipeline::Stage;
 
 use crate::support::rejected;
@@ -55,6 +55,18 @@ impl Grants<'_> {
         }
 
         Ok(())
+    }
+
+    /// Like [`Self::check`] for an implicit pipeline, whose releases may do what their uploader could write into the spec.
+    pub(crate) fn check_deployment(
+        &self,
+        new: &ApplicationSpec,
+        old: Option<&ApplicationSpec>,
+    ) -> ApiResult<()> {
+        if self.is_release_trusted {
+            return Ok(());
+        }
+        check_privileges(new, old, self.has_isolation)
     }
 
     fn missing_grant(&self, privilege: Privilege, new: &ApplicationSpec) -> Option<String> {

@@ -186,6 +186,7 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
             let spec = OperationSpec::new(&RunPipeline {
                 pipeline: name.to_owned(),
                 commit: Some(commit.clone()),
+                trusted_upload: false,
             });
             txn.save(run.insert(controller_operation(
                 spec,

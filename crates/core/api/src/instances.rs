@@ -102,6 +102,12 @@ pub struct ReleaseRef {
     pub package_sha256: String,
 }
 
+/// The `PATH` of a project in `dir`, on which the programs of its dependencies come first.
+pub fn search_path(dir: &Path) -> String {
+    let dir = dir.display();
+    format!("{dir}/.venv/bin:{dir}/node_modules/.bin:/usr/local/bin:/usr/bin:/bin")
+}
+
 impl ReleaseRef {
     /// Where a host unpacks it, within the application's directory.
     pub fn dir(&self, application_dir: &Path) -> PathBuf {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use crate::mirror::PackageMirrorSpec;
 use crate::pipeline::GitSource;
 use crate::release::TestSummary;
 
@@ -27,9 +28,15 @@ pub struct Repository {
 /// Starts a run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BuildRequest {
-    /// Where the source is fetched.
-    pub repository: Repository,
-    /// The full Git hash.
+    /// The id of the pipeline.
+    pub pipeline: String,
+    /// A run inherits the cache only from runs with the same value.
+    pub cache_owner: String,
+    /// Where the source is fetched; `None` if it was uploaded.
+    pub repository: Option<Repository>,
+    /// The package registries that the steps can reach, by name.
+    pub mirrors: BTreeMap<String, PackageMirrorSpec>,
+    /// The full Git hash, or the SHA-256 of the uploaded source.
     pub commit: String,
     /// Environment variables of the steps, which the log masks.
     pub secrets: BTreeMap<String, Secret>,

@@ -4,6 +4,7 @@ pub mod analysis;
 pub mod build;
 pub mod dora;
 pub mod migrations;
+pub mod mirror;
 pub mod operation;
 pub mod pipeline;
 pub mod procfile;
@@ -13,6 +14,7 @@ pub mod release;
 /// Adds the kinds of delivery, each after those that it refers to.
 pub fn register(registry: &mut dujiang_api::Registry) {
     registry.register::<release::RegistrySpec>();
+    registry.register::<mirror::PackageMirrorSpec>();
     registry.register::<pipeline::PipelineSpec>();
     registry.register::<pipeline::PipelineSecretSpec>();
     registry.register::<release::ReleaseSpec>();

@@ -24,6 +24,9 @@ params! {
         /// The commit that a poll or a webhook found. Users always build the head of the branch.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub commit: Option<String>,
+        /// Set by the server if the source was uploaded with an operator certificate. `commit` is the SHA-256 of an upload.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub trusted_upload: bool,
     }
     /// Promotes a release to a stage. Outside the dev/test zone it requires approval.
     Promote = "rollout", |params| target(&pipeline_of(&params.release)), {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_api::canary::Cohort;
 use dujiang_api::ids::check_name;
 use dujiang_api::kind::qualify;
-use dujiang_api::platform::Empty;
+use dujiang_api::platform::{ApplicationSpec, Empty};
+use dujiang_api::scope::{name_of, sibling_id};
 use dujiang_api::validation::{check_url, join};
 use dujiang_api::{
     AccessClass, AppId, FieldError, FieldErrors, Kind, Object, Reference, ResourceSet, Scope,
@@ -38,6 +39,18 @@ pub enum StageError {
 
 /// A pipeline resource.
 pub type Pipeline = Object<PipelineSpec>;
+
+/// The id of an application's implicit pipeline; `None` if the application's name leaves no room for it.
+pub fn implicit_pipeline_id(application: &str) -> Option<String> {
+    let name = format!("{}-deploy", name_of(application));
+    (name.len() <= NAME_LEN_MAX).then(|| sibling_id(application, &name))
+}
+
+/// Whether the server created the pipeline for `dujiang app deploy`. It then lies in its application's environment, where
+/// users cannot write pipelines.
+pub fn is_implicit(pipeline: &Pipeline) -> bool {
+    pipeline.scope().level() == ScopeLevel::Environment
+}
 
 /// The path of a project's releases from commit to production. Its build steps are in the project's `dujiang.yaml`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -123,9 +136,10 @@ pub struct Stage {
 
 impl Stage {
     /// The scope of its application, given that of its pipeline. For an invalid stage it is the latter.
-    pub fn scope(&self, project: &Scope) -> Scope {
+    pub fn scope(&self, pipeline: &Scope) -> Scope {
+        let project = pipeline.truncate(ScopeLevel::Project);
         let name = self.environment.as_deref().unwrap_or(DEFAULT_ENVIRONMENT);
-        project.child(name).unwrap_or_else(|_| project.clone())
+        project.child(name).unwrap_or(project)
     }
 }
 
@@ -219,6 +233,31 @@ pub struct StageStatus {
 }
 
 impl PipelineSpec {
+    /// The implicit pipeline of an application. Its only stage has the name of the environment.
+    pub fn implicit(application: AppId, environment: &Scope) -> Self {
+        let stage = Stage {
+            name: environment.name().to_owned(),
+            application,
+            environment: Some(environment.name().to_owned()),
+            automatic: false,
+            privileges: StagePrivileges::default(),
+            hostnames: None,
+            services: None,
+            env: BTreeMap::new(),
+            verify: Vec::new(),
+            steps: Vec::new(),
+            analysis: AnalysisSpec::default(),
+        };
+
+        Self {
+            source: None,
+            stages: vec![stage],
+            cohorts: BTreeMap::new(),
+            allow_uploads: false,
+            allow_unisolated: false,
+        }
+    }
+
     /// Whether it grants any privilege. Only an operator certificate can then change it or its secrets.
     pub fn grants_privileges(&self) -> bool {
         self.allow_unisolated || self.stages.iter().any(|stage| !stage.privileges.is_empty())
@@ -249,7 +288,10 @@ impl Kind for PipelineSpec {
         ("Releases", "/status/releases"),
         ("Error", "/status/poll_error"),
     ];
-    const RELATED: &'static [&'static str] = &[Self::PLURAL, "environments"];
+    const RELATED: &'static [&'static str] =
+        &[Self::PLURAL, "environments", ApplicationSpec::PLURAL];
+    /// Only an implicit pipeline shares their scope.
+    const PART_OF: &'static [&'static str] = &[ApplicationSpec::PLURAL, "environments"];
     const LEVEL: ScopeLevel = ScopeLevel::Project;
     const ACCESS: AccessClass = AccessClass::Workload;
     const HOLDS_DATA: bool = true;
@@ -325,13 +367,16 @@ impl Kind for PipelineSpec {
                 "must be a unique name",
             );
 
-            let owner = others.iter().find(|other| {
-                other
-                    .spec
-                    .stages
-                    .iter()
-                    .any(|candidate| candidate.application == stage.application)
-            });
+            let owner = others
+                .iter()
+                .filter(|other| !is_implicit(other))
+                .find(|other| {
+                    other
+                        .spec
+                        .stages
+                        .iter()
+                        .any(|candidate| candidate.application == stage.application)
+                });
             let owner = owner
                 .map(|pipeline| pipeline.name())
                 .or_else(|| (!applications.insert(&stage.application)).then(|| new.name()));
@@ -381,6 +426,13 @@ impl Kind for PipelineSpec {
     }
 
     fn references(pipeline: &Pipeline) -> Vec<Reference> {
+        if is_implicit(pipeline) {
+            let stages = pipeline.spec.stages.iter();
+            return stages
+                .map(|stage| Reference::to::<ApplicationSpec>("spec.stages", &stage.application))
+                .collect();
+        }
+
         pipeline
             .spec
             .stages

@@ -17,7 +17,13 @@ use crate::procfile::{self, CommandLine, ProcessDefinition};
 /// The name of the file.
 pub const PROJECT_FILE: &str = "dujiang.yaml";
 /// The steps that every run has besides the project's own.
-pub const BUILT_IN_STEPS: [&str; 3] = ["checkout", "standards", "package"];
+pub const BUILT_IN_STEPS: [&str; 5] = ["checkout", "pip", "npm", "standards", "package"];
+/// The virtual environment into which a run installs `requirements.txt`.
+pub const PYTHON_DIR: &str = ".venv";
+/// The directory into which a run installs the dependencies of `package.json`.
+pub const NODE_DIR: &str = "node_modules";
+/// The name of the step that runs the project's `build` command.
+pub const BUILD_STEP: &str = "build";
 /// The time within which all steps of a run must fit.
 pub const RUN_SECONDS_MAX: u64 = 6 * 3600;
 const STEPS_MAX: usize = 32;
@@ -46,6 +52,7 @@ pub struct Project {
     #[serde(default)]
     pub sdk: bool,
     pub image: Option<String>,
+    pub build: Option<String>,
     #[serde(default)]
     command: CommandLine,
     #[serde(default)]
@@ -109,6 +116,19 @@ pub struct BuildStep {
     /// Runs the application with an empty database and cache for the duration of the step.
     #[serde(default)]
     pub throwaway: bool,
+}
+
+impl BuildStep {
+    /// A step with the default timeout, and without tests.
+    pub fn script(name: &str, run: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            run: run.to_owned(),
+            timeout_s: default_timeout_s(),
+            junit: None,
+            throwaway: false,
+        }
+    }
 }
 
 fn default_timeout_s() -> u64 {
@@ -186,6 +206,7 @@ impl Project {
         }
 
         let mut names = BTreeSet::from(BUILT_IN_STEPS);
+        names.extend(self.build.as_ref().map(|_| BUILD_STEP));
         if let Some(step) = steps
             .iter()
             .find(|step| check_name(&step.name).is_err() || !names.insert(&step.name))

@@ -56,6 +56,8 @@ pub struct ReleaseSpec {
 pub enum ReleaseOrigin {
     /// A pipeline run built and tested it.
     Built,
+    /// A pipeline run built it from a directory that a user deployed. The SHA-256 of that upload stands for the commit.
+    BuiltFromUpload,
     /// A user uploaded it.
     UnverifiedUpload,
 }
@@ -65,6 +67,7 @@ impl ReleaseOrigin {
     pub fn label(self) -> &'static str {
         match self {
             Self::Built => "built",
+            Self::BuiltFromUpload => "built from upload",
             Self::UnverifiedUpload => "unverified upload",
         }
     }
@@ -139,6 +142,10 @@ impl ReleaseSpec {
         let passed = self.tests.passed;
         match self.origin {
             ReleaseOrigin::Built => format!("built from commit {commit}, {passed} tests passed"),
+            ReleaseOrigin::BuiltFromUpload => format!(
+                "built from a directory that {} uploaded, NOT from a commit",
+                self.created_by
+            ),
             ReleaseOrigin::UnverifiedUpload => format!(
                 "UNVERIFIED upload by {}, who claims commit {commit} and {passed} passed tests",
                 self.created_by

@@ -1,6 +1,7 @@
 //! Pipeline runs: their tasks, and the endpoints from which control servers download their logs and packages.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use dujiang_api::error::chain;
 use dujiang_api::{AppId, Code, OperationId, Problem};
 use dujiang_release::build::BuildRequest;
 use dujiang_runner::Builds;
+use dujiang_service::files;
 use dujiang_service::http::problem_response;
 use dujiang_tasks::{TaskError, TaskHandle};
 use serde_json::{Value, from_value, to_value};
@@ -20,6 +22,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::io::ReaderStream;
 
+use crate::download::download;
 use crate::shared::Shared;
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -70,6 +73,33 @@ pub(crate) async fn build(
     task: &TaskHandle,
 ) -> Result<Value, TaskError> {
     let request: BuildRequest = from_value(input(shared, task).await?)?;
+    if request.repository.is_some() {
+        return supervise(shared, pipeline, run, task, request, None).await;
+    }
+
+    let source = shared.builds.source_path(run);
+    let path = format!(
+        "/v1/agents/{}/tasks/{}/content",
+        shared.options.host,
+        task.id()
+    );
+    let result = match download(&shared.control, &path, &request.commit, &source).await {
+        Ok(()) => supervise(shared, pipeline, run, task, request, Some(source.clone())).await,
+        Err(error) => Err(error.into()),
+    };
+
+    files::remove_file(&source)?;
+    result
+}
+
+async fn supervise(
+    shared: &Shared,
+    pipeline: &AppId,
+    run: &OperationId,
+    task: &TaskHandle,
+    request: BuildRequest,
+    source: Option<PathBuf>,
+) -> Result<Value, TaskError> {
     let mut pending = Some(request);
 
     while task.is_assigned() {
@@ -77,9 +107,10 @@ pub(crate) async fn build(
         let pipeline = pipeline.clone();
         let run = run.clone();
         let request = pending.clone();
+        let source = source.clone();
         let progress = spawn_blocking(move || {
             if let Some(request) = request
-                && !builds.start(&pipeline, &run, request)?
+                && !builds.start(&pipeline, &run, request, source.as_deref())?
             {
                 return Ok(None);
             }

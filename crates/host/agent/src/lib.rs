@@ -9,6 +9,7 @@ mod cache;
 mod cache_file;
 mod certificates;
 mod commands;
+mod download;
 mod endpoint;
 mod error;
 mod executor;

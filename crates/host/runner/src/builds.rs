@@ -16,7 +16,7 @@ use dujiang_service::{files, lock};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, Task};
+use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task};
 use crate::sandbox;
 
 /// Pipelines get user IDs from here, above those of applications.
@@ -112,6 +112,11 @@ impl Builds {
         Ok((command, job, sandbox))
     }
 
+    /// Where to download the source of a run before [`Self::start`]. A restart of the agent removes it.
+    pub fn source_path(&self, run: &OperationId) -> PathBuf {
+        self.dir.join(sandbox::SCRATCH_DIR).join(run.as_str())
+    }
+
     /// The commit at the head of a pipeline's branch.
     pub fn resolve(&self, pipeline: &AppId, repository: Repository) -> io::Result<String> {
         self.claim_dir(pipeline, &repository.pipeline_uid)?;
@@ -120,11 +125,14 @@ impl Builds {
     }
 
     /// Starts a run unless it has been started before. Returns `false` if it must wait for others.
+    ///
+    /// `source` is the upload to build, which is moved into the run's directory.
     pub fn start(
         &self,
         pipeline: &AppId,
         run: &OperationId,
         request: BuildRequest,
+        source: Option<&Path>,
     ) -> io::Result<bool> {
         let dir = self.run_dir(pipeline, run);
         let mut running = lock(&self.running);
@@ -135,12 +143,15 @@ impl Builds {
             return Ok(dir.exists());
         }
 
-        self.claim_dir(pipeline, &request.repository.pipeline_uid)?;
+        self.claim_dir(pipeline, &request.cache_owner)?;
         let (command, job, sandbox) =
             self.prepare(pipeline, Task::Build(dir.clone(), Box::new(request)))?;
         files::create_private_dir(&dir)?;
         files::sync_dir(files::parent(&dir))?;
         prune(files::parent(&dir))?;
+        if let Some(source) = source {
+            fs::rename(source, dir.join(SOURCE_FILE))?;
+        }
 
         let (started, pid) = mpsc::channel();
         let registry = self.running.clone();

@@ -53,6 +53,8 @@ pub enum RunError {
     Prepare { dir: PathBuf, error: io::Error },
     #[error("cannot empty {dir}: {error}")]
     Clean { dir: PathBuf, error: io::Error },
+    #[error("the uploaded source is missing; deploy again")]
+    NoSource,
     #[error("cannot record the progress: {error}")]
     Progress { error: io::Error },
     #[error("step {name} failed: {cause}")]

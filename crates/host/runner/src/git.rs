@@ -1,11 +1,13 @@
 //! Drives `git`: resolves a branch, checks a commit out, and reads its time.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use dujiang_release::build::Repository;
+use dujiang_release::project::{NODE_DIR, PROJECT_FILE, PYTHON_DIR};
 use dujiang_release::release::{Provenance, is_commit};
 use jiff::Timestamp;
 
@@ -16,6 +18,8 @@ use crate::step;
 /// Less than the control plane waits for an agent.
 const RESOLVE_TIMEOUT_S: &str = "4";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
+const IGNORE_FILE: &str = ".dujiangignore";
+const ALWAYS_IGNORED: [&str; 4] = [PYTHON_DIR, NODE_DIR, "__pycache__", ".dujiang"];
 
 /// The token is in the environment of this command only.
 fn authenticate(command: &mut Command, repository: &Repository) {
@@ -115,6 +119,55 @@ pub(crate) fn check_out(
     }
 
     Ok(())
+}
+
+/// The paths below `dir` that neither a `.gitignore` nor its `.dujiangignore` excludes, and that are not installed dependencies.
+///
+/// `scratch` is an empty directory with an absolute path. `dir` need not be in a repository.
+pub fn unignored_files(dir: &Path, scratch: &Path) -> Result<Vec<String>, GitError> {
+    let list = |options: &[&str]| -> Result<Vec<String>, GitError> {
+        let mut git = Command::new("git");
+        // With an empty index, the patterns apply to tracked files too.
+        git.current_dir(dir)
+            .env("GIT_INDEX_FILE", scratch.join("index"));
+        git.args(options)
+            .args(["ls-files", "-z", "--others", "--exclude-standard"]);
+        git.args(ALWAYS_IGNORED.map(|name| format!("--exclude={name}")));
+
+        // Patterns in a file of this option would be relative to the repository instead of `dir`.
+        if !options.is_empty() && dir.join(IGNORE_FILE).exists() {
+            git.args(["--exclude-from", IGNORE_FILE]);
+        }
+
+        let listing = output(&mut git)?;
+        Ok(listing.split_terminator('\0').map(str::to_owned).collect())
+    };
+
+    output(
+        Command::new("git")
+            .args(["init", "-q", "--bare"])
+            .arg(scratch),
+    )?;
+    let mut names = list(&[&format!("--git-dir={}", scratch.display()), "--work-tree=."])?;
+
+    // The patterns of an enclosing repository count too, unless they exclude the whole project.
+    let enclosing = BTreeSet::from_iter(list(&[]).unwrap_or_default());
+    if enclosing.contains(PROJECT_FILE) {
+        names.retain(|name| enclosing.contains(name));
+    }
+
+    // Git lists a nested repository as a directory.
+    let mut files = Vec::new();
+    for name in names {
+        if name.ends_with('/') {
+            let nested = unignored_files(&dir.join(&name), scratch)?;
+            files.extend(nested.iter().map(|file| format!("{name}{file}")));
+        } else {
+            files.push(name);
+        }
+    }
+
+    Ok(files)
 }
 
 /// The commit that is checked out in `dir`, and whether tracked files below `dir` differ from it.

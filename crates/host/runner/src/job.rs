@@ -10,6 +10,8 @@ pub(crate) const LOG_FILE: &str = "log";
 /// One line of JSON for each change of the progress.
 pub(crate) const PROGRESS_FILE: &str = "progress";
 pub(crate) const PACKAGE_FILE: &str = "package.tar";
+/// The uploaded source, until the runner has opened it.
+pub(crate) const SOURCE_FILE: &str = "source.tar";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Job {

@@ -4,6 +4,7 @@
 //! root, and then becomes the pipeline's own user. Steps can therefore neither read the platform's files nor alter the record.
 
 mod builds;
+mod dependencies;
 mod error;
 mod git;
 mod job;
@@ -15,5 +16,5 @@ mod throwaway;
 
 pub use builds::Builds;
 pub use error::{GitError, ProcessError, RunError};
-pub use git::commit_of;
+pub use git::{commit_of, unignored_files};
 pub use run::main;

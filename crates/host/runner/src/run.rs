@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dujiang_artifact::{BuildOutputs, Metadata, pack, read_text, summarize_tests};
+use dujiang_api::instances::search_path;
+use dujiang_artifact::{BuildOutputs, Metadata, extract, pack, read_text, summarize_tests};
 use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{BuildStep, PROJECT_FILE, Project};
-use dujiang_release::release::TestSummary;
+use dujiang_release::release::{Provenance, TestSummary};
 use dujiang_service::files;
 use dujiang_standards::{Enforcement, Rulebook, SourceOptions, read_project, subjects_of_files};
 use jiff::Timestamp;
@@ -19,10 +20,10 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
 use crate::error::RunError;
-use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, Task};
+use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task};
 use crate::log::{Log, Mask};
 use crate::throwaway::Throwaway;
-use crate::{git, step};
+use crate::{dependencies, git, step};
 
 /// Builds yield the CPU to databases and applications.
 const NICENESS: i32 = 10;
@@ -47,11 +48,15 @@ pub fn main() -> Result<(), RunError> {
 
     let [log, progress_file, package] = [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE]
         .map(|name| File::create(dir.join(name)).map_err(failed));
+    let upload = files::if_exists(File::open(dir.join(SOURCE_FILE))).map_err(failed)?;
+    files::remove_file(&dir.join(SOURCE_FILE)).map_err(failed)?;
+
+    let repository = request.repository.as_ref();
     let mask = Mask::new(
         request
             .secrets
             .values()
-            .chain(&request.repository.token)
+            .chain(repository.and_then(|repository| repository.token.as_ref()))
             .map(|secret| secret.0.as_str()),
     );
 
@@ -60,16 +65,14 @@ pub fn main() -> Result<(), RunError> {
     let package = package?;
     let work = drop_privileges(&job).map_err(failed)?;
     let project_dir = work.join("source").join(
-        request
-            .repository
-            .source
-            .directory
-            .as_deref()
+        repository
+            .and_then(|repository| repository.source.directory.as_deref())
             .unwrap_or_default(),
     );
 
     let mut run = Run {
         request,
+        upload,
         work,
         project_dir,
         log,
@@ -134,6 +137,8 @@ fn command(program: &str, work: &Path, dir: &Path) -> Command {
 
 struct Run<'a> {
     request: &'a BuildRequest,
+    /// The source, if the request has no repository.
+    upload: Option<File>,
     /// The pipeline's own directory, of which `cache` outlasts the run.
     work: PathBuf,
     project_dir: PathBuf,
@@ -209,30 +214,22 @@ impl Run<'_> {
                 })?;
         }
 
-        let source = self.work.join("source");
-        let BuildRequest {
-            repository, commit, ..
-        } = self.request;
-        git::check_out(
-            |program| command(program, &self.work, &source),
-            repository,
-            commit,
-            &self.log,
-        )?;
-        self.log.line(&format!("commit {commit}"));
-
+        let provenance = self.fetch_source()?;
         let text =
             read_text(&self.project_dir.join(PROJECT_FILE)).map_err(|error| RunError::Read {
                 name: PROJECT_FILE.to_owned(),
                 error,
             })?;
         let procfile = read_text(&self.project_dir.join(PROCFILE)).ok();
-        let project = Project::parse_with(&text, procfile.as_deref()).map_err(|(_, cause)| {
-            RunError::InvalidProject {
-                file: PROJECT_FILE,
-                cause,
-            }
-        })?;
+        let mut project =
+            Project::parse_with(&text, procfile.as_deref()).map_err(|(_, cause)| {
+                RunError::InvalidProject {
+                    file: PROJECT_FILE,
+                    cause,
+                }
+            })?;
+        dependencies::add_steps(&mut project, &self.project_dir);
+
         let junit = project
             .pipeline
             .steps
@@ -248,11 +245,34 @@ impl Run<'_> {
         Ok((
             project,
             BuildOutputs {
-                provenance: git::commit_of(&source)?.0,
+                provenance,
                 junit,
                 sbom,
             },
         ))
+    }
+
+    fn fetch_source(&mut self) -> Result<Provenance, RunError> {
+        let source = self.work.join("source");
+        let commit = &self.request.commit;
+        if let Some(repository) = &self.request.repository {
+            git::check_out(
+                |program| command(program, &self.work, &source),
+                repository,
+                commit,
+                &self.log,
+            )?;
+            self.log.line(&format!("commit {commit}"));
+            return Ok(git::commit_of(&source)?.0);
+        }
+
+        extract(&self.upload.take().ok_or(RunError::NoSource)?, &source)?;
+        self.log.line(&format!("upload sha256:{commit}"));
+        Ok(Provenance {
+            commit: commit.clone(),
+            committed_at: Timestamp::now(),
+            image: None,
+        })
     }
 
     /// Moves the cached directories into the project, or back. A cache that cannot be moved is only a miss.
@@ -279,7 +299,12 @@ impl Run<'_> {
     }
 
     fn script(&mut self, step: &BuildStep, project: &Project) -> Result<(), RunError> {
-        let command = |program: &str| command(program, &self.work, &self.project_dir);
+        let command = |program: &str| {
+            let mut command = command(program, &self.work, &self.project_dir);
+            command.env("PATH", search_path(&self.project_dir));
+            command.envs(dependencies::variables(&self.request.mirrors));
+            command
+        };
         let start = || {
             let migrations = Metadata(read_project(&self.project_dir).map_err(RunError::Sources)?)
                 .migrations()?;
@@ -369,7 +394,7 @@ impl Run<'_> {
         files.extend([metadata.sbom()?]);
 
         let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone())?;
-        let name = Some(self.request.repository.pipeline.clone());
+        let name = Some(self.request.pipeline.clone());
         let environment = self.request.environment.clone();
         let subjects = subjects_of_files(
             &files,

@@ -6,6 +6,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 
 use dujiang_api::isolation::EgressRule;
+use dujiang_release::mirror::PackageMirrorSpec;
 use dujiang_service::files;
 use dujiang_service::sandbox::{Limits, Mount, Sandbox, Spec};
 use url::Url;
@@ -21,8 +22,18 @@ const GIT_PORT: u16 = 9418;
 /// `program` is the runner's executable, and `data` the platform's data directory.
 pub(crate) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandbox> {
     let (source, mirrors) = match &job.task {
-        Task::Resolve(repository) => (Some(&repository.source.url), Vec::<String>::new()),
-        Task::Build(_, request) => (Some(&request.repository.source.url), Vec::new()),
+        Task::Resolve(repository) => (Some(&repository.source.url), Vec::new()),
+        Task::Build(_, request) => (
+            request
+                .repository
+                .as_ref()
+                .map(|repository| &repository.source.url),
+            request
+                .mirrors
+                .values()
+                .flat_map(PackageMirrorSpec::urls)
+                .collect(),
+        ),
     };
 
     let mut mounts = Vec::new();
@@ -35,7 +46,7 @@ pub(crate) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandb
     let mut rules = BTreeSet::new();
     for server in source
         .into_iter()
-        .chain(&mirrors)
+        .chain(mirrors)
         .filter_map(|url| server_of(url))
     {
         let addresses = server.to_socket_addrs().into_iter().flatten();

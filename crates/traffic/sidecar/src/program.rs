@@ -6,7 +6,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use dujiang_api::bindings::{CONFIG_FILE, Ports, SECRETS_FILE};
-use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::instances::{InstanceTemplate, search_path};
 use dujiang_api::variables::{Invocation, SettingValues, expand};
 use dujiang_service::{files, proc, sandbox};
 use nix::sys::signal::{Signal, kill, killpg};
@@ -51,10 +51,13 @@ impl Program {
     ) -> io::Result<Self> {
         let Invocation {
             args,
-            env: variables,
+            env: mut variables,
         } = invocation(context, launch, template, ports)?;
 
         let mut command = if let Some(sandbox) = &sandbox {
+            variables
+                .entry("PATH".to_owned())
+                .or_insert_with(|| search_path(&sandbox.path(&launch.workdir)));
             Command::from(sandbox.command(&template.command, &variables))
         } else {
             let mut command = Command::new(&template.command);

@@ -12,13 +12,14 @@ use dujiang_api::rollout::{Rollout, RolloutSpec};
 use dujiang_api::scope::name_of;
 use dujiang_api::validation::decode;
 use dujiang_api::{DcId, Kind as _, Scope};
-use dujiang_apiserver::approval::APPROVAL_TTL;
+use dujiang_apiserver::approval::{self, APPROVAL_TTL};
+use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, admission};
 use dujiang_artifact::Metadata;
 use dujiang_release::migrations::check_compatible;
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
-use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage};
+use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage, is_implicit};
 use dujiang_release::project::{initial_spec, with_fields};
 use dujiang_release::release::{FreezeWindowSpec, Release, ReleaseSpec};
 use dujiang_standards::{Finding, SourceOptions};
@@ -26,9 +27,9 @@ use dujiang_standards_service::{input_of_resource, team_and_zone};
 use dujiang_store::Txn;
 use serde_json::json;
 
-use crate::artifacts;
 use crate::privileges::Grants;
 use crate::support::{has_isolation, is_production, rejected};
+use crate::{artifacts, deploy};
 
 const REASON_BYTES: std::ops::RangeInclusive<usize> = 10..=300;
 
@@ -158,11 +159,32 @@ impl Records {
         )
     }
 
+    /// Like [`Self::approval`], except that a deployment needs it only where any other change of the application would, or in production.
+    pub(super) async fn approval_for(
+        &self,
+        app: &App,
+        mode: Mode,
+        caller: &Caller,
+    ) -> ApiResult<Option<Duration>> {
+        if is_implicit(&self.pipeline) {
+            let is_protected = app.policies.spec().production
+                || approval::is_protected(app, PipelineSpec::PLURAL, self.pipeline.id()).await?;
+            if !is_protected || approval::works_alone(app, caller).await? {
+                return Ok(None);
+            }
+        }
+
+        self.approval(app, mode).await
+    }
+
     /// Checks the order of the stages and the freeze windows.
     async fn check_admissible(&self, app: &App, mode: Mode) -> ApiResult<()> {
         let name = self.release.id();
         let stage = &self.stage.name;
         let status = &self.release.status;
+        if is_implicit(&self.pipeline) {
+            deploy::check_no_stage(app, &self.stage.application, &self.environment())?;
+        }
         if self.running() == Some(name) && status.is_verified(stage) {
             return Err(rejected(format!("{stage} already runs {name}")));
         }
@@ -261,10 +283,15 @@ impl Plan {
             is_release_trusted: release.spec.trusted,
             has_isolation: has_isolation(),
         };
-        grants.check(
-            &spec,
-            application.as_ref().map(|application| &application.spec),
-        )?;
+        let old = application.as_ref().map(|application| &application.spec);
+        if is_implicit(pipeline) {
+            grants.check_deployment(&spec, old)?;
+            if !release.spec.trusted && is_production(app, pipeline.scope()).await? {
+                metadata.check_pinned().map_err(rejected)?;
+            }
+        } else {
+            grants.check(&spec, old)?;
+        }
 
         Ok(Self { metadata, spec })
     }

@@ -20,6 +20,7 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_applications::commands;
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
+use dujiang_release::pipeline::is_implicit;
 use dujiang_release::release::{Release, ReleaseOrigin, ReleaseSpec, StageOutcome, StageRecord};
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;
@@ -93,7 +94,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         // Otherwise one person could put code of their own into production, which nobody else has seen.
         let release = &records.release.spec;
         if P::MODE == Mode::Emergency
-            && release.origin == ReleaseOrigin::UnverifiedUpload
+            && release.origin != ReleaseOrigin::Built
             && release.created_by == caller.name
         {
             let detail = format!(
@@ -140,7 +141,7 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
             changes: plan.changes(app, &records).await?,
             ..Admission::harmless(summary)
         };
-        Ok(admission.approval(records.approval(app, P::MODE).await?))
+        Ok(admission.approval(records.approval_for(app, P::MODE, caller).await?))
     }
 
     async fn run(
@@ -380,7 +381,10 @@ async fn check(
 ) -> ApiResult<()> {
     let app = &ctx.app.clone();
     let name = records.stage.application.as_str();
-    if records.approval(app, mode).await?.is_some() && operation.status.approval.is_none() {
+    if !is_implicit(&records.pipeline)
+        && records.approval(app, mode).await?.is_some()
+        && operation.status.approval.is_none()
+    {
         return Err(rejected(format!(
             "{} is no longer in the dev/test zone; request the promotion again",
             records.stage.name

@@ -15,7 +15,7 @@ use dujiang_assignment::{TaskState, Work};
 use dujiang_hosts::tasks;
 use dujiang_release::build::BuildProgress;
 use dujiang_release::operation::RunPipeline;
-use dujiang_release::pipeline::PipelineSpec;
+use dujiang_release::pipeline::{PipelineSpec, is_implicit};
 use dujiang_release::project::RUN_SECONDS_MAX;
 use dujiang_release::release::ReleaseOrigin;
 use dujiang_workflow::{Progress, Step};
@@ -54,7 +54,7 @@ impl Workflow for RunWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &RunPipeline) -> ApiResult<Admission> {
-        if params.commit.is_some() {
+        if params.commit.is_some() || params.trusted_upload {
             return Err(ApiError::invalid(
                 "params.commit: a run always builds the head of the pipeline's branch",
             ));
@@ -128,13 +128,21 @@ impl Workflow for RunWorkflow {
                         return unreachable(operation, &host, &error.0.detail, ctx.app.now());
                     }
                 };
+                let (origin, creator) = if is_implicit(&pipeline) {
+                    (
+                        ReleaseOrigin::BuiltFromUpload,
+                        operation.spec.requested_by.as_str(),
+                    )
+                } else {
+                    (ReleaseOrigin::Built, operation.name())
+                };
                 let release = artifacts::create(
                     app,
                     &params.pipeline,
                     package,
-                    ReleaseOrigin::Built,
-                    operation.name(),
-                    pipeline.spec.grants_privileges(),
+                    origin,
+                    creator,
+                    params.trusted_upload || pipeline.spec.grants_privileges(),
                 )
                 .await?;
 

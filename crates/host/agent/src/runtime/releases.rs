@@ -6,24 +6,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::HostId;
-use dujiang_api::error::chain;
 use dujiang_api::instances::ReleaseRef;
-use dujiang_artifact::{sha256_of_file, unpack};
-use dujiang_client::{Client, Method};
+use dujiang_artifact::unpack;
+use dujiang_client::Client;
 use dujiang_service::{files, lock};
-use tokio::io::AsyncWriteExt as _;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
+use crate::download::{DownloadError, download};
+
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Why a release is not on this host yet.
 #[derive(Debug, thiserror::Error)]
 enum InstallError {
-    #[error("{}", chain(.0))]
-    Download(std::io::Error),
-    #[error("the package does not match its signed digest")]
-    DigestMismatch,
+    #[error(transparent)]
+    Download(#[from] DownloadError),
     #[error(transparent)]
     Package(#[from] dujiang_artifact::ArtifactError),
     #[error("{0}")]
@@ -85,7 +82,7 @@ impl Releases {
             let error = Arc::<Mutex<Option<String>>>::default();
             let last_error = error.clone();
             let task = tokio::spawn(async move {
-                while let Err(cause) = download(&control, &host, &release, &dir).await {
+                while let Err(cause) = install(&control, &host, &release, &dir).await {
                     tracing::warn!(release = release.name, %cause, "cannot install a release");
                     *lock(&last_error) = Some(format!("cannot install {}: {cause}", release.name));
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -105,7 +102,7 @@ impl Releases {
     }
 }
 
-async fn download(
+async fn install(
     control: &Client,
     host: &HostId,
     release: &ReleaseRef,
@@ -113,35 +110,18 @@ async fn download(
 ) -> Result<(), InstallError> {
     let staging = dir.with_extension("partial");
     let dir = dir.to_owned();
-    let expected = release.package_sha256.clone();
     let package = staging.join("package");
-    let fetch = async {
-        files::remove_dir(&staging).and_then(|()| std::fs::create_dir_all(&staging))?;
-        let request = control
-            .request(
-                Method::GET,
-                &format!("/v1/agents/{host}/releases/{}/content", release.name),
-            )
-            .timeout(DOWNLOAD_TIMEOUT);
-        let mut response = request.send().await.map_err(std::io::Error::other)?;
-        let mut file = tokio::fs::File::create(&package).await?;
-        while let Some(chunk) = response.chunk().await.map_err(std::io::Error::other)? {
-            file.write_all(&chunk).await?;
-        }
+    files::remove_dir(&staging).map_err(InstallError::Move)?;
 
-        file.flush().await
-    };
+    let path = format!("/v1/agents/{host}/releases/{}/content", release.name);
+    download(control, &path, &release.package_sha256, &package).await?;
 
-    fetch.await.map_err(InstallError::Download)?;
-    let install = move || {
-        if sha256_of_file(&package)? != expected {
-            return Err(InstallError::DigestMismatch);
-        }
+    let finish = move || {
         unpack(&package, &staging.join("files"))?;
         std::fs::rename(staging.join("files"), dir)
             .and_then(|()| files::remove_dir(&staging))
             .map_err(InstallError::Move)
     };
 
-    spawn_blocking(install).await?
+    spawn_blocking(finish).await?
 }

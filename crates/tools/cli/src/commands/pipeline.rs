@@ -98,6 +98,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 let spec = OperationSpec::new(&RunPipeline {
                     pipeline: pipeline.to_string(),
                     commit: None,
+                    trusted_upload: false,
                 });
                 follow(client, client.post("/v1/operations", &spec).await?, options).await
             }
@@ -160,7 +161,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// Prints a run's log until it has finished.
-async fn follow(
+pub(super) async fn follow(
     client: &Client,
     mut run: Operation,
     options: &FollowOptions,

@@ -1,7 +1,6 @@
 name: APPLICATION_NAME
 owner: APPLICATION_NAME-team  # whose scorecard it counts toward
 command: [java, -Xmx128m, -XX:+UseSerialGC, --class-path, /usr/share/java/postgresql.jar, App.java]
-files: [App.java]  # copied into each instance's working directory
 probe: /health
 hostnames: [APPLICATION_NAME.localhost]
 routes: [{ prefix: / }]  # the gateways forward these path prefixes unchanged

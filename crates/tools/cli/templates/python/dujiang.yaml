@@ -1,7 +1,6 @@
 name: APPLICATION_NAME
 owner: APPLICATION_NAME-team  # whose scorecard it counts toward
 command: [/usr/bin/python3, -u, app.py]
-files: [app.py]  # copied into each instance's working directory
 probe: /health
 hostnames: [APPLICATION_NAME.localhost]
 routes: [{ prefix: / }]  # the gateways forward these path prefixes unchanged

@@ -1,5 +1,6 @@
 //! `dujiang app`: creates, deploys, runs and scales applications.
 
+mod deploy;
 mod exec;
 mod local;
 pub(super) mod project;
@@ -9,21 +10,20 @@ use std::time::Duration;
 
 use dujiang_api::command::RestartApplication;
 use dujiang_api::host::HostSpec;
-use dujiang_api::operation::OperationSpec;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_api::{AppId, ConditionStatus, ScopeLevel};
 use dujiang_client::Client;
-use dujiang_install::{Failure, parse_duration};
-use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
-use serde_json::{Value, json};
+use dujiang_install::Failure;
+use dujiang_release::project::{PROJECT_FILE, Project};
 use tokio::time::{sleep, timeout};
 
 use self::project::Template;
-use super::{apply, log_search};
+use super::{apply, log_search, pipeline};
 use crate::context::Context;
 use crate::edit::{self, edit, existing};
-use crate::operations::{self, StartOptions};
+use crate::operations::{self, FollowOptions, StartOptions};
 use crate::output::{self, Format};
 use crate::progress::Progress;
 use crate::provision::awaits_approval;
@@ -56,14 +56,22 @@ enum Command {
         #[arg(long, value_enum, default_value = "python")]
         template: Template,
     },
-    /// Deploy a project, one data center at a time; the old version serves until the new one is ready
+    /// Build a directory with its dependencies, and roll the release out; the old version serves until the new one is ready
     #[command(after_help = "Example:\n  dujiang app deploy hello")]
     Deploy {
         /// The directory with dujiang.yaml
         #[arg(default_value = ".")]
         dir: PathBuf,
         #[command(flatten)]
-        options: RolloutOptions,
+        options: FollowOptions,
+    },
+    /// Restore the previous release; the database keeps its schema
+    #[command(after_help = "Example:\n  dujiang app rollback hello")]
+    Rollback {
+        /// The application
+        name: AppId,
+        #[command(flatten)]
+        options: StartOptions,
     },
     /// Run a project on this machine, with the database, cache and services of its deployment in dev/test
     #[command(after_help = "Example:\n  dujiang app run hello")]
@@ -110,18 +118,8 @@ enum Command {
         #[arg(long, value_name = "N")]
         instances: u16,
         #[command(flatten)]
-        options: RolloutOptions,
+        options: FollowOptions,
     },
-}
-
-#[derive(Debug, clap::Args)]
-struct RolloutOptions {
-    /// How long to wait for the rollout, which continues afterwards
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
-    timeout: Duration,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t)]
-    output: Format,
 }
 
 /// Runs the command.
@@ -136,13 +134,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Deploy { dir, options } => {
             let project = project::read(dir)?;
             let client = project_client(&project, context)?;
-            context.block_on(async {
-                let response = deploy(&client, &project, dir).await?;
-                if awaits_approval(&response) {
-                    return edit::print::<ApplicationSpec>(response, options.output);
-                }
-                follow_rollout(&client, &project.name, options).await
-            })
+            context.block_on(build_and_roll_out(&client, &project, dir, options))
+        }
+        Command::Rollback { name, options } => {
+            let spec = context.block_on(deploy::rollback(&context.client()?, name))?;
+            operations::start(&spec, options, context)
         }
         Command::Run { dir } => {
             let project = project::read(dir)?;
@@ -210,13 +206,23 @@ pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, 
         .await?
         .is_none()
     {
-        let response = deploy(client, &project, dir).await?;
-        if awaits_approval(&response) {
-            let operation = crate::resources::name(&response);
+        let run = deploy::upload(client, &project, dir).await?;
+        let rollout = deploy::promote(client, &run).await?.operation;
+        if rollout.status.state == OperationState::Awaiting {
+            let operation = rollout.name();
             return Err(Failure::rejected(format!(
                 "it awaits approval: dujiang approve {operation}"
             )));
         }
+
+        let has_created_application = |rollout: &Operation| {
+            rollout
+                .status
+                .events
+                .iter()
+                .any(|event| event.name == "checked")
+        };
+        deploy::wait_for(client, &rollout, has_created_application).await?;
 
         let files = std::fs::read_dir(dir)
             .map_err(Failure::file("read", dir))?
@@ -241,22 +247,46 @@ pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, 
     .await
 }
 
-/// Creates or updates the application. Returns it, or the operation that awaits approval.
-async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value, Failure> {
-    let fields = project::fields(project, dir)?;
+/// Shows the build's log and the rollout's events as they happen. With JSON, only the outcome is printed.
+async fn build_and_roll_out(
+    client: &Client,
+    project: &Project,
+    dir: &Path,
+    options: &FollowOptions,
+) -> Result<(), Failure> {
+    let is_live = options.output == Format::Table;
+    let timed_out =
+        |_| Failure::failed("the deployment has not finished").hint("see `dujiang get operations`");
 
-    edit::<ApplicationSpec>(client, project.name.as_str(), |old| {
-        let base = old.map_or_else(initial_spec, |old| json!(old.spec));
-        serde_json::from_value(with_fields(base, &fields))
-            .map_err(|error| Failure::because("invalid project", &error))
-    })
-    .await
+    let spinner = Progress::new();
+    spinner.update("uploading");
+    let run = deploy::upload(client, project, dir).await?;
+    spinner.clear();
+    if is_live {
+        pipeline::follow(client, run.clone(), options).await?;
+    }
+
+    let rollout = timeout(options.timeout, deploy::promote(client, &run))
+        .await
+        .map_err(timed_out)??;
+    if rollout.operation.status.state == OperationState::Awaiting {
+        return operations::print(&rollout, options.output);
+    }
+    if is_live {
+        operations::follow(client, rollout.operation.clone(), options).await?;
+    }
+
+    let finished = deploy::wait_for(client, &rollout.operation, |_| false);
+    timeout(options.timeout, finished)
+        .await
+        .map_err(timed_out)??;
+    follow_rollout(client, &project.name, options).await
 }
 
 async fn follow_rollout(
     client: &Client,
     name: &AppId,
-    options: &RolloutOptions,
+    options: &FollowOptions,
 ) -> Result<(), Failure> {
     let spinner = Progress::new();
     let result = timeout(options.timeout, wait_until_updated(client, name, &spinner)).await;
@@ -356,7 +386,7 @@ async fn wait_until_updated(
             }
             Some((ConditionStatus::False, reason)) => {
                 return Err(Failure::failed(reason)
-                    .hint("any earlier instances keep serving, under the new routes; fix the cause and deploy again"));
+                    .hint("the earlier instances keep serving; fix the cause and try again"));
             }
             Some((ConditionStatus::Unknown, reason)) => spinner.update(reason),
             None => {}

@@ -8,7 +8,6 @@ use dujiang_install::Failure;
 use dujiang_release::procfile::PROCFILE;
 use dujiang_release::project::{PROJECT_FILE, Project};
 use dujiang_service::files;
-use serde_json::{Map, Value};
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(super) enum Template {
@@ -44,6 +43,10 @@ impl Template {
                     include_str!("../../../templates/rust/dujiang.yaml"),
                 ),
                 (
+                    ".gitignore",
+                    include_str!("../../../templates/rust/gitignore"),
+                ),
+                (
                     "Cargo.toml",
                     include_str!("../../../templates/rust/Cargo.toml.in"),
                 ),
@@ -55,15 +58,12 @@ impl Template {
         };
 
         let dir = Path::new(name.as_str());
-        let absolute = fs::create_dir(dir)
-            .and_then(|()| dir.canonicalize())
-            .map_err(Failure::file("create", dir))?;
+        fs::create_dir(dir).map_err(Failure::file("create", dir))?;
         for (file, text) in files {
             let path = dir.join(file);
             let text = text
                 .replace("APPLICATION_NAME.localhost", &local_hostname(name, scope))
-                .replace("APPLICATION_NAME", name.as_str())
-                .replace("PROJECT_DIR", &absolute.to_string_lossy());
+                .replace("APPLICATION_NAME", name.as_str());
             fs::create_dir_all(files::parent(&path))
                 .and_then(|()| fs::write(&path, text))
                 .map_err(Failure::file("write", &path))?;
@@ -94,19 +94,4 @@ pub(crate) fn read(dir: &Path) -> Result<Project, Failure> {
 
     Project::parse_with(&text, procfile.as_deref())
         .map_err(|(_, cause)| Failure::usage(format!("{}: {cause}", path.display())))
-}
-
-/// The fields of the application's spec for a deployment without a release, which carries the files as text.
-pub(super) fn fields(project: &Project, dir: &Path) -> Result<Map<String, Value>, Failure> {
-    let mut template = project.template();
-    for (name, path) in project.files.iter().map(|name| (name, dir.join(name))) {
-        let hint = "`app deploy` takes only text files; a release can have any file or directory";
-        template.files.insert(
-            name.clone(),
-            fs::read_to_string(&path)
-                .map_err(|error| Failure::file("read", &path)(error).hint(hint))?,
-        );
-    }
-
-    Ok(project.fields(&template))
 }

@@ -1,0 +1,132 @@
+//! The server's side of `dujiang app deploy`: an uploaded source tree starts a run of the application's implicit pipeline.
+
+use axum::body::Body;
+use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::scope::name_of;
+use dujiang_api::{AppId, Code, Kind as _, Scope, ScopeLevel};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::controller_operation;
+use dujiang_apiserver::{App, admission};
+use dujiang_cache::transaction;
+use dujiang_release::operation::RunPipeline;
+use dujiang_release::pipeline::{PipelineSpec, implicit_pipeline_id, is_implicit};
+use dujiang_store::Txn;
+
+use crate::support::{has_isolation, rejected};
+use crate::{artifacts, source};
+
+/// Stores the source in `body`, and returns the run that builds it.
+pub(crate) async fn start(
+    app: &App,
+    caller: &Caller,
+    application: &AppId,
+    environment: &Scope,
+    body: Body,
+) -> ApiResult<Operation> {
+    if !has_isolation() && !caller.has_certificate() {
+        let detail = "the agents are not root, so a build would run as the platform's user; that requires an operator certificate";
+        return Err(ApiError::new(Code::Forbidden, detail));
+    }
+
+    let pipeline = implicit_pipeline_id(application.as_str())
+        .ok_or_else(|| ApiError::invalid("name: must have at most 33 characters"))?;
+    let staging = artifacts::receive(app, body.into_data_stream()).await?;
+    let params = RunPipeline {
+        pipeline: pipeline.clone(),
+        commit: Some(artifacts::digest(&staging).await?),
+        trusted_upload: caller.has_certificate(),
+    };
+
+    let mut run = controller_operation(
+        OperationSpec::new(&params),
+        &format!("build the upload of {}", caller.name),
+        environment,
+        app.now(),
+    );
+    run.spec.requested_by.clone_from(&caller.name);
+
+    let store = artifacts::store(app);
+    store.keep_source(&staging, run.id())?;
+    let committed = transaction(|| async {
+        let mut txn = ensure_pipeline(app, &pipeline, application, environment).await?;
+        source::check_queue(app, &pipeline)?;
+        txn.save(&run)?;
+        app.commit(txn).await
+    })
+    .await;
+
+    if committed.is_err() {
+        store.remove_source(run.id())?;
+    }
+    Ok(run.with_revision(committed?))
+}
+
+/// The transaction that creates the implicit pipeline `id` if it is missing.
+async fn ensure_pipeline(
+    app: &App,
+    id: &str,
+    application: &AppId,
+    environment: &Scope,
+) -> ApiResult<Txn> {
+    let reader = app.cache.read().await?;
+    let definition = reader.document("environments", &environment.id());
+    let exists = environment.is_built_in()
+        || definition.is_some_and(|definition| definition.metadata.deleted_at.is_none());
+    if !exists
+        || environment.level() != ScopeLevel::Environment
+        || !environment.has_id(application.as_str())
+    {
+        return Err(ApiError::invalid(format!(
+            "scope: there is no environment {environment} for this application; see `dujiang get environments`"
+        )));
+    }
+
+    let stored = reader.document(ApplicationSpec::PLURAL, application.as_str());
+    if let Some(deleted) = stored.filter(|stored| stored.metadata.deleted_at.is_some()) {
+        return Err(rejected(format!(
+            "{} is deleted; `dujiang undelete` restores it",
+            deleted.name()
+        )));
+    }
+    check_no_stage(app, application, environment)?;
+
+    let mut txn = Txn::new();
+    match reader.get::<PipelineSpec>(id) {
+        Some(pipeline) if is_implicit(pipeline) && pipeline.metadata.deleted_at.is_none() => {}
+        Some(other) => {
+            return Err(rejected(format!(
+                "the pipeline {} is deleted, or belongs to a project; restore or rename it",
+                other.name()
+            )));
+        }
+        None => {
+            let spec = PipelineSpec::implicit(application.clone(), environment);
+            txn.save(&admission::new_object(name_of(id), spec).in_scope(environment))?;
+        }
+    }
+
+    Ok(txn)
+}
+
+/// Fails if the application is a stage of a project's pipeline, whose order and analysis a deployment would bypass.
+pub(crate) fn check_no_stage(app: &App, application: &AppId, environment: &Scope) -> ApiResult<()> {
+    let reader = app.cache.reader();
+    for pipeline in reader.list_in::<PipelineSpec>(&environment.truncate(ScopeLevel::Project)) {
+        let has_stage = pipeline
+            .spec
+            .stages
+            .iter()
+            .any(|stage| stage.application == *application);
+        if has_stage && !is_implicit(pipeline) && pipeline.metadata.deleted_at.is_none() {
+            return Err(rejected(format!(
+                "{} is a stage of the pipeline {}; use `dujiang release promote`",
+                name_of(application.as_str()),
+                pipeline.name()
+            )));
+        }
+    }
+
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! The `PackageMirror` kind: where builds get their dependencies.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::platform::Empty;
+use dujiang_api::validation::check_url;
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The name of pip's mirror.
+pub const PYPI: &str = "pypi";
+/// The name of npm's mirror.
+pub const NPM: &str = "npm";
+const DOWNLOAD_URLS_MAX: usize = 8;
+
+/// A package registry that all builds can reach. pip uses the one named `pypi`, and npm the one named `npm`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PackageMirrorSpec {
+    /// The index, such as `https://mirror.example/pypi/simple`. The build hosts must trust its certificate.
+    pub url: String,
+    /// Other servers, to which the index links.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub download_urls: Vec<String>,
+}
+
+impl PackageMirrorSpec {
+    /// The public registries by name, which are the default outside production.
+    pub fn public() -> BTreeMap<String, Self> {
+        let pypi = Self {
+            url: "https://pypi.org/simple".to_owned(),
+            download_urls: vec!["https://files.pythonhosted.org".to_owned()],
+        };
+        let npm = Self {
+            url: "https://registry.npmjs.org".to_owned(),
+            download_urls: Vec::new(),
+        };
+
+        BTreeMap::from([(PYPI.to_owned(), pypi), (NPM.to_owned(), npm)])
+    }
+
+    /// The index and the download servers.
+    pub fn urls(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.url).chain(&self.download_urls)
+    }
+}
+
+impl Kind for PackageMirrorSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "PackageMirror";
+    const PLURAL: &'static str = "packagemirrors";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[("URL", "/spec/url")];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    /// A mirror supplies code to every release, including those with privileges.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["url", "download_urls"];
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        _: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let spec = &new.spec;
+        errors.check("spec.url", check_url(&spec.url));
+        errors.length(
+            "spec.download_urls",
+            spec.download_urls.len(),
+            0..=DOWNLOAD_URLS_MAX,
+        );
+        for url in &spec.download_urls {
+            errors.check("spec.download_urls", check_url(url));
+        }
+
+        errors.require(
+            spec.urls().all(|url| !url.contains('@')),
+            "spec",
+            "a URL must not contain credentials, because every build can read it",
+        );
+    }
+}

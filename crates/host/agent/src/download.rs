@@ -1,0 +1,65 @@
+//! Downloads a package from the control server that has it, and verifies its digest.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::error::chain;
+use dujiang_artifact::sha256_of_file;
+use dujiang_client::{Client, Method};
+use dujiang_service::files;
+use tokio::io::{AsyncWriteExt as _, BufWriter};
+use tokio::task::spawn_blocking;
+
+const TIMEOUT: Duration = Duration::from_secs(1_800);
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// Why a package did not arrive.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DownloadError {
+    #[error("{}", chain(.0))]
+    Transfer(io::Error),
+    #[error("the package does not match its signed digest")]
+    DigestMismatch,
+    #[error(transparent)]
+    Package(#[from] dujiang_artifact::ArtifactError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// Writes the response to `GET path` into the file `target`.
+pub(crate) async fn download(
+    control: &Client,
+    path: &str,
+    sha256: &str,
+    target: &Path,
+) -> Result<(), DownloadError> {
+    // Without a registry, only the server that received the package has it.
+    let mut result = Err(io::ErrorKind::NotFound.into());
+    for server in control.per_endpoint() {
+        result = transfer(&server, path, target).await;
+        if result.is_ok() {
+            break;
+        }
+    }
+    result.map_err(DownloadError::Transfer)?;
+
+    let target = target.to_owned();
+    if spawn_blocking(move || sha256_of_file(&target)).await?? != sha256 {
+        return Err(DownloadError::DigestMismatch);
+    }
+    Ok(())
+}
+
+async fn transfer(server: &Client, path: &str, target: &Path) -> io::Result<()> {
+    let request = server.request(Method::GET, path).timeout(TIMEOUT);
+    let mut response = request.send().await.map_err(io::Error::other)?;
+
+    tokio::fs::create_dir_all(files::parent(target)).await?;
+    let mut file = BufWriter::with_capacity(BUFFER_BYTES, tokio::fs::File::create(target).await?);
+    while let Some(chunk) = response.chunk().await.map_err(io::Error::other)? {
+        file.write_all(&chunk).await?;
+    }
+
+    file.flush().await
+}
