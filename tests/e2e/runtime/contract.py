@@ -38,7 +38,6 @@ class RuntimeTestCase(unittest.TestCase):
         """Deploys a defective version of `stock`, checks that the old one serves throughout, and returns the CLI's output."""
         application = stock()
         instances = wait_for("one instance", application.instances, lambda seen: len(seen) == 1)
-        self.addCleanup(application.deploy)
         with Load(lambda dc: self.assertIn(application.via(dc).invoke("describe")["instance"], instances)):
             return application.deploy(status, **changes)
 
@@ -121,7 +120,6 @@ class Contract(RuntimeTestCase):
 
     def test_hostname_has_one_owner(self):
         victim, attacker = shop(), intruder()
-        self.addCleanup(attacker.deploy)
         self.assertIn("is reserved", attacker.deploy(EXIT_INVALID, name="guard-unit", hostnames=[]), "guard-unit-1 is a process")
         self.assertIn("belongs to shop", attacker.deploy(EXIT_INVALID, hostnames=[attacker.hostname, victim.hostname]))
         for application in [victim, attacker]:

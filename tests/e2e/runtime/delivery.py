@@ -198,7 +198,7 @@ class Standards(unittest.TestCase):
         old, new = Application("unowned"), Application("waived")
         old.deploy()
         dujiang("standards", "set", "app-owner", "enforce", "--scope", cluster.PLATFORM)
-        self.assertIn("app-owner", new.deploy(status=EXIT_REJECTED))
+        self.assertIn("app-owner", new.deploy(status=EXIT_FAILED))
         # A resource that predates the rule is reported, and can be scaled and deleted.
         self.assertIn("unowned", dujiang("standards", "scorecard"))
         dujiang("app", "scale", "unowned", "--instances", "2")
@@ -207,13 +207,13 @@ class Standards(unittest.TestCase):
         approver = Path(WORKSPACE.name, "architect.pem")
         dujiang("operator", "create", "architect", "--out", approver)
         request = json.loads(dujiang("standards", "waive", "app-owner", "waived", "--expires-in", "20s", "--reason", "test", "-o", "json"))
-        self.assertIn("app-owner", new.deploy(status=EXIT_REJECTED))
+        self.assertIn("app-owner", new.deploy(status=EXIT_FAILED))
         dujiang("approve", request["metadata"]["name"], "--yes", "--identity", approver)
         dujiang("operation", "watch", request["metadata"]["name"])
         new.deploy()
         wait_for("the waiver to expire", lambda: dujiang("standards", "check", new.directory, "--published", "--zone", "dev-test", status=EXIT_FAILED))
         self.assertRegex(dujiang("standards", "scorecard"), "must: Application waived")
-        self.assertIn("app-owner", new.deploy(status=EXIT_REJECTED, env={"A": "b"}))
+        self.assertIn("app-owner", new.deploy(status=EXIT_FAILED, env={"A": "b"}))
 
         # A rule that fails on real input blocks changes, but not its own withdrawal.
         standard = {**cluster.get("standard", "app-owner")["spec"], "examples": {}}
@@ -221,6 +221,6 @@ class Standards(unittest.TestCase):
         standard["examples"] = {f"{name}.yaml": f"name: a\ncommand: [a]\nenv: {{ODD: '{odd}'}}" for name, odd in [("pass", "no"), ("fail", "yes")]}
         for enforcement in "audit", "warn", "enforce":
             cluster.apply("Standard", "fragile", **{**standard, "enforcement": enforcement})
-        self.assertIn("cannot be evaluated", new.deploy(status=EXIT_REJECTED, owner="suite", env={"A": "b"}))
+        self.assertIn("cannot be evaluated", new.deploy(status=EXIT_FAILED, owner="suite", env={"A": "b"}))
         dujiang("standards", "set", "fragile", "audit", "--scope", cluster.PLATFORM)
         new.deploy(owner="suite", env={"A": "b"})

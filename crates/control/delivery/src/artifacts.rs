@@ -18,7 +18,7 @@ use dujiang_artifact::{
 };
 use dujiang_cluster::Cluster;
 use dujiang_pki::ReleaseKey;
-use dujiang_release::pipeline::PipelineSpec;
+use dujiang_release::pipeline::{PipelineSpec, subject_id};
 use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::{files, lock};
 use dujiang_standards::{Content, Enforcement, Finding, Input, SourceOptions};
@@ -30,7 +30,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::time::timeout;
 
-use crate::support::rejected;
+use crate::support::{build_zone, rejected};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a directory without a release may still belong to an upload in progress.
@@ -290,7 +290,8 @@ pub(crate) async fn create(
         .last()
         .map(|stage| stage.scope(stored.scope()));
     let options = SourceOptions {
-        name: Some(pipeline.to_owned()),
+        name: Some(subject_id(&stored).to_owned()),
+        zone: build_zone(app, &stored).await?,
         environment,
         ..SourceOptions::default()
     };
@@ -431,7 +432,14 @@ pub(crate) async fn running_releases(
         };
         let (team, zone) = team_and_zone(cluster, application.scope(), spec.owner.clone()).await?;
 
-        let name = name_of(&dujiang_release::release::pipeline_of(&release.name)).to_owned();
+        let pipeline = dujiang_release::release::pipeline_of(&release.name);
+        let name = name_of(
+            cluster
+                .cache()
+                .get::<PipelineSpec>(&pipeline)
+                .map_or(pipeline.as_str(), subject_id),
+        )
+        .to_owned();
         let options = SourceOptions {
             name: Some(name.clone()),
             zone: Some(zone),

@@ -16,11 +16,13 @@ use dujiang_hosts::assigned_work;
 use dujiang_release::build::BuildRequest;
 use dujiang_release::mirror::PackageMirrorSpec;
 use dujiang_release::operation::RunPipeline;
-use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit};
+use dujiang_release::pipeline::{
+    GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET, is_implicit, subject_id,
+};
 use serde_json::json;
 use utoipa_axum::routes;
 
-use crate::support::rejected;
+use crate::support::{build_zone, rejected};
 use crate::{artifacts, handlers, source};
 
 pub(crate) fn routes(all: &mut Routes) {
@@ -104,7 +106,8 @@ async fn build_request(
         .last()
         .map(|stage| stage.scope(pipeline.scope()));
     Ok(BuildRequest {
-        pipeline: pipeline.id().to_owned(),
+        subject: subject_id(&pipeline).to_owned(),
+        zone: build_zone(app, &pipeline).await?,
         cache_owner,
         repository,
         mirrors,

@@ -9,7 +9,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, approval};
 use dujiang_iaas::applications::DEV_TEST;
 use dujiang_pki::ApplicationKey;
-use dujiang_release::pipeline::PipelineSpec;
+use dujiang_release::pipeline::{Pipeline, PipelineSpec, is_implicit};
 use dujiang_standards_service::team_and_zone;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
@@ -31,6 +31,16 @@ pub(crate) fn has_isolation() -> bool {
 pub(crate) async fn is_production(app: &App, environment: &Scope) -> ApiResult<bool> {
     let (_, zone) = team_and_zone(app, environment, None).await?;
     Ok(zone != DEV_TEST || approval::zone_has_approval(app, &zone).await?)
+}
+
+/// The zone of an implicit pipeline. The builds of any other must meet the standards of the strictest zone.
+pub(crate) async fn build_zone(app: &App, pipeline: &Pipeline) -> ApiResult<Option<String>> {
+    if !is_implicit(pipeline) {
+        return Ok(None);
+    }
+
+    let (_, zone) = team_and_zone(app, pipeline.scope(), None).await?;
+    Ok(Some(zone))
 }
 
 /// The key of a pipeline's secrets.

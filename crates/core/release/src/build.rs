@@ -28,8 +28,10 @@ pub struct Repository {
 /// Starts a run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BuildRequest {
-    /// The id of the pipeline.
-    pub pipeline: String,
+    /// The id under which standards and waivers know the project.
+    pub subject: String,
+    /// The zone whose standards apply, if the release can reach only one.
+    pub zone: Option<String>,
     /// A run inherits the cache only from runs with the same value.
     pub cache_owner: String,
     /// Where the source is fetched; `None` if it was uploaded.

@@ -52,6 +52,14 @@ pub fn is_implicit(pipeline: &Pipeline) -> bool {
     pipeline.scope().level() == ScopeLevel::Environment
 }
 
+/// The id under which standards and waivers know a pipeline's files: its own, or the application's if it is implicit.
+pub fn subject_id(pipeline: &Pipeline) -> &str {
+    match pipeline.spec.stages.first() {
+        Some(stage) if is_implicit(pipeline) => stage.application.as_str(),
+        _ => pipeline.id(),
+    }
+}
+
 /// The path of a project's releases from commit to production. Its build steps are in the project's `dujiang.yaml`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -394,12 +394,13 @@ impl Run<'_> {
         files.extend([metadata.sbom()?]);
 
         let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone())?;
-        let name = Some(self.request.pipeline.clone());
+        let name = Some(self.request.subject.clone());
         let environment = self.request.environment.clone();
         let subjects = subjects_of_files(
             &files,
             &SourceOptions {
                 name,
+                zone: self.request.zone.clone(),
                 environment,
                 ..SourceOptions::default()
             },

@@ -19,7 +19,7 @@ use dujiang_apiserver::{App, admission};
 use dujiang_artifact::Metadata;
 use dujiang_release::migrations::check_compatible;
 use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
-use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage, is_implicit};
+use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage, is_implicit, subject_id};
 use dujiang_release::project::{initial_spec, with_fields};
 use dujiang_release::release::{FreezeWindowSpec, Release, ReleaseSpec};
 use dujiang_standards::{Finding, SourceOptions};
@@ -331,7 +331,7 @@ impl Plan {
         };
 
         let options = SourceOptions {
-            name: Some(records.pipeline.id().to_owned()),
+            name: Some(subject_id(&records.pipeline).to_owned()),
             zone: Some(team_and_zone(app, &environment, None).await?.1),
             environment: Some(environment.clone()),
             previous_openapi: running.and_then(|running| running.openapi()),
