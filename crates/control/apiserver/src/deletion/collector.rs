@@ -82,7 +82,10 @@ impl GarbageCollector {
     async fn purge_next(&self, key: &str) -> ApiResult<Option<Action>> {
         let cluster = &self.cluster;
         let graph = DependencyGraph::new(cluster);
-        let Some(target) = graph.get(key).filter(|target| graph.is_deleted(target)) else {
+        let Some(target) = graph
+            .get(key)
+            .filter(|target| graph.cascades(target) && target.metadata.deleted_at.is_some())
+        else {
             return Ok(Some(Action::Done));
         };
         let Some(txn) = next_step(cluster, &graph, target)? else {
@@ -103,6 +106,13 @@ impl GarbageCollector {
     }
 }
 
+/// Whether anything but the garbage collector keeps the resource.
+fn has_other_finalizers(document: &Document) -> bool {
+    let mut finalizers = document.metadata.finalizers.iter();
+    finalizers
+        .any(|finalizer| ![RETENTION_FINALIZER, PURGE_FINALIZER].contains(&finalizer.as_str()))
+}
+
 /// The next write of a purge; `None` while it must wait.
 fn next_step(
     cluster: &Cluster,
@@ -110,11 +120,8 @@ fn next_step(
     target: &Document,
 ) -> ApiResult<Option<Txn>> {
     let finalizers = &target.metadata.finalizers;
-    let has_other_finalizers = finalizers
-        .iter()
-        .any(|finalizer| ![RETENTION_FINALIZER, PURGE_FINALIZER].contains(&finalizer.as_str()));
     let impact = graph.impact(target);
-    if has_other_finalizers || !impact.blockers.is_empty() || !impact.retained.is_empty() {
+    if has_other_finalizers(target) || !impact.blockers.is_empty() || !impact.retained.is_empty() {
         return Ok(None);
     }
 
@@ -136,11 +143,11 @@ fn next_step(
     }
 
     if !impact.parts.is_empty() {
-        // A part with a finalizer has engine objects, and its own controller removes it.
+        // A part with another finalizer has engine objects, and its own controller removes it.
         let part = impact
             .parts
             .iter()
-            .rfind(|part| part.metadata.finalizers.is_empty());
+            .rfind(|part| !has_other_finalizers(part));
         return part.map(|part| removal(cluster, graph, part)).transpose();
     }
 

@@ -97,8 +97,8 @@ impl<'a> DependencyGraph<'a> {
 
     /// Whether the garbage collector will purge the resource, or one that it is a part of.
     pub(super) fn is_deleted(&self, document: &Document) -> bool {
-        if self.cascades(document) {
-            return document.metadata.deleted_at.is_some();
+        if self.cascades(document) && document.metadata.deleted_at.is_some() {
+            return true;
         }
 
         self.owners(document)
@@ -117,7 +117,11 @@ impl<'a> DependencyGraph<'a> {
             }
             dependents.retain(|dependent| {
                 let outlives = self.kind(dependent).is_some_and(|kind| kind.outlives_scope);
-                !outlives && (self.is_part(dependent, target) || self.owners(dependent).is_empty())
+                let has_other_owner = self
+                    .owners(dependent)
+                    .iter()
+                    .any(|owner| self.key(owner) != self.key(target));
+                !outlives && !has_other_owner
             });
         }
 

@@ -8,8 +8,11 @@ use dujiang_api::deletion::{FINAL_BACKUP_FINALIZER, TombstoneSpec};
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, Scope, UnitId};
+use dujiang_apiserver::admission::new_object;
 use dujiang_iaas::billing::metering::Interval;
 use dujiang_pki::{ApplicationKey, Bundle, SigningRequest};
+use dujiang_release::pipeline::PipelineSpec;
+use dujiang_release::release::ReleaseSpec;
 use dujiang_store::{Txn, resources};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -293,6 +296,56 @@ async fn successor_inherits_nothing() {
     assert!(refusal.detail.contains(&tombstone), "{refusal:?}");
 }
 
+/// Stores the implicit pipeline of an application in the environment of [`WEB`], with one release.
+async fn add_implicit_pipeline(server: &TestServer, application: &str) {
+    let scope: Scope = "emei/web/dev".parse().unwrap();
+    let spec = PipelineSpec::implicit(scope.id_of(application).parse().unwrap(), &scope);
+    let pipeline = new_object(&format!("{application}-deploy"), spec).in_scope(&scope);
+
+    let Readers::Owner(mut spec) = readers("releases", &Value::Null, &Value::Null) else {
+        panic!("tenants own releases");
+    };
+    spec["pipeline"] = json!(pipeline.id());
+    let spec: ReleaseSpec = serde_json::from_value(spec).unwrap();
+    let release = new_object(&format!("{application}-deploy-1"), spec).in_scope(&scope);
+
+    server.app().save(pipeline).await.unwrap();
+    server.app().save(release).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn implicit_pipeline_ends_with_its_application_or_environment() {
+    const ENVIRONMENT: &str = "/v1/environments/dev?scope=emei/web&cascade=true";
+
+    let (server, hosts) = start().await;
+    let counts =
+        || ["pipelines", "releases"].map(|plural| server.app().cache().documents(plural).len());
+    // The second application never came to exist, because its first rollout failed.
+    for application in ["web", "failed"] {
+        add_implicit_pipeline(&server, application).await;
+    }
+
+    delete_web(&server).await;
+    until_backed_up(&server, &hosts).await;
+    assert_eq!(delete(&server, ENVIRONMENT).await.0, 200);
+
+    // The pipeline of the deleted application must not keep the environment from being restored.
+    let environment = json!({"kind": "environments", "object": id("emei/web/dev")});
+    hosts.run(&server, "undelete", environment).await;
+    assert_eq!(counts(), [2, 2]);
+
+    set_retention(&server, 0).await;
+    hosts
+        .until(&server, "purged", &|cache| cache.applications.len() == 1)
+        .await;
+    assert_eq!(counts(), [1, 1]);
+
+    assert_eq!(delete(&server, ENVIRONMENT).await.0, 200);
+    hosts
+        .until(&server, "emptied", &|_| counts() == [0, 0])
+        .await;
+}
+
 /// Stores a resource of every kind that has none, and one of every kind that a tenant can own.
 async fn populate(server: &TestServer) {
     let app = server.app();
@@ -372,7 +425,9 @@ async fn every_kind_can_be_deleted() {
     let owners: Vec<_> = app
         .kinds
         .iter()
-        .filter(|kind| kind.part_of.is_empty() && kind.info.kind != TombstoneSpec::KIND)
+        .filter(|kind| {
+            (kind.cascades || kind.part_of.is_empty()) && kind.info.kind != TombstoneSpec::KIND
+        })
         .collect();
     let mut refusals = Vec::new();
     for _ in 0..ROUNDS {
