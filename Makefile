@@ -87,6 +87,7 @@ bench: ## failover, gateway and cloud benchmarks against their peers; ARGS=build
 ifneq ($(ARGS),build)
 	@$(MAKE) --no-print-directory release
 	@scripts/install-deps bench
+	@scripts/install-deps storage
 	$(RELEASE) --example serve --example upstream --example rate --bin fleet
 endif
 	bench/run $(ARGS)

@@ -48,10 +48,10 @@ class Dujiang:
             self.run("down", check=False)
         shutil.rmtree(self._directory, ignore_errors=True)
 
-    def run(self, *args, check=True, reports=False):
+    def run(self, *args, check=True, reports=False, stdin=None):
         """Runs `dujiang` and returns its stdout. With `reports`, a failure that printed a report is not an error."""
         command = [str(self.program), *args, "--data", str(self.data)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=1800)
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=1800)
         if check and done.returncode != 0 and not (reports and done.stdout):
             raise RuntimeError(f"{' '.join(args)} ended with {done.returncode}: {done.stderr}{done.stdout}")
         return done.stdout
