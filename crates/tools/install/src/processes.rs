@@ -20,6 +20,13 @@ pub(crate) fn belongs_to(pid: i32, data: &Path) -> bool {
     proc::env_var(pid, ENV_RECORD).is_some_and(|record| Path::new(&record).starts_with(data))
 }
 
+/// The process itself or, for a sandboxed one, which has none of the platform's variables, its supervisor.
+pub(crate) fn outside_sandbox(pid: i32) -> i32 {
+    std::iter::successors(Some(pid), |&child| Some(proc::stat(child).ok()?.parent))
+        .find(|&ancestor| proc::env_var(ancestor, ENV_RECORD).is_some())
+        .unwrap_or(pid)
+}
+
 /// The data directory of the platform to which a process belongs, if any.
 pub(crate) fn platform_of(pid: i32) -> Option<PathBuf> {
     proc::env_var(pid, ENV_RECORD)

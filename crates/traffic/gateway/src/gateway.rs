@@ -125,15 +125,13 @@ impl Gateway {
             gateways: gateways.clone(),
         });
 
-        let counts = gateway.counts.clone();
-        let metrics_table = table_rx.clone();
         let edges = Arc::<Edges>::default();
         let metrics = Arc::new(Metrics {
-            counts,
+            counts: gateway.counts.clone(),
             edges: edges.clone(),
             canaries: canaries.clone(),
             health: health.clone(),
-            table: metrics_table,
+            table: table_rx.clone(),
         });
 
         let server = dns::Server {
@@ -185,12 +183,7 @@ impl Gateway {
             )?);
         }
 
-        let Addresses {
-            clients,
-            mesh,
-            admin,
-        } = gateway.addresses;
-        tracing::info!(%clients, %mesh, %admin, threads, "gateway listening");
+        tracing::info!(addresses = ?gateway.addresses, threads, "gateway listening");
         Ok(gateway)
     }
 

@@ -85,7 +85,7 @@ pub(super) fn check_ports(manifest: &Manifest, data: &Path) -> Result<(), Failur
         let owner = sockets
             .iter()
             .find(|(_, bound)| overlaps(*bound, address))
-            .map(|(pid, _)| *pid);
+            .map(|(pid, _)| processes::outside_sandbox(*pid));
         let reason = match (error.kind(), owner) {
             (ErrorKind::AddrInUse, Some(pid)) if processes::belongs_to(pid, data) => continue,
             (ErrorKind::AddrInUse, Some(pid)) => {
