@@ -1,8 +1,9 @@
 //! Packages and their signatures under tampering.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 
-use dujiang_artifact::{BuildOutputs, Layout, Metadata, pack, read_metadata, unpack};
+use dujiang_artifact::{BuildOutputs, Layout, Metadata, pack, pack_source, read_metadata, unpack};
 use dujiang_pki::ReleaseKey;
 use dujiang_release::project::Project;
 use dujiang_release::release::Provenance;
@@ -82,12 +83,13 @@ fn package_round_trips_and_every_alteration_is_detected() {
 }
 
 #[test]
-fn rejects_links_and_escaping_paths() {
+fn rejects_hard_links_and_escaping_paths() {
     let dir = tempfile::tempdir().unwrap();
     for (name, kind) in [
         ("../a", tar::EntryType::Regular),
         ("/a", tar::EntryType::Regular),
-        ("a", tar::EntryType::Symlink),
+        ("a", tar::EntryType::Link),
+        ("a", tar::EntryType::Char),
     ] {
         let mut header = tar::Header::new_gnu();
         header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
@@ -105,5 +107,74 @@ fn rejects_links_and_escaping_paths() {
             "{name}"
         );
         assert!(unpack(&package, &dir.path().join("out")).is_err());
+    }
+}
+
+#[test]
+fn symbolic_links_are_kept_and_never_followed() {
+    let dir = tempfile::tempdir().unwrap();
+    let [project, outside, package, out] =
+        ["project", "outside", "package", "out"].map(|name| dir.path().join(name));
+    fs::create_dir_all(project.join("bin")).unwrap();
+    fs::create_dir(&outside).unwrap();
+    fs::write(outside.join("key"), "private content").unwrap();
+
+    let links = [
+        ("bin/file", outside.join("key")),
+        ("bin/directory", outside),
+        ("bin/dangling", "../missing/".repeat(20).into()),
+    ];
+    for (name, target) in &links {
+        symlink(target, project.join(name)).unwrap();
+    }
+
+    pack_source(
+        &project,
+        vec!["bin".to_owned()],
+        fs::File::create(&package).unwrap(),
+    )
+    .unwrap();
+    assert!(
+        !fs::read_to_string(&package)
+            .unwrap()
+            .contains("private content")
+    );
+
+    unpack(&package, &out).unwrap();
+    for (name, target) in links {
+        assert_eq!(fs::read_link(out.join(name)).unwrap(), target);
+    }
+}
+
+#[test]
+fn nothing_is_written_through_a_symbolic_link() {
+    use tar::EntryType::{Regular, Symlink};
+
+    for entries in [
+        [("a", Symlink), ("a/b", Regular)],
+        [("a", Symlink), ("a/b/c", Symlink)],
+        [("a/b", Symlink), ("a", Symlink)],
+        [("a", Symlink), ("a", Regular)],
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
+        let mut builder = tar::Builder::new(Vec::new());
+        for (name, kind) in entries {
+            let mut header = tar::Header::new_gnu();
+            header.set_entry_type(kind);
+            header.set_size(0);
+            header.set_mode(0o644);
+            builder
+                .append_link(&mut header, name, outside.path())
+                .unwrap();
+        }
+
+        let package = dir.path().join("package");
+        fs::write(&package, builder.into_inner().unwrap()).unwrap();
+        assert!(
+            unpack(&package, &dir.path().join("out")).is_err(),
+            "{entries:?}"
+        );
+        assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "{entries:?}");
     }
 }

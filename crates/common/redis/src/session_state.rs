@@ -144,7 +144,7 @@ impl SessionState {
             },
             "EVAL" | "EVAL_RO" => self.add_script(command.args.into_iter().next()),
             "SCRIPT" if command.keyword(0) == "LOAD" => {
-                self.add_script(command.args.into_iter().nth(1))
+                self.add_script(command.args.into_iter().nth(1));
             }
             name => {
                 if let Some(kind) = subscription_kind(name) {

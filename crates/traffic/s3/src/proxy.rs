@@ -255,7 +255,7 @@ async fn delete_objects(gateway: &Gateway, bucket: &Bucket, body: Body) -> Resul
                 Ok(()) if is_quiet => {}
                 Ok(()) => entries.push(format!("<Deleted>{key}</Deleted>")),
                 Err(error @ Error::Invalid(_)) => {
-                    entries.push(format!("<Error>{key}{}</Error>", error.to_xml()))
+                    entries.push(format!("<Error>{key}{}</Error>", error.to_xml()));
                 }
                 Err(error) => return Err(error),
             }

@@ -18,6 +18,7 @@ mod controller;
 mod controller_runtime;
 mod custom_kind;
 mod deletion;
+mod deployments;
 mod domains;
 mod drills;
 mod etcd;

@@ -17,20 +17,16 @@ pub(crate) const COMMIT: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 /// A package of the project `web`. It has a database if it has migrations.
 pub(crate) fn package(env: &Value, migrations: &[&str]) -> Vec<u8> {
+    let project = json!({"name": "web", "command": ["web"], "env": env, "cpu_millis": 10, "memory_mib": 16,
+        "database": !migrations.is_empty(), "processes": {"release": {"command": "migrate"}, "worker": {"command": "work"}}});
+    package_of(&project, migrations)
+}
+
+/// A package with this project file. It has the migrations even beside a release command, so that a rollout takes every step.
+pub(crate) fn package_of(project: &Value, migrations: &[&str]) -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
-    let text =
-        json!({"name": "web", "command": ["web"], "env": env, "cpu_millis": 10, "memory_mib": 16,
-        "database": !migrations.is_empty(), "processes": {"release": {"command": "migrate"}, "worker": {"command": "work"}}})
-        .to_string();
+    let text = project.to_string();
     fs::write(dir.path().join(PROJECT_FILE), &text).unwrap();
-    fs::create_dir(dir.path().join("migrations")).unwrap();
-    for (version, sql) in (1..).zip(migrations) {
-        fs::write(
-            dir.path().join(format!("migrations/{version}_change.sql")),
-            sql,
-        )
-        .unwrap();
-    }
 
     let project = Project::parse(&text).unwrap();
     let provenance = Provenance {
@@ -43,7 +39,13 @@ pub(crate) fn package(env: &Value, migrations: &[&str]) -> Vec<u8> {
         junit: Vec::new(),
         sbom: None,
     };
-    let metadata = Metadata::collect(dir.path(), &project, &outputs).unwrap();
+    let mut metadata = Metadata::collect(dir.path(), &project, &outputs).unwrap();
+    for (version, sql) in (1..).zip(migrations) {
+        metadata.0.insert(
+            format!("migrations/{version}_change.sql"),
+            (*sql).to_owned(),
+        );
+    }
 
     let mut package = Vec::new();
     pack(dir.path(), &project, &metadata, &mut package).unwrap();

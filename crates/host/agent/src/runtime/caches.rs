@@ -124,7 +124,7 @@ impl Caches {
                     .insert(id.clone(), (cache.process(view), driver));
             }
             Err(error) => {
-                tracing::error!(application = %id, %error, "cannot read the cache's certificate")
+                tracing::error!(application = %id, %error, "cannot read the cache's certificate");
             }
         }
     }

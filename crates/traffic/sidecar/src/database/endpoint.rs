@@ -80,7 +80,7 @@ impl Startup {
                 b"database" => startup.database = String::from_utf8_lossy(value).into_owned(),
                 b"user" => startup.user = String::from_utf8_lossy(value).into_owned(),
                 b"replication" => {
-                    startup.is_replication = !matches!(value, b"false" | b"off" | b"no" | b"0")
+                    startup.is_replication = !matches!(value, b"false" | b"off" | b"no" | b"0");
                 }
                 _ if name.starts_with(b"_pq_.") => {}
                 _ => startup.options.extend([name, b"\0", value, b"\0"].concat()),
