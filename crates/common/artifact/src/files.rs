@@ -1,8 +1,8 @@
-//! Lists the files of a project that go into its package.
+//! Lists and reads the files of a project that go into its package.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use dujiang_release::project::{NODE_DIR, PYTHON_DIR, Project};
 
@@ -12,6 +12,17 @@ pub(crate) const METADATA_BYTES_MAX: u64 = 32 << 20;
 pub(crate) const FILES_MAX: usize = 200_000;
 const DEPENDENCY_DIRS: [&str; 2] = [PYTHON_DIR, NODE_DIR];
 pub(crate) const METADATA_DIR: &str = ".dujiang/";
+
+/// Reads a file that a build has left. Opening a FIFO would block forever.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() > METADATA_BYTES_MAX {
+        return Err(io::Error::other(
+            "it is not a regular file of at most 32 MiB",
+        ));
+    }
+    fs::read_to_string(path)
+}
 
 /// Fails if a path leads out of the project through a link, with which a commit could package files of the build host.
 pub(crate) fn check_inside(dir: &Path, name: &str) -> Result<(), ArtifactError> {

@@ -5,13 +5,17 @@ mod error;
 mod files;
 mod junit;
 mod layout;
+mod libraries;
 mod metadata;
 mod package;
 pub mod registry;
 
 pub use digest::sha256_of_file;
 pub use error::{ArtifactError, JunitError};
+pub use files::read_text;
 pub use junit::summarize_tests;
 pub use layout::{Layout, SignedImage};
-pub use metadata::{BuildOutputs, Metadata, read_text};
-pub use package::{PACKAGE_BYTES_MAX, extract, pack, pack_source, read_metadata, unpack, validate};
+pub use metadata::{BuildOutputs, Metadata};
+pub use package::{
+    PACKAGE_BYTES_MAX, extract, flush, pack, pack_source, read_metadata, unpack, validate,
+};

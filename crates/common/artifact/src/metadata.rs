@@ -1,8 +1,8 @@
 //! The files that describe a release: its project, provenance, migrations, OpenAPI document, SBOM and test reports.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use dujiang_api::migration::Migration;
 use dujiang_api::process::RELEASE;
@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 
 use crate::digest::sha256_of_file;
 use crate::error::{ArtifactError, file_error};
-use crate::files::{METADATA_BYTES_MAX, check_inside, is_dependency, list_files};
+use crate::files::{check_inside, is_dependency, list_files, read_text};
 use crate::junit::summarize_tests;
+use crate::libraries;
 
 const PROVENANCE_FILE: &str = "provenance.json";
 const SBOM_FILE: &str = "sbom.cdx.json";
@@ -23,17 +24,6 @@ const OPENAPI_FILES: [&str; 3] = ["openapi.json", "openapi.yaml", "openapi.yml"]
 const INLINE_FILES: &str = "files.json";
 const MIGRATIONS: &str = "migrations/";
 const TESTS: &str = "tests/";
-
-/// Reads a file that a build has left. Opening a FIFO would block forever.
-pub fn read_text(path: &Path) -> io::Result<String> {
-    let metadata = fs::metadata(path)?;
-    if !metadata.is_file() || metadata.len() > METADATA_BYTES_MAX {
-        return Err(io::Error::other(
-            "it is not a regular file of at most 32 MiB",
-        ));
-    }
-    fs::read_to_string(path)
-}
 
 /// What a build has produced besides the project's files.
 #[derive(Debug, Clone)]
@@ -51,7 +41,7 @@ pub struct BuildOutputs {
 pub struct Metadata(pub BTreeMap<String, String>);
 
 impl Metadata {
-    /// Gathers the metadata of the project in `dir`. Without an SBOM, it generates one of the project's own packaged files.
+    /// Gathers the metadata of the project in `dir`. Without an SBOM, it generates one of the project's own files and its libraries.
     pub fn collect(
         dir: &Path,
         project: &Project,
@@ -113,7 +103,11 @@ impl Metadata {
             )
         };
         let generate = || {
-            let components: Value = packaged.iter().map(component).collect::<Result<_, _>>()?;
+            let mut components: Vec<Value> =
+                packaged.iter().map(component).collect::<Result<_, _>>()?;
+            if project.image.is_none() {
+                components.extend(libraries::components(dir)?);
+            }
             Ok(json!({"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1, "components": components}).to_string())
         };
         files.insert(

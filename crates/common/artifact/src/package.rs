@@ -170,17 +170,20 @@ pub fn read_metadata(package: &Path) -> Result<Metadata, ArtifactError> {
     Ok(metadata)
 }
 
-/// Durably extracts the project's files into a new directory that everyone can read.
+/// Extracts the project's files into a new directory that everyone can read.
 pub fn unpack(package: &Path, dir: &Path) -> Result<(), ArtifactError> {
-    extract(&File::open(package).map_err(invalid)?, dir)?;
+    extract(&File::open(package).map_err(invalid)?, dir)
+}
 
+/// Makes an unpacked directory durable.
+pub fn flush(dir: &Path) -> Result<(), ArtifactError> {
     // Dependencies are tens of thousands of files, which would take minutes to flush one by one.
     File::open(dir)
         .and_then(|root| Ok(rustix::fs::syncfs(root)?))
         .map_err(file_error("flush", dir))
 }
 
-/// Like [`unpack`], for an open package, and without flushing. `dir` must be empty or missing.
+/// Like [`unpack`], for an open package. `dir` must be empty or missing.
 pub fn extract(package: &File, dir: &Path) -> Result<(), ArtifactError> {
     create_public_dir(dir).map_err(file_error("create", dir))?;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dujiang_api::HostId;
 use dujiang_api::instances::ReleaseRef;
-use dujiang_artifact::unpack;
+use dujiang_artifact::{flush, unpack};
 use dujiang_client::Client;
 use dujiang_service::{files, lock};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -111,13 +111,20 @@ async fn install(
     let staging = dir.with_extension("partial");
     let dir = dir.to_owned();
     let package = staging.join("package");
-    files::remove_dir(&staging).map_err(InstallError::Move)?;
+    let leftover = staging.clone();
+    spawn_blocking(move || files::remove_dir(&leftover))
+        .await?
+        .map_err(InstallError::Move)?;
 
     let path = format!("/v1/agents/{host}/releases/{}/content", release.name);
     download(control, &path, &release.package_sha256, &package).await?;
 
     let finish = move || {
         unpack(&package, &staging.join("files"))?;
+        // Removed first, so that it need not reach the disk.
+        files::remove_file(&package).map_err(InstallError::Move)?;
+        flush(&staging)?;
+
         std::fs::rename(staging.join("files"), dir)
             .and_then(|()| files::remove_dir(&staging))
             .map_err(InstallError::Move)
