@@ -13,6 +13,7 @@ pub mod proc;
 pub mod process;
 pub mod sandbox;
 mod sync;
+pub mod trash;
 
 pub use isolation::{isolated, isolated_with_stack};
 pub use sync::{lock, shutdown_signal};

@@ -13,6 +13,7 @@ use dujiang_api::instances::COMMAND_NUMBER;
 use dujiang_api::report::Dependency;
 use dujiang_kubernetes::CommandPod;
 use dujiang_service::process::{Process, Spec, rotate};
+use dujiang_service::trash::Trash;
 use dujiang_service::{files, lock};
 use dujiang_tasks::{TaskError, TaskHandle};
 use futures_util::future::join_all;
@@ -53,16 +54,18 @@ pub(crate) fn stop_all(options: &Options) -> impl Future<Output = ()> + use<> {
         .into_iter()
         .flatten()
         .flatten();
-    let stops: Vec<_> = entries.map(|entry| remove(entry.path(), GRACE)).collect();
+    let stops: Vec<_> = entries
+        .map(|entry| remove(entry.path(), GRACE, options.trash()))
+        .collect();
 
     async move {
         join_all(stops).await;
     }
 }
 
-async fn remove(dir: PathBuf, grace: Duration) {
+async fn remove(dir: PathBuf, grace: Duration, trash: Trash) {
     stop_recorded(dir.join(RECORD_FILE), grace).await;
-    if let Ok(Err(error)) = spawn_blocking(move || files::remove_dir(&dir)).await {
+    if let Ok(Err(error)) = spawn_blocking(move || trash.discard(&dir)).await {
         tracing::warn!(%error, "cannot remove the directory of a command");
     }
 }
@@ -95,7 +98,7 @@ pub(crate) async fn run(
             Some(Preparation::Process(spec)) => {
                 let grace = request.template.grace_period() + GRACE;
                 let code = run_process(&spec, limit, &mut recorder).await;
-                remove(directory(options, task.id()), grace).await;
+                remove(directory(options, task.id()), grace, options.trash()).await;
                 break code?;
             }
             Some(Preparation::Pod(pod)) => {

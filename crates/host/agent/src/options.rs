@@ -10,6 +10,7 @@ use dujiang_api::{AppId, DcId, HostId};
 use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
 use dujiang_service::files;
 use dujiang_service::process::{Priority, Spec};
+use dujiang_service::trash::Trash;
 
 use crate::error::AgentError;
 use crate::processes::{ENV_DATA, ENV_DC};
@@ -104,6 +105,11 @@ impl Options {
     /// Holds the data of each durable cache, under its application's UID.
     pub(crate) fn durable_caches_dir(&self) -> PathBuf {
         self.dir().join("durable-caches")
+    }
+
+    /// Deletes the host's directories without delaying its reconciliation.
+    pub(crate) fn trash(&self) -> Trash {
+        Trash::within(&self.dir())
     }
 
     /// The file with the host's database passwords.

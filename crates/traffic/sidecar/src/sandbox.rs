@@ -8,6 +8,7 @@ use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::isolation::POLICY_FILE;
 use dujiang_service::files;
 use dujiang_service::sandbox::{APP_DIR, Limits, Mount, Sandbox, Spec, read_policy};
+use dujiang_service::trash::Trash;
 use nix::unistd::geteuid;
 
 use crate::program::Launch;
@@ -58,7 +59,7 @@ fn fill_workdir(
     owner: Option<u32>,
 ) -> io::Result<()> {
     let workdir = &launch.workdir;
-    files::remove_dir(workdir)?;
+    Trash::within(files::parent(workdir)).discard(workdir)?;
     files::create_private_dir(workdir)?;
 
     // Before the release, whose symbolic links root must not write through.

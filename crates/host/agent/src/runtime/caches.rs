@@ -69,9 +69,11 @@ impl Caches {
             }
         }
 
-        remove_others(&view.options.dir().join(SCRATCH_DIR), |dir| {
-            servers.iter().any(|server| server.id.as_str() == dir)
-        });
+        remove_others(
+            &view.options.dir().join(SCRATCH_DIR),
+            &view.options.trash(),
+            |dir| servers.iter().any(|server| server.id.as_str() == dir),
+        );
     }
 
     pub(crate) fn report(&self) -> BTreeMap<String, InstanceReport> {

@@ -16,6 +16,7 @@ use dujiang_api::process::ProcessType;
 use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::Workload;
 use dujiang_service::process::{Priority, Record, Spec};
+use dujiang_service::trash::Trash;
 use dujiang_service::{files, logging, proc};
 use futures_util::future::join_all;
 use nix::unistd::geteuid;
@@ -43,6 +44,14 @@ struct Reservation {
     release: Option<PathBuf>,
     uid: u32,
     grace: Duration,
+}
+
+impl Reservation {
+    /// The working directory of the instance `APPLICATION-NUMBER`.
+    fn workdir(&self, instance: &str) -> PathBuf {
+        self.dir
+            .join(instance.rsplit('-').next().unwrap_or(instance))
+    }
 }
 
 /// An instance within its grace period.
@@ -126,7 +135,7 @@ impl Processes {
     }
 
     /// Stops the outdated instances in the background, and defers the desired ones that need their names or ports.
-    fn retire(&mut self, desired: &mut [DesiredProcess]) {
+    fn retire(&mut self, desired: &mut [DesiredProcess], trash: &Trash) {
         for (name, (process, supervisor)) in self.instances.take_outdated(desired) {
             let Some(reservation) = self.reservations.remove(&name) else {
                 continue;
@@ -140,7 +149,13 @@ impl Processes {
                     process.revision,
                 )
             };
-            let task = tokio::spawn(supervisor.stop(reservation.grace + GRACE));
+            let stopped = supervisor.stop(reservation.grace + GRACE);
+            let workdir = reservation.workdir(&name);
+            let trash = trash.clone();
+            let task = tokio::spawn(async move {
+                stopped.await;
+                discard(&trash, &workdir);
+            });
             self.stopping.insert(
                 name,
                 Stopping {
@@ -177,7 +192,7 @@ impl Processes {
         self.records = Some(records);
     }
 
-    fn remove_unused_files(&mut self, root: &Path, mut used: Vec<Reservation>) {
+    fn remove_unused_files(&mut self, root: &Path, mut used: Vec<Reservation>, trash: &Trash) {
         used.extend(
             self.stopping
                 .values()
@@ -189,7 +204,7 @@ impl Processes {
             .collect();
         self.releases.retain(&releases);
 
-        remove_others(root, |name| {
+        remove_others(root, trash, |name| {
             used.iter()
                 .any(|reservation| reservation.dir.ends_with(name))
         });
@@ -197,7 +212,7 @@ impl Processes {
             .iter()
             .map(|reservation| reservation.dir.join("releases"))
         {
-            remove_others(&dir, |name| {
+            remove_others(&dir, trash, |name| {
                 releases.contains(&dir.join(name).with_extension(""))
             });
         }
@@ -269,7 +284,7 @@ impl Runtime for Processes {
                     }
                 }
 
-                let workdir = reservation.dir.join(number.to_string());
+                let workdir = reservation.workdir(&name);
                 desired.push(DesiredProcess {
                     spec: sidecar(view, workload, &reservation, &name, workdir, address),
                     address,
@@ -281,14 +296,17 @@ impl Runtime for Processes {
             used.push(reservation);
         }
 
-        self.retire(&mut desired);
+        let trash = view.options.trash();
+        self.retire(&mut desired, &trash);
         self.reservations = reservations;
         self.instances.apply(desired).await;
 
         if view.resources.synced && self.records.is_none() {
             self.stop_orphans(view.options.dir().join("run"));
+            // If this fails, the next deletion removes what an earlier agent has left.
+            let _ = trash.empty();
         }
-        self.remove_unused_files(&root, used);
+        self.remove_unused_files(&root, used, &trash);
     }
 
     fn report(&self) -> BTreeMap<String, InstanceReport> {
@@ -345,13 +363,17 @@ fn recorded_instances(dir: &Path) -> BTreeMap<String, PathBuf> {
 }
 
 /// Removes the subdirectories that are no longer needed.
-pub(super) fn remove_others(root: &Path, is_desired: impl Fn(&str) -> bool) {
+pub(super) fn remove_others(root: &Path, trash: &Trash, is_desired: impl Fn(&str) -> bool) {
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
-        if !is_desired(&entry.file_name().to_string_lossy())
-            && let Err(error) = files::remove_dir(&entry.path())
-        {
-            tracing::warn!(path = %entry.path().display(), %error, "cannot remove a directory");
+        if !is_desired(&entry.file_name().to_string_lossy()) {
+            discard(trash, &entry.path());
         }
+    }
+}
+
+fn discard(trash: &Trash, dir: &Path) {
+    if let Err(error) = trash.discard(dir) {
+        tracing::warn!(path = %dir.display(), %error, "cannot remove a directory");
     }
 }
 
