@@ -1,7 +1,7 @@
 //! Creates, verifies and removes the artifacts of releases. Each is an OCI layout on the control host, and a copy in the registry.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
@@ -26,6 +26,7 @@ use dujiang_standards_service::{Evaluator, reject_blocking, rulebook, team_and_z
 use dujiang_store::Txn;
 use futures_util::{Stream, StreamExt as _};
 use jiff::Timestamp;
+use nix::sys::statvfs::statvfs;
 use tempfile::TempDir;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::time::timeout;
@@ -37,6 +38,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const ORPHAN_AGE: Duration = Duration::from_secs(7 * 3600);
 const PACKAGE_FILE: &str = "package";
 const BUFFER_BYTES: usize = 1 << 20;
+/// Packages leave this much of their file system free, or a tenth of a small one.
+const RESERVED_BYTES: u64 = 2 << 30;
 
 /// Runs file or process work on a blocking thread. Its error rejects the request.
 async fn blocking<T: Send + 'static>(
@@ -213,6 +216,7 @@ pub(crate) async fn receive<E: std::error::Error>(
             ));
         }
 
+        check_free_space(staging.path())?;
         file.write_all(&chunk).await.map_err(ApiError::internal)?;
     }
 
@@ -220,6 +224,19 @@ pub(crate) async fn receive<E: std::error::Error>(
         .await
         .map_err(ApiError::internal)
         .map(|()| staging)
+}
+
+/// Keeps a tenant's packages from filling the disk of the control store.
+fn check_free_space(dir: &Path) -> ApiResult<()> {
+    let disk = statvfs(dir).map_err(ApiError::internal)?;
+    let reserved = RESERVED_BYTES.min(disk.blocks() * disk.fragment_size() / 10);
+    if disk.blocks_available() * disk.fragment_size() < reserved {
+        return Err(rejected(
+            "the control host's disk is almost full; an operator must free space for packages",
+        ));
+    }
+
+    Ok(())
 }
 
 /// The SHA-256 of a received package, in hexadecimal.

@@ -15,7 +15,7 @@ use dujiang_release::dora::{DEPLOYMENTS_MAX, DeliveryMetrics, Deployment};
 use dujiang_release::operation::{
     Promote, RollBackRelease, RolloutProgress, RunPipeline, SUPERSEDED, rollout_of,
 };
-use dujiang_release::pipeline::{Pipeline, PipelineSpec};
+use dujiang_release::pipeline::{Pipeline, PipelineSpec, is_implicit};
 use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord, pipeline_of};
 use dujiang_store::Txn;
 
@@ -31,6 +31,8 @@ const RESEND_WINDOW: Duration = Duration::from_secs(600);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
 /// Releases kept for each pipeline, besides those that run or that a rollback needs.
 const RETAINED: u32 = 50;
+/// The same for an implicit pipeline, which has no later stage that could wait for a release.
+const RETAINED_IMPLICIT: u32 = 5;
 /// Releases marked as superseded in one transaction.
 const BATCH: usize = 32;
 
@@ -425,8 +427,13 @@ async fn prune(cluster: &Cluster) -> ApiResult<Vec<String>> {
 
     for release in cluster.resources.list::<ReleaseSpec>().await? {
         let is_recent = pipelines.iter().any(|pipeline| {
+            let retained = if is_implicit(pipeline) {
+                RETAINED_IMPLICIT
+            } else {
+                RETAINED
+            };
             pipeline.id() == release.spec.pipeline
-                && pipeline.status.releases < release.spec.number + RETAINED
+                && pipeline.status.releases < release.spec.number + retained
         });
         if is_recent || needed.iter().any(|id| id == release.id()) {
             digests.push(release.spec.digest);

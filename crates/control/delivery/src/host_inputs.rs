@@ -22,7 +22,7 @@ use dujiang_release::pipeline::{
 use serde_json::json;
 use utoipa_axum::routes;
 
-use crate::support::{build_zone, rejected};
+use crate::support::{build_zone, is_production, rejected};
 use crate::{artifacts, handlers, source};
 
 pub(crate) fn routes(all: &mut Routes) {
@@ -73,18 +73,13 @@ async fn build_request(
 ) -> ApiResult<BuildRequest> {
     let mut repository = None;
     let mut secrets = BTreeMap::new();
-    if !is_implicit(&pipeline) {
+    let mut cache_owner = None;
+    if is_implicit(&pipeline) {
+        cache_owner = Some(owner_of_cache(app, &pipeline, run).await?);
+    } else {
         repository = Some(source::repository(app, &pipeline).await?);
         secrets = source::secrets(app, pipeline.id()).await?;
         secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
-    }
-
-    // An operator's release can have privileges, so it must not inherit what another user's build has cached.
-    let mut cache_owner = pipeline.metadata.uid.clone();
-    let params = app.require::<OperationSpec>(run).await?.spec.params;
-    let params: RunPipeline = serde_json::from_value(params).map_err(ApiError::internal)?;
-    if params.trusted_upload {
-        cache_owner.push_str("-trusted");
     }
 
     let mut mirrors = if app.policies.spec().production {
@@ -108,6 +103,7 @@ async fn build_request(
     Ok(BuildRequest {
         subject: subject_id(&pipeline).to_owned(),
         zone: build_zone(app, &pipeline).await?,
+        pipeline_uid: pipeline.metadata.uid.clone(),
         cache_owner,
         repository,
         mirrors,
@@ -115,6 +111,21 @@ async fn build_request(
         secrets,
         rulebook: json!(rulebook),
         environment,
+    })
+}
+
+/// A build needs no approval, and can alter the cached dependencies. Those must not reach another user's release if that
+/// gets privileges or an approval.
+async fn owner_of_cache(app: &App, pipeline: &Pipeline, run: &str) -> ApiResult<String> {
+    let spec = app.require::<OperationSpec>(run).await?.spec;
+    let params: RunPipeline = serde_json::from_value(spec.params).map_err(ApiError::internal)?;
+
+    Ok(if params.trusted_upload {
+        format!("operator {}", spec.requested_by)
+    } else if is_production(app, pipeline.scope()).await? {
+        format!("user {}", spec.requested_by)
+    } else {
+        "team".to_owned()
     })
 }
 

@@ -32,8 +32,10 @@ pub struct BuildRequest {
     pub subject: String,
     /// The zone whose standards apply, if the release can reach only one.
     pub zone: Option<String>,
-    /// A run inherits the cache only from runs with the same value.
-    pub cache_owner: String,
+    /// The UID of the pipeline.
+    pub pipeline_uid: String,
+    /// The run of an upload inherits the cache only from runs with the same value.
+    pub cache_owner: Option<String>,
     /// Where the source is fetched; `None` if it was uploaded.
     pub repository: Option<Repository>,
     /// The package registries that the steps can reach, by name.

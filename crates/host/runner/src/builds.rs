@@ -12,11 +12,12 @@ use std::thread;
 use dujiang_api::{AppId, OperationId};
 use dujiang_release::build::{BuildLog, BuildProgress, BuildRequest, Repository};
 use dujiang_service::sandbox::Sandbox;
+use dujiang_service::trash::Trash;
 use dujiang_service::{files, lock};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task};
+use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR};
 use crate::sandbox;
 
 /// Pipelines get user IDs from here, above those of applications.
@@ -67,20 +68,21 @@ impl Builds {
             .join(run.as_str())
     }
 
-    /// Empties the directory if it has the sources, cache and logs of an earlier pipeline with the same name.
-    fn claim_dir(&self, pipeline: &AppId, uid: &str) -> io::Result<()> {
+    /// Empties a directory that had another owner, such as an earlier pipeline with the same name.
+    fn claim_dir(&self, dir: &Path, owner: &str) -> io::Result<()> {
         // A poll and a run can start together.
         static CLAIMING: Mutex<()> = Mutex::new(());
         let _claiming = lock(&CLAIMING);
 
-        let marker = self.dir.join(format!("{pipeline}.uid"));
-        if files::if_exists(fs::read_to_string(&marker))?.as_deref() == Some(uid) {
+        let marker = dir.with_extension("owner");
+        let previous = files::if_exists(fs::read_to_string(&marker))?;
+        if previous.as_deref() == Some(owner) {
             return Ok(());
         }
 
-        files::remove_dir(&self.dir.join(pipeline.as_str()))?;
-        fs::create_dir_all(&self.dir)?;
-        fs::write(marker, uid)
+        Trash::within(&self.dir).discard(dir)?;
+        fs::create_dir_all(files::parent(dir))?;
+        fs::write(marker, owner)
     }
 
     fn prepare(&self, pipeline: &AppId, task: Task) -> io::Result<(Command, Job, Sandbox)> {
@@ -119,7 +121,7 @@ impl Builds {
 
     /// The commit at the head of a pipeline's branch.
     pub fn resolve(&self, pipeline: &AppId, repository: Repository) -> io::Result<String> {
-        self.claim_dir(pipeline, &repository.pipeline_uid)?;
+        self.claim_dir(&self.dir.join(pipeline.as_str()), &repository.pipeline_uid)?;
         let (command, job, _sandbox) = self.prepare(pipeline, Task::Resolve(repository))?;
         finish(spawn(command, &job)?)
     }
@@ -143,7 +145,12 @@ impl Builds {
             return Ok(dir.exists());
         }
 
-        self.claim_dir(pipeline, &request.cache_owner)?;
+        let pipeline_dir = self.dir.join(pipeline.as_str());
+        self.claim_dir(&pipeline_dir, &request.pipeline_uid)?;
+        if let Some(owner) = &request.cache_owner {
+            self.claim_dir(&pipeline_dir.join(WORK_DIR), owner)?;
+        }
+
         let (command, job, sandbox) =
             self.prepare(pipeline, Task::Build(dir.clone(), Box::new(request)))?;
         files::create_private_dir(&dir)?;

@@ -12,6 +12,8 @@ pub(crate) const PROGRESS_FILE: &str = "progress";
 pub(crate) const PACKAGE_FILE: &str = "package.tar";
 /// The uploaded source, until the runner has opened it.
 pub(crate) const SOURCE_FILE: &str = "source.tar";
+/// The part of a pipeline's directory that its steps can write.
+pub(crate) const WORK_DIR: &str = "work";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Job {

@@ -20,7 +20,7 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
 use crate::error::RunError;
-use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task};
+use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, SOURCE_FILE, Task, WORK_DIR};
 use crate::log::{Log, Mask};
 use crate::throwaway::Throwaway;
 use crate::{dependencies, git, step};
@@ -100,7 +100,7 @@ pub fn main() -> Result<(), RunError> {
 
 /// Creates the pipeline's own directory, and becomes its owner.
 fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
-    let work = job.dir.join("work");
+    let work = job.dir.join(WORK_DIR);
     let uid = job.uid;
     files::create_private_dir(&work)?;
 

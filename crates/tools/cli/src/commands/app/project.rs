@@ -50,7 +50,6 @@ impl Template {
                     "Cargo.toml",
                     include_str!("../../../templates/rust/Cargo.toml.in"),
                 ),
-                (".gitignore", "/target\n"),
                 (
                     "src/main.rs",
                     include_str!("../../../templates/rust/main.rs"),
