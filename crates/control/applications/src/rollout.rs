@@ -106,10 +106,7 @@ pub(crate) fn advance(
             absent.map(|dc| {
                 (
                     ConditionStatus::Unknown,
-                    status
-                        .placement_error
-                        .clone()
-                        .unwrap_or_else(|| format!("no host in {dc} runs its instances yet")),
+                    absence(dc, &status, hosts.is_empty()),
                 )
             })
         })
@@ -141,6 +138,19 @@ pub(crate) fn advance(
             || sets().any(|set| set.revision == kept.number)
     });
     status
+}
+
+/// Why a data center is passed over. Workflows do not wait for it if the reason starts with "no host in".
+fn absence(dc: &DcId, status: &ApplicationStatus, runs_nowhere: bool) -> String {
+    let cause = status
+        .placement_error
+        .clone()
+        .unwrap_or_else(|| format!("no host in {dc} runs its instances yet"));
+    if runs_nowhere {
+        format!("waiting for a host: {cause}")
+    } else {
+        cause
+    }
 }
 
 /// The status of a suspended application. It has no revisions, so that only the next spec runs when it resumes.
@@ -651,6 +661,18 @@ mod tests {
             update_endpoints(&mut status, &hosts);
             assert_eq!(status.endpoints.len(), kept);
         }
+    }
+
+    #[test]
+    fn application_without_any_host_is_not_passed_over() {
+        let platform = Platform::new();
+        let status = advance(&platform.application, &BTreeMap::new(), platform.now);
+
+        assert!(
+            status.conditions[0]
+                .reason
+                .starts_with("waiting for a host")
+        );
     }
 
     #[test]

@@ -280,7 +280,13 @@ async fn build_and_roll_out(
     timeout(options.timeout, finished)
         .await
         .map_err(timed_out)??;
-    follow_rollout(client, &project.name, options).await
+
+    // The rollout has passed over any data center that is down, which the condition then names.
+    let application = client
+        .resources::<ApplicationSpec>()
+        .get(project.name.as_str())
+        .await?;
+    print_state(client, &application, options.output).await
 }
 
 async fn follow_rollout(
@@ -297,15 +303,22 @@ async fn follow_rollout(
             .hint(format!("see `dujiang describe app {name}`"))
     };
     let application = result.map_err(timed_out)??;
-    if options.output == Format::Json {
-        return output::json(&application);
+    print_state(client, &application, options.output).await
+}
+
+async fn print_state(
+    client: &Client,
+    application: &Application,
+    format: Format,
+) -> Result<(), Failure> {
+    if format == Format::Json {
+        return output::json(application);
     }
 
-    output::line(format_args!(
-        "{name}: {}",
-        application.status.conditions[0].reason
-    ))?;
-    urls(client, &application)
+    if let Some(condition) = application.status.conditions.first() {
+        output::line(format_args!("{}: {}", application.name(), condition.reason))?;
+    }
+    urls(client, application)
         .await?
         .iter()
         .try_for_each(output::line)
