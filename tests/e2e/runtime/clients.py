@@ -119,9 +119,11 @@ class Client:
 class Load(threading.Thread):
     """Calls `send(dc)` for one data center after another during a `with` block, which fails if any call does."""
 
-    def __init__(self, send, interval=LOAD_INTERVAL):
+    def __init__(self, send, interval=LOAD_INTERVAL, rounds=2):
+        """Each data center also gets `rounds` calls before the block, and as many after it."""
         super().__init__(daemon=True)
         self.interval = interval
+        self.rounds = rounds
         self.send, self.count, self.failures, self.stopping = send, 0, [], threading.Event()
 
     def run(self):
@@ -134,7 +136,8 @@ class Load(threading.Thread):
                 self.failures.append(f"via {dc}: {error!r}")
             self.count += 1
 
-    def wait_for_requests(self, count=2 * len(DATA_CENTERS)):
+    def wait_for_requests(self, count=None):
+        count = count or self.rounds * len(DATA_CENTERS)
         target = self.count + count
         wait_for(f"{count} more requests", lambda: self.count >= target)
 

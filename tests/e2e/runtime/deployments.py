@@ -23,7 +23,7 @@ TENANT = DEV.split("/")[0]
 # Without TLS, the console listens only on loopback.
 CONSOLE = f"http://{PREFIX}.1.1:7080" if PREFIX.startswith("127.") else "http://127.0.0.1:7080"
 # Pause between a user's writes, in seconds.
-THINK_TIME = 0.3
+THINK_TIME = 0.4
 STARTED = time.monotonic()
 
 
@@ -51,7 +51,7 @@ class Member:
 
     def run(self, *arguments, stdin="", status=0):
         """Runs `dujiang`, and checks its exit status. Reports its output as it appears, and returns it."""
-        report(f"$ dujiang {' '.join(map(str, arguments))}")
+        report(f"$ dujiang {' '.join(map(str, arguments))}".splitlines()[0])
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         output = ""
         with subprocess.Popen([DUJIANG, *arguments], env=self.variables, text=True, **pipes) as process:
@@ -136,7 +136,15 @@ class Deployment:
 
     def write(self, browser, prefix="凭证"):
         text = unique(prefix)
-        self.site.write(browser, text)
+        cookies = list(browser.cookies)
+        try:
+            self.site.write(browser, text)
+        except Exception:
+            # Django deletes the cookie of a session that it fails to read. Later requests must still find that session.
+            for cookie in cookies:
+                browser.cookies.set_cookie(cookie)
+            raise
+
         self.acknowledged.append(text)
 
     def load(self, browser, tolerated=()):
@@ -151,7 +159,7 @@ class Deployment:
                 report(f"{self.name}: a write via {dc} failed: {error!r}")
                 raise
 
-        return Load(send, THINK_TIME)
+        return Load(send, THINK_TIME, rounds=1)
 
     @contextlib.contextmanager
     def in_use(self, sessions=1):

@@ -74,34 +74,34 @@ def use(deployments):
 
 def redeploy(deployments):
     for deployment in deployments:
-        if django_among([deployment]):
-            redeploy_and_roll_back(deployment)
-            continue
-
-        version = unique("version")
         with deployment.in_use():
-            deployment.deploy(("dujiang.yaml", "\nenv:\n", f"\nenv:\n  DEPLOYED_VERSION: {version}\n"))
-        assert version in deployment.execute("printenv", "DEPLOYED_VERSION")
+            if django_among([deployment]):
+                header, edit = edit_site_header()
+                deployment.deploy(edit)
+                assert site_headers(deployment) == {header}
+            else:
+                version = unique("version")
+                deployment.deploy(("dujiang.yaml", "\nenv:\n", f"\nenv:\n  DEPLOYED_VERSION: {version}\n"))
+                assert version in deployment.execute("printenv", "DEPLOYED_VERSION")
 
 
-def redeploy_and_roll_back(django):
-    """The new version also runs its nightly process every few seconds."""
-    previous = site_headers(django)
-    header, edit = edit_site_header()
-
-    with django.in_use():
-        text = django.acknowledged[-1]
-        django.deploy(edit, ("dujiang.yaml", "0 19 * * *", "*/10 * * * * *"))
-        assert site_headers(django) == {header}
+def rollback(deployments):
+    """The version that is rolled back runs its nightly process every few seconds."""
+    for django in django_among(deployments):
+        previous = site_headers(django)
+        header, edit = edit_site_header()
 
         def measured_size():
             documents = django.site.documents(django.browsers[-1])
-            return next(document["size_bytes"] for document in documents if document["title"] == text)
+            return next(document["size_bytes"] for document in documents if document["title"] == django.acknowledged[0])
 
-        assert wait_for("the scheduled process", measured_size) == sites.UPLOAD_BYTES
+        with django.in_use():
+            django.deploy(edit, ("dujiang.yaml", "0 19 * * *", "*/10 * * * * *"))
+            assert site_headers(django) == {header}
+            assert wait_for("the scheduled process", measured_size) == sites.UPLOAD_BYTES
 
-        member().run("app", "rollback", django.name)
-        assert site_headers(django) == previous
+            member().run("app", "rollback", django.name)
+            assert site_headers(django) == previous
 
 
 def failures(deployments):
@@ -143,7 +143,7 @@ def moves(deployments):
                 dc = DATA_CENTERS[(home + step) % len(DATA_CENTERS)]
                 cluster.move(deployment.name, dc)
                 report(f"{deployment.name}: moved to {dc}")
-                loads[0].wait_for_requests(len(DATA_CENTERS))
+                loads[0].wait_for_requests()
 
 
 def gather_primaries(deployments):
@@ -201,7 +201,7 @@ def loss(deployments):
         deployment.verify_stored(written_during_outage, [lost])
 
 
-PHASES = {phase.__name__: phase for phase in [deploy, use, redeploy, failures, restart, moves, loss]}
+PHASES = {phase.__name__: phase for phase in [deploy, use, redeploy, rollback, failures, restart, moves, loss]}
 
 
 def print_diagnostics(deployments):

@@ -121,18 +121,17 @@ class Spring(FormApi):
 
 
 class Kinto(Site):
+    """Each session has its own bucket, because Kinto rejects concurrent writes to one that get the same timestamp."""
+
     example = "kinto"
     name = "kinto"
 
-    @property
-    def collection(self):
-        return f"/v1/buckets/{self.user}/collections/tasks"
+    def __init__(self, user):
+        super().__init__(user)
+        self.collections = {}
 
     def register(self, browser, execute):
         browser.send_json("PUT", f"/v1/accounts/{self.user}", {"data": {"password": PASSWORD}})
-        self.sign_in(browser)
-        browser.send_json("PUT", f"/v1/buckets/{self.user}", {})
-        browser.send_json("PUT", self.collection, {})
 
     def sign_in(self, browser):
         browser.headers["Authorization"] = "Basic " + base64.b64encode(f"{self.user}:{PASSWORD}".encode()).decode()
@@ -140,11 +139,17 @@ class Kinto(Site):
         assert server["user"]["id"] == f"account:{self.user}", server
         assert server["url"] == f"{browser.origin}/v1/", server
 
+        bucket = f"/v1/buckets/{self.user}-{len(self.collections)}"
+        self.collections[browser] = f"{bucket}/collections/tasks"
+        browser.send_json("PUT", bucket, {})
+        browser.send_json("PUT", self.collections[browser], {})
+
     def write(self, browser, text):
-        browser.send_json("POST", f"{self.collection}/records", {"data": {"title": text}})
+        browser.send_json("POST", f"{self.collections[browser]}/records", {"data": {"title": text}})
 
     def read(self, browser):
-        return [record["title"] for record in browser.get(f"{self.collection}/records").json()["data"]]
+        pages = [browser.get(f"{collection}/records") for collection in self.collections.values()]
+        return [record["title"] for page in pages for record in page.json()["data"]]
 
 
 class IHateMoney(Site):

@@ -144,6 +144,20 @@ impl Layout {
 
     /// Verifies the chain from the signature to the package, and returns the package's path.
     pub fn verify(&self, image: &SignedImage, key: &ReleaseKey) -> Result<PathBuf, ArtifactError> {
+        let package = self.verify_signature(image, key)?;
+        if sha256_of_file(&package)? != image.package_sha256 {
+            return Err(ArtifactError::AlteredPackage);
+        }
+
+        Ok(package)
+    }
+
+    /// Like [`Self::verify`], without reading the package.
+    pub fn verify_signature(
+        &self,
+        image: &SignedImage,
+        key: &ReleaseKey,
+    ) -> Result<PathBuf, ArtifactError> {
         let digest = json!(image.digest);
         let (_, manifest) = self.read(&digest).ok_or(ArtifactError::AlteredManifest)?;
         if self.signed_digest(key) != Some(digest) {
@@ -152,9 +166,7 @@ impl Layout {
 
         let package = self.blob(&image.package_sha256);
         let expected = format!("sha256:{}", image.package_sha256);
-        if manifest["layers"][0]["digest"] != expected
-            || sha256_of_file(&package)? != image.package_sha256
-        {
+        if manifest["layers"][0]["digest"] != expected {
             return Err(ArtifactError::AlteredPackage);
         }
 

@@ -63,6 +63,9 @@ pub fn volatile_config(
 ///
 /// It always starts as a replica of nothing, and admits only its agent. Whatever data it has, it can therefore neither
 /// accept a write nor be copied until it is elected.
+///
+/// Nobody can log in as the default user. It needs permissions all the same, because Redis 7.0 replays the transactions in the
+/// append-only file as that user, and skips what it may not run.
 pub fn durable_config(address: SocketAddr, host: &HostId, key: &ApplicationKey) -> String {
     format!(
         "{common}\
@@ -78,7 +81,7 @@ pub fn durable_config(address: SocketAddr, host: &HostId, key: &ApplicationKey) 
          repl-timeout 20\n\
          shutdown-timeout 3\n\
          protected-mode no\n\
-         user default off\n\
+         user default off ~* &* +@all -@admin\n\
          user {user} on >{password} ~* &* +@all\n",
         common = common_config(address),
         ip = address.ip(),

@@ -142,14 +142,15 @@ pub(crate) fn advance(
 
 /// Why a data center is passed over. Workflows do not wait for it if the reason starts with "no host in".
 fn absence(dc: &DcId, status: &ApplicationStatus, runs_nowhere: bool) -> String {
-    let cause = status
-        .placement_error
-        .clone()
-        .unwrap_or_else(|| format!("no host in {dc} runs its instances yet"));
-    if runs_nowhere {
-        format!("waiting for a host: {cause}")
+    let summary = if runs_nowhere {
+        "waiting for a host".to_owned()
     } else {
-        cause
+        format!("no host in {dc} runs its instances yet")
+    };
+
+    match &status.placement_error {
+        Some(cause) => format!("{summary}: {cause}"),
+        None => summary,
     }
 }
 

@@ -1,9 +1,10 @@
 //! Creates, verifies and removes the artifacts of releases. Each is an OCI layout on the control host, and a copy in the registry.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use bytes::Bytes;
@@ -36,6 +37,8 @@ use crate::support::{build_zone, rejected};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a directory without a release may still belong to an upload in progress.
 const ORPHAN_AGE: Duration = Duration::from_secs(7 * 3600);
+/// How long an unchanged package is not hashed again. A rollout opens it a dozen times.
+const HASH_TTL: Duration = Duration::from_secs(60);
 const PACKAGE_FILE: &str = "package";
 const BUFFER_BYTES: usize = 1 << 20;
 /// Packages leave this much of their file system free, or a tenth of a small one.
@@ -66,6 +69,14 @@ enum StorageError {
     Remove(io::Error),
 }
 
+/// The state of a file. Unlike its modification time, the change time cannot be set back.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct FileState {
+    path: PathBuf,
+    inode: u64,
+    changed_at: (i64, i64),
+}
+
 /// A control server's directory of releases, and the key that signs them.
 #[derive(Debug)]
 pub struct ArtifactStore {
@@ -73,6 +84,8 @@ pub struct ArtifactStore {
     pub(crate) key: ReleaseKey,
     /// Serializes the replacement of layouts, so that hosts that miss the same release pull it once.
     replacing: Mutex<()>,
+    /// When each package has matched its digest.
+    hashed: Mutex<BTreeMap<FileState, Instant>>,
 }
 
 impl ArtifactStore {
@@ -82,6 +95,7 @@ impl ArtifactStore {
             dir,
             key,
             replacing: Mutex::default(),
+            hashed: Mutex::default(),
         }
     }
 
@@ -122,6 +136,29 @@ impl ArtifactStore {
             .map_err(|error| StorageError::Install { error })
     }
 
+    /// Verifies this server's copy, and returns the path of its package.
+    fn verify(&self, image: &SignedImage) -> Result<PathBuf, ArtifactError> {
+        let layout = self.layout(&image.digest);
+        let path = layout.blob(&image.package_sha256);
+        let state = fs::metadata(&path).ok().map(|file| FileState {
+            path,
+            inode: file.ino(),
+            changed_at: (file.ctime(), file.ctime_nsec()),
+        });
+
+        lock(&self.hashed).retain(|_, at| at.elapsed() < HASH_TTL);
+        if state
+            .as_ref()
+            .is_some_and(|state| lock(&self.hashed).contains_key(state))
+        {
+            return layout.verify_signature(image, &self.key);
+        }
+
+        let package = layout.verify(image, &self.key)?;
+        lock(&self.hashed).extend(state.map(|state| (state, Instant::now())));
+        Ok(package)
+    }
+
     /// The verified package. A local copy that is missing or altered is replaced from the registry.
     fn open(
         &self,
@@ -132,9 +169,10 @@ impl ArtifactStore {
             digest: release.digest.clone(),
             package_sha256: release.package_sha256.clone(),
         };
-        let verify_local = || self.layout(&release.digest).verify(&image, &self.key);
-        let (Err(_), Some(remote)) = (verify_local(), remote) else {
-            return Ok(verify_local()?);
+        let verify_local = || self.verify(&image);
+        let local = verify_local();
+        let Some(remote) = remote.filter(|_| local.is_err()) else {
+            return Ok(local?);
         };
 
         let _guard = lock(&self.replacing);

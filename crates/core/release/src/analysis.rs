@@ -506,7 +506,7 @@ mod tests {
 
             match (decision, cause) {
                 (Decision::Fail(reason), Some(cause)) => {
-                    assert!(reason.contains(cause), "{reason}")
+                    assert!(reason.contains(cause), "{reason}");
                 }
                 other => assert_eq!(other, (Decision::Pass, None), "{canary:?}"),
             }

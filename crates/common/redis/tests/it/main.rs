@@ -74,6 +74,25 @@ async fn restarted_primary_replaces_no_newer_data() {
 }
 
 #[tokio::test]
+async fn power_failure_of_all_servers_loses_no_transaction() {
+    let mut cache = Fixture::start().await;
+    cache
+        .send(&["INCR count", "MULTI", "INCR count", "INCR count", "EXEC"])
+        .await;
+
+    let epoch = cache.status.epoch;
+    for member in &mut cache.members {
+        member.process.kill().await.unwrap();
+        member.restart();
+    }
+
+    cache
+        .run_until(|cache| cache.status.confirmed_epoch > epoch)
+        .await;
+    assert_eq!(cache.send(&["INCR count"]).await, [":4"]);
+}
+
+#[tokio::test]
 async fn isolated_primary_fences_itself() {
     let mut cache = Fixture::start().await;
     cache

@@ -149,7 +149,18 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
 #[ignore = "engines: needs root, SeaweedFS and PyPI"]
 async fn django_runs_unmodified() {
     let cluster = empty_platform().await;
-    run(python(&cluster, "existing.py").arg("django"));
+    run(python(&cluster, "existing.py")
+        .args(["django", "--phases"])
+        .args(["deploy", "use", "redeploy", "moves", "loss"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, SeaweedFS and PyPI"]
+async fn django_serves_through_failed_deployments_and_rollback() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "existing.py")
+        .args(["django", "--phases"])
+        .args(["deploy", "rollback", "failures", "restart"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
