@@ -25,7 +25,7 @@
 
   /** The kinds of the collapsible groups. */
   const KINDS = {
-    delivery: ['pipelines', 'releases', 'rollouts', 'freezewindows', 'pipelinesecrets', 'registries'],
+    delivery: ['pipelines', 'releases', 'rollouts', 'freezewindows', 'pipelinesecrets', 'registries', 'packagemirrors'],
     architecture: ['standards', 'tenantstandards', 'waivers'],
     cloud: ['machines', 'volumes', 'snapshots', 'networks', 'flowrules', 'externalsystems', 'environments', 'projects', 'tenants', 'pools'],
     catalog: ['flavors', 'images', 'templates', 'zones', 'domains', 'tombstones'],

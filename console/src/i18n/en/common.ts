@@ -90,6 +90,7 @@ export const messages = {
     buckets: 'Buckets',
     rollouts: 'Rollouts',
     pipelinesecrets: 'Pipeline secrets',
+    packagemirrors: 'Package mirrors',
     registries: 'Registries',
     architecture: 'Architecture',
     handbook: 'Handbook',

@@ -90,6 +90,7 @@ export const messages = {
     buckets: '存储桶',
     rollouts: '灰度发布',
     pipelinesecrets: '流水线密钥',
+    packagemirrors: '软件包镜像源',
     registries: '制品仓库',
     architecture: '架构治理',
     handbook: '规范手册',

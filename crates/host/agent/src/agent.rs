@@ -61,13 +61,9 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         () = faults::complete_power_failure(&options, &shared.control) => {}
         () = &mut shutdown => return Ok(()),
     }
-    let member = Member::start(
-        &options,
-        Some(mtls_client(
-            &options.identity,
-            AllowedPeers::roles(&[Role::Control]),
-        )?),
-    );
+
+    let control_probe = mtls_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?;
+    let member = Member::start(&options, Some(control_probe));
 
     let cache_path = options.dir().join("resource-cache.json");
     let (cache, resources) = watch::channel(cache_file::load(&cache_path));

@@ -366,6 +366,7 @@ async fn populate(server: &TestServer) {
             }
             ("freezewindows", _) => json!({"from": app.now(), "until": app.now(), "reason": "a"}),
             ("objectstores", _) => json!({"hosts": []}),
+            ("packagemirrors", _) => json!({"url": "https://a.example"}),
             ("pools", _) => {
                 json!({"zone": "dev-test", "data_center": "a", "address_range": "10.0.0.0/22",
                 "incus": {"url": "https://127.0.0.1:1", "fingerprint": "0".repeat(64), "storage_pool": "a"}})

@@ -54,7 +54,7 @@ async fn serves_every_documented_route() {
         }
     }
 
-    assert_eq!(operations, 109);
+    assert_eq!(operations, 113);
 }
 
 #[tokio::test]

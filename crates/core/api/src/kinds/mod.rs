@@ -199,7 +199,7 @@ mod tests {
             [{"routes": [route("v1")]}, "spec.routes[0].prefix"],
             [{"routes": [route("/"), route("/v1")]}, "spec.routes[1].prefix"],
             [{"instances": 0}, "spec.instances"],
-            [{"database_options": {"locale": "en_US.UTF-8"}}, "spec.database_options.locale"],
+            [{"database_options": {"locale": "zh-CN"}}, "spec.database_options.locale"],
             [{"database_options": {"extensions": ["file_fdw"]}}, "spec.database_options.extensions"],
             [{"database_options": {"roles": ["pg_read_server_files"]}}, "spec.database_options.roles"],
             [{"database_options": {"roles": ["dujiang"]}}, "spec.database_options.roles"],

@@ -101,6 +101,26 @@ struct Usage {
     since: Option<Timestamp>,
 }
 
+/// The percentage of the application at `path` that each tenant pays. `owner` pays the remainder.
+fn shares<'a>(inventory: &'a Inventory, path: &str, owner: &'a str) -> Vec<(&'a str, u64)> {
+    let shares = inventory
+        .tenants
+        .iter()
+        .filter(|(_, tenant)| tenant.metadata.deleted_at.is_none())
+        .filter_map(|(payer, tenant)| Some((payer.as_str(), *tenant.spec.shares.get(path)?)));
+    let mut shares: Vec<(&str, u64)> = shares
+        .map(|(tenant, percent)| (tenant, percent.into()))
+        .collect();
+
+    shares.retain(|(tenant, _)| *tenant != owner);
+    shares.push((
+        owner,
+        100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum()),
+    ));
+
+    shares
+}
+
 fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
     let mut all = BTreeMap::new();
     let mut add =
@@ -146,27 +166,12 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             continue;
         }
 
-        let path = application.path();
-        let shares = inventory
-            .tenants
-            .iter()
-            .filter(|(_, tenant)| tenant.metadata.deleted_at.is_none())
-            .filter_map(|(payer, tenant)| Some((payer.as_str(), *tenant.spec.shares.get(&path)?)));
-        let mut shares: Vec<(&str, u64)> = shares
-            .map(|(tenant, percent)| (tenant, percent.into()))
-            .collect();
         // The built-in environment serves all tenants, and only their shares are invoiced.
         let environment = application.scope();
         let owner = environment
             .tenant()
             .filter(|_| !environment.is_built_in())
             .unwrap_or(UNALLOCATED);
-
-        shares.retain(|(tenant, _)| *tenant != owner);
-        shares.push((
-            owner,
-            100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum()),
-        ));
 
         let key = ApplicationSpec::key(name);
         let spec = &application.spec;
@@ -176,7 +181,7 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             spec.instance_count() * inventory.host_count(application)
         };
 
-        for (payer, percent) in shares {
+        for (payer, percent) in shares(inventory, &application.path(), owner) {
             let scope = if payer == owner && owner != UNALLOCATED {
                 environment.as_str()
             } else {

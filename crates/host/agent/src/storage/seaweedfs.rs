@@ -13,6 +13,7 @@ use dujiang_assignment::StorageAssignment;
 use dujiang_pki::StorageKey;
 use dujiang_service::files::{self, MODE_SECRET};
 use dujiang_service::process::{Priority, Spec};
+use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use serde_json::json;
 
@@ -98,6 +99,11 @@ pub(super) fn update_file(path: &Path, content: &[u8]) -> io::Result<()> {
 fn create_synchronous_dir(path: &Path) -> io::Result<()> {
     files::create_private_dir(path)?;
     let dir = File::open(path)?;
+
+    // It has no disk to flush to, just as for the databases of a temporary platform.
+    if fstatfs(&dir)?.filesystem_type() == TMPFS_MAGIC {
+        return Ok(());
+    }
 
     ioctl_getflags(&dir)
         .and_then(|flags| ioctl_setflags(&dir, flags | IFlags::SYNC))

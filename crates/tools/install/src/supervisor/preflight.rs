@@ -176,7 +176,7 @@ mod tests {
             &with("127.0.1.1:7000", &address.to_string())
                 .replace("network: 127.0.", "network: 127.77."),
         );
-        assert_eq!(manifest.listeners().len(), 2 + 3 * (5 + 4 + 3 + 3));
+        assert_eq!(manifest.listeners().len(), 2 + 3 * (7 + 4 + 3 + 3));
 
         let error = check_ports(&manifest, Path::new("/nowhere")).unwrap_err();
         let line = format!(

@@ -25,7 +25,9 @@ pub(crate) enum Readers {
 pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Readers {
     let spec = match plural {
         "backuprepositories" | "datacenters" | "domains" | "tombstones" | "freezewindows"
-        | "hosts" | "objectstores" | "pools" | "registries" => return Readers::Staff,
+        | "hosts" | "objectstores" | "packagemirrors" | "pools" | "registries" => {
+            return Readers::Staff;
+        }
         "flavors" | "images" | "pricelists" | "standards" | "templates" | "zones" => {
             return Readers::Everyone;
         }
@@ -144,9 +146,11 @@ pub(super) const DENIED: &[&str] = &[
     "GET /v1/agents/{host}/watch",
     "GET /v1/agents/{host}/status",
     "POST /v1/agents/{host}/work/report",
+    "GET /v1/agents/{host}/tasks/{id}/content",
     "GET /v1/agents/{host}/tasks/{id}/input",
     "GET /v1/agents/{host}/releases/{id}/content",
     "POST /v1/applications/{name}/bindings",
+    "PUT /v1/applications/{name}/content",
     "POST /v1/applications/{name}/database-credentials",
     "GET /v1/applications/{name}/reports/{report}",
     "GET /v1/applications/{name}/operations/{id}/output",
