@@ -85,7 +85,8 @@
       <td><a href={pathTo('releases', release)}>{metadata.name}</a></td>
       <td>
         <code>{spec.provenance.commit.slice(0, 12)}</code>
-        {#if spec.origin !== 'built'}<StatusLabel tone="warning">{text.unverified}</StatusLabel>{/if}
+        {#if spec.origin === 'built-from-upload'}<StatusLabel tone="warning">{text.builtFromUpload}</StatusLabel>
+        {:else if spec.origin !== 'built'}<StatusLabel tone="warning">{text.unverified}</StatusLabel>{/if}
       </td>
       <td class="number">{spec.tests.passed}</td>
       {#each stages as { name: stage }, index (stage)}

@@ -9,6 +9,7 @@ export const messages = {
     heldBy: 'Held by',
     releases: 'Releases',
     unverified: 'Unverified upload',
+    builtFromUpload: 'Built from an uploaded directory',
     commit: 'Commit',
     tests: 'Tests passed',
     dora: 'Delivery metrics, last 30 days',

@@ -9,6 +9,7 @@ export const messages = {
     heldBy: '暂停自动晋级的用户',
     releases: '发布版本',
     unverified: '上传制品，来源未经验证',
+    builtFromUpload: '由上传的目录构建',
     commit: '提交',
     tests: '通过的测试',
     dora: '近 30 天交付指标',
