@@ -74,7 +74,7 @@ class Pipelines(unittest.TestCase):
 
     def test_failed_first_rollout_leaves_nothing_running(self):
         # The gateway refuses this path, so the verification fails once the instance runs.
-        project = Project("unverified", verify=["/metrics"])
+        project = Project("unverified", {"metrics": "/metrics"}, verify=["/metrics"])
         release = project.release("v1")
         self.assertIn("verification failed", project.promote(release, status=EXIT_FAILED))
         self.assertNotIn("unverified", dujiang("get", "applications"))

@@ -136,7 +136,7 @@ class Failures(RuntimeTestCase):
 
         def is_ready():
             reports = json.loads(dujiang("status", "-A", "-o", "json"))["agents"][HOME]["instances"]
-            return reports[f"{application.id}-0"]["ready"]
+            return all(report["ready"] for name, report in reports.items() if name.startswith(application.id))
 
         before = wait_for("each data center to serve", instances, lambda seen: len(set(seen)) == len(DATA_CENTERS))
         application.invoke("hang")
