@@ -86,7 +86,7 @@ pub(super) fn parameter(name: &str) -> Value {
         "as_of" => json!("2020-01-01T00:00:00Z"),
         // These are optional, and name no resource in a scope.
         "attended" | "change" | "commit" | "full" | "home" | "moves" | "rate" | "seconds"
-        | "selector" | "series" | "slots" | "terminate" => Value::Null,
+        | "selector" | "series" | "slots" | "terminate" | "trusted_upload" => Value::Null,
         _ => panic!(
             "give the parameter {name} a value; if it names a resource, also list it in references.rs"
         ),
