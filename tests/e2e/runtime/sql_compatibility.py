@@ -21,8 +21,6 @@ NAME = "records"
 CONNECTIONS_MAX = 300
 # Guards against a run in which both servers fail alike.
 ASYNCPG_PASSES_MIN = 200
-# Tests that pass only on plain PostgreSQL, each with a part of its error.
-ASYNCPG_DIFFERENCES = {}
 IS_DRAINING = "SELECT count(*) FROM pg_stat_clear_snapshot(), pg_stat_activity WHERE application_name = 'dujiang-drain'"
 
 
@@ -84,10 +82,7 @@ class Postgres(unittest.TestCase):
             actual |= suite.run(self.endpoint, differences(), move)
 
         print(f"{len(passed)} tests pass on plain PostgreSQL, and {len(differences())} of them differ")
-        for name in differences().keys() | ASYNCPG_DIFFERENCES.keys():
-            with self.subTest(name):
-                self.assertIn(name, ASYNCPG_DIFFERENCES, actual[name][1])
-                self.assertIn(ASYNCPG_DIFFERENCES[name], actual[name][1])
+        self.assertEqual(differences(), {})
 
     def test_move_waits_for_a_transaction_or_is_aborted(self):
         execute(self.endpoint, "CREATE TABLE jobs (id integer PRIMARY KEY)")
