@@ -3,7 +3,7 @@
 //! The command is a chain of tools, each of which executes the next:
 //!
 //! ```text
-//! setpriv (dies with the supervisor) → sh (joins the cgroup) → nsenter (network) → bwrap (other namespaces, mounts)
+//! setpriv (dies with the supervisor) → bash (descriptors, cgroup) → nsenter (network) → bwrap (other namespaces, mounts, seccomp)
 //!   → setpriv (user) → env (environment) → prlimit → the program
 //! ```
 
@@ -26,14 +26,23 @@ use super::cgroup::{Cgroup, TASKS_MAX};
 use super::egress::Egress;
 use super::network::Network;
 use super::policy::{self, PolicyWatcher};
+use super::seccomp;
 use super::spec::{Limits, Mount, NetworkMode, Spec};
 use crate::{files, proc};
 
 /// The variables that all sandboxes of a host inherit from its agent, separated by commas.
 const ENV_INHERITED: &str = "DUJIANG_SANDBOX_ENV";
-/// Joins the cgroups whose process files precede `--`, and executes what follows.
-const JOIN_CGROUPS: &str =
-    r#"while [ "$1" != -- ]; do echo 0 > "$1" || exit 125; shift; done; shift; exec "$@""#;
+/// Closes the descriptors that the platform has inherited from whatever started it, which a POSIX shell can do only up to 9. Then
+/// opens the filter `$1`, if any, as descriptor 3, joins the cgroups whose process files precede `--`, and executes what follows.
+const PREPARE: &str = r#"
+for path in /proc/self/fd/*; do fd=${path##*/}; if ((fd > 2)); then exec {fd}>&-; fi; done
+if [ -n "$1" ]; then exec 3< "$1"; fi
+shift
+while [ "$1" != -- ]; do echo 0 > "$1"; shift; done
+shift
+exec "$@""#;
+/// The system call filter, in the sandbox's directory.
+const FILTER_FILE: &str = "seccomp";
 /// The program's PID in its namespace, after bubblewrap's init.
 const PROGRAM_PID: i32 = 2;
 
@@ -71,7 +80,8 @@ impl Support {
 
         let namespaces = Network::create()
             .and_then(|network| Egress::start(&network)?.allow(BTreeSet::new()))
-            .and_then(|()| bubblewrap::probe());
+            .and_then(|()| bubblewrap::probe())
+            .and_then(|()| seccomp::filter());
         let cgroup = Cgroup::create(Limits::default());
 
         let mut missing = Vec::new();
@@ -144,6 +154,7 @@ impl Sandbox {
         if support.has_namespaces {
             fs::set_permissions(&spec.dir, Permissions::from_mode(0o700))?;
             fs::set_permissions(&tmp, Permissions::from_mode(0o1777))?;
+            fs::write(spec.dir.join(FILTER_FILE), seccomp::filter()?)?;
             mounts = bubblewrap::standard_mounts(&spec, &tmp)?;
             mounts.extend(cgroup.iter().flat_map(Cgroup::mounts));
             mounts.extend_from_slice(&spec.mounts);
@@ -252,10 +263,16 @@ impl Sandbox {
         command.env_clear().current_dir(&self.spec.workdir);
         command.args(["--pdeathsig=KILL", "--no-new-privs", "--"]);
 
-        if let Some(cgroup) = &self.cgroup {
-            command.args(["/bin/sh", "-c", JOIN_CGROUPS, "sandbox"]);
-            command.args(cgroup.process_files()).arg("--");
-        }
+        let filter = self
+            .support
+            .has_namespaces
+            .then(|| self.spec.dir.join(FILTER_FILE));
+        command.args(["/bin/bash", "--norc", "-ec", PREPARE, "sandbox"]);
+        command.arg(filter.unwrap_or_default());
+        command
+            .args(self.cgroup.iter().flat_map(Cgroup::process_files))
+            .arg("--");
+
         if let Some(namespace) = self.network.path() {
             command
                 .arg("/usr/bin/nsenter")
@@ -263,7 +280,7 @@ impl Sandbox {
         }
 
         if self.support.has_namespaces {
-            command.arg(bubblewrap::PROGRAM);
+            command.arg(bubblewrap::PROGRAM).args(["--seccomp", "3"]);
             bubblewrap::add_base(&mut command, &self.spec.hidden);
             for mount in &self.mounts {
                 bubblewrap::add_mount(&mut command, mount);

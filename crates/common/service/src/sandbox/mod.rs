@@ -10,6 +10,7 @@ mod egress;
 mod launcher;
 mod network;
 mod policy;
+mod seccomp;
 mod spec;
 
 pub use launcher::{Sandbox, Support};

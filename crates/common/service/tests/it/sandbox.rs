@@ -73,6 +73,9 @@ async fn assert_succeeds(mut child: Child) {
 #[ignore = "engines: needs root to create sandboxes"]
 async fn confines_user_files_processes_and_memory() {
     let fixture = Fixture::new();
+    // Unlike the original, a duplicate stays open in child processes.
+    let _leaked = nix::unistd::dup(fs::File::open("/").unwrap()).unwrap();
+
     assert_succeeds(fixture.start("escape", &[])).await;
 }
 

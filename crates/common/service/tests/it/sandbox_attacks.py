@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 LOOPBACK = "127.0.0.1"
@@ -22,7 +23,18 @@ def raises(error):
         raise AssertionError(f"no {error.__name__}")
 
 
+def assert_no_way_out():
+    # The last one is that of the listing.
+    assert os.listdir("/proc/self/fd") == ["0", "1", "2", "3"]
+
+    # These create a user namespace with unshare(2) and with clone(2).
+    for command in ["unshare", "--user"], ["bwrap", "--unshare-user", "--dev-bind", "/", "/"]:
+        assert subprocess.call([*command, "true"], stderr=subprocess.DEVNULL) == 1, command
+    threading.Thread().start()
+
+
 def escape():
+    assert_no_way_out()
     assert (os.getresuid(), os.getgroups(), os.getcwd()) == ((500_001,) * 3, [], "/app")
     assert pwd.getpwuid(os.getuid()).pw_dir == os.environ["HOME"]
     assert sorted(os.environ) == ["HOME", "LANG", "PATH", "SECRET", "TMPDIR"], os.environ
