@@ -243,6 +243,12 @@ class Contract(RuntimeTestCase):
         application.wait_for_setting("config", "greeting", first)
         self.assertLessEqual(application.instances(), instances, "a reload restarts no instance")
 
+    def test_implicit_pipeline_is_found_by_name(self):
+        stock()
+        self.assertIn("== package", dujiang("pipeline", "logs", "stock-deploy"))
+        for command in ("pipeline", "status"), ("release", "list"), ("rollout", "status"):
+            self.assertRegex(dujiang(*command, "stock-deploy"), r"stock-deploy-\d")
+
     def test_secret_is_never_in_plain_text(self):
         application, key, secret = stock(), unique("key"), unique("secret")
         dujiang("secret", "set", "stock", key, stdin=secret)

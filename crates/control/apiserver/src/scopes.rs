@@ -33,6 +33,10 @@ impl RequestScope {
             return Ok(name.to_owned());
         };
 
+        if scope.level() == ScopeLevel::Environment && is_implicit_name(&kind.info.plural, name) {
+            return Ok(scope.id_of(name));
+        }
+
         let scope = scope.truncate(kind.info.level);
         kind.check_level("scope", &scope)
             .map_err(|error| vec![error])?;
@@ -46,6 +50,18 @@ impl RequestScope {
             .map(|scope| scope.truncate(level))
             .unwrap_or_default()
     }
+}
+
+/// Whether `name` is reserved for an application's implicit pipeline or its releases, which lie in its environment.
+///
+/// The name alone decides, because a lookup before authorization would disclose what exists.
+pub fn is_implicit_name(plural: &str, name: &str) -> bool {
+    let pipeline = match plural {
+        "pipelines" => Some(name),
+        "releases" => name.rsplit_once('-').map(|(pipeline, _)| pipeline),
+        _ => None,
+    };
+    pipeline.is_some_and(|pipeline| pipeline.ends_with("-deploy"))
 }
 
 /// Rewrites `/v1/PLURAL/NAME` to `/v1/PLURAL/ID` before routing, so that authorization and handlers see the same id.

@@ -9,6 +9,7 @@ use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::approval::Requirement;
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::scopes::is_implicit_name;
 use dujiang_applications::encrypt_values;
 use dujiang_cluster::Cluster;
 use dujiang_release::pipeline::{Pipeline, PipelineSecretSpec, PipelineSpec};
@@ -43,6 +44,11 @@ impl AdmissionStep for DeliveryAdmission {
                 let old = typed::<PipelineSpec>(old);
                 let new = typed::<PipelineSpec>(new);
                 if let Some(new) = &new {
+                    if old.is_none() && is_implicit_name(PipelineSpec::PLURAL, new.name()) {
+                        return Err(ApiError::invalid(
+                            "metadata.name: the suffix -deploy is reserved for `dujiang app deploy`; choose another",
+                        ));
+                    }
                     check_stages(app, new).await?;
                     if old.as_ref().is_none_or(|old| old.spec != new.spec) {
                         check_may_change(request, new)?;

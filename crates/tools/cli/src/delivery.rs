@@ -4,9 +4,16 @@ use dujiang_api::ScopeLevel;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_client::Client;
 use dujiang_install::Failure;
+use dujiang_release::pipeline::PipelineSpec;
 use serde_json::json;
 
 use crate::scopes;
+
+/// The id of a pipeline of the selected project, or of an implicit one in the selected environment.
+pub(crate) async fn pipeline_id(client: &Client, name: &str) -> Result<String, Failure> {
+    let pipeline = client.resources::<PipelineSpec>().get(name).await?;
+    Ok(pipeline.id().to_owned())
+}
 
 /// The operations of a pipeline that `is_wanted` selects, oldest first.
 pub(crate) async fn operations_of(
@@ -15,7 +22,7 @@ pub(crate) async fn operations_of(
     is_wanted: impl Fn(&OperationSpec) -> bool,
 ) -> Result<Vec<Operation>, Failure> {
     let project = scopes::at_level(client.scope(), ScopeLevel::Project)?;
-    let pipeline = project.qualify(pipeline);
+    let pipeline = pipeline_id(client, pipeline).await?;
 
     let mut all = client
         .with_scope(&project)

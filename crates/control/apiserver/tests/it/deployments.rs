@@ -192,10 +192,29 @@ async fn member_of_one_environment_deploys_and_rolls_back() {
         id("emei/web/dev/web-deploy")
     );
     assert_eq!(member.get(&pipeline).await, 200);
+    for path in [
+        "pipelines/web-deploy",
+        "pipelines/web-deploy/metrics",
+        "releases/web-deploy-1",
+    ] {
+        assert_eq!(
+            member.get(&format!("/v1/{path}?scope={DEV}")).await,
+            200,
+            "{path}"
+        );
+    }
+
+    let stage = json!({"name": "dev", "application": "other", "environment": "dev"});
+    let namesake = platform
+        .request(None, Method::PUT, "/v1/pipelines/web-deploy?scope=emei/web")
+        .json(&json!({"spec": {"stages": [stage]}}));
+    let refused = problem(namesake.send().await.unwrap()).await;
+    assert!(refused.detail.contains("reserved"), "{refused}");
+
     platform
         .complete(
             platform
-                .promote(&member, DEV, "rollback", &releases[0])
+                .promote(&member, DEV, "rollback", "web-deploy-1")
                 .await,
         )
         .await;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dujiang_api::AppId;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::validation::join;
-use dujiang_api::{AppId, ScopeLevel};
 use dujiang_artifact::{BuildOutputs, Metadata, pack};
 use dujiang_client::Method;
 use dujiang_install::Failure;
@@ -15,10 +15,10 @@ use serde_json::json;
 
 use super::app::project;
 use crate::context::Context;
+use crate::delivery::pipeline_id;
 use crate::operations::{self, StartOptions};
 use crate::output::{self, Format};
 use crate::progress::Progress;
-use crate::scopes;
 use crate::table::Table;
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -101,8 +101,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Create(args) => create(args, context),
         Command::List { pipeline, output } => {
             let client = context.client()?;
-            let pipeline =
-                scopes::at_level(client.scope(), ScopeLevel::Project)?.qualify(pipeline.as_str());
+            let pipeline = context.block_on(pipeline_id(&client, pipeline.as_str()))?;
             let mut releases = context.call(client.resources::<ReleaseSpec>().list(None))?;
             releases.retain(|release| release.spec.pipeline == pipeline);
             releases.sort_by_key(|release| release.spec.number);
