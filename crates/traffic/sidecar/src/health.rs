@@ -1,7 +1,7 @@
 //! Decides whether the program is ready, busy or hung.
 //!
 //! From outside, a hung program looks like one whose only worker is in a long request. Either gets no further requests. It
-//! counts as hung only when it has been silent for longer than any request may take.
+//! counts as hung only when it has been unresponsive for longer than any request may take.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -19,20 +19,20 @@ use crate::context::accept;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const UNREADY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Silence is counted in these steps, so that a stall of the whole machine counts as one.
-const SILENCE_STEP: Duration = Duration::from_secs(5);
-/// Steps after which an unanswered check is replaced by a new one.
+/// A stall is counted in these steps, so that a pause of the whole machine counts as one.
+const STALL_STEP: Duration = Duration::from_secs(5);
+/// Steps after which a pending check is replaced by a new one.
 const STEPS_PER_CHECK: u32 = 4;
 /// Longer than a scheduled job may take.
 const HUNG_AFTER_MIN: Duration = Duration::from_secs(30);
-/// For how long an answer of the program makes a check before the next request unnecessary.
-const ANSWER_VALIDITY: Duration = Duration::from_millis(50);
-/// Time without any answer after which a request is left to other instances.
+/// For how long a reply of the program makes a check before the next request unnecessary.
+const REPLY_VALIDITY: Duration = Duration::from_millis(50);
+/// Time without any reply after which a request is left to other instances.
 const BUSY_AFTER: Duration = Duration::from_secs(1);
 /// Covers three of the kubelet's liveness probes, which are two seconds apart.
 const LIVENESS_OUTAGE: Duration = Duration::from_secs(8);
 
-/// Resolves to whether the program is ready, once it has answered or has refused the connection.
+/// Resolves to whether the program is ready, once it has replied or has refused the connection.
 pub(crate) type Check<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
 
 /// The program, as [`Health::monitor`] sees it.
@@ -46,7 +46,7 @@ pub(crate) trait Monitored: Sync {
 #[derive(Default)]
 pub(crate) struct Health {
     state: Mutex<State>,
-    answered: Notify,
+    replied: Notify,
     /// Lets concurrent requests share one check.
     checking: tokio::sync::Mutex<()>,
 }
@@ -54,15 +54,15 @@ pub(crate) struct Health {
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct State {
-    /// The result of the last check that was answered.
+    /// The result of the last check that completed.
     is_ready: bool,
     /// Whether it has been ready since it was last started.
     has_started: bool,
     is_busy: bool,
     /// Whether it has sent part of a response in the current step.
     has_progressed: bool,
-    answered_at: Option<Instant>,
-    silence: Duration,
+    replied_at: Option<Instant>,
+    stall: Duration,
 }
 
 impl Health {
@@ -70,15 +70,15 @@ impl Health {
         lock(&self.state).is_ready
     }
 
-    /// Whether it has answered neither a check nor a request for several seconds.
-    pub(crate) fn is_silent(&self) -> bool {
-        !lock(&self.state).silence.is_zero()
+    /// Whether it has replied to neither a check nor a request for several seconds.
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        !lock(&self.state).stall.is_zero()
     }
 
     /// Records the head of a response.
     pub(crate) fn record_response(&self) {
         self.record_progress();
-        self.record_answer();
+        self.record_reply();
     }
 
     /// Records a part of a response, which shows that the program is alive but not that it has a free worker.
@@ -86,25 +86,25 @@ impl Health {
         lock(&self.state).has_progressed = true;
     }
 
-    fn record_answer(&self) {
+    fn record_reply(&self) {
         let mut state = lock(&self.state);
         state.is_busy = false;
-        state.answered_at = Some(Instant::now());
-        self.answered.notify_waiters();
+        state.replied_at = Some(Instant::now());
+        self.replied.notify_waiters();
     }
 
     /// Whether the program takes a request now. A write cannot go to another instance once it is sent, so a program that
-    /// has not just answered must first answer `ping`.
+    /// has not just replied must first reply to `ping`.
     pub(crate) async fn admits(&self, ping: Check<'_>) -> bool {
-        let answered = self.answered.notified();
+        let replied = self.replied.notified();
         {
             let state = lock(&self.state);
             if state.is_busy {
                 return false;
             }
             if state
-                .answered_at
-                .is_some_and(|at| at.elapsed() < ANSWER_VALIDITY)
+                .replied_at
+                .is_some_and(|at| at.elapsed() < REPLY_VALIDITY)
             {
                 return true;
             }
@@ -113,11 +113,11 @@ impl Health {
         let check = async {
             let _turn = self.checking.lock().await;
             ping.await;
-            self.record_answer();
+            self.record_reply();
         };
         tokio::select! {
             biased;
-            () = answered => true,
+            () = replied => true,
             () = check => true,
             () = sleep(BUSY_AFTER) => {
                 lock(&self.state).is_busy = true;
@@ -131,7 +131,7 @@ impl Health {
         loop {
             let mut check = program.check();
             for _ in 0..STEPS_PER_CHECK {
-                if let Ok(is_ready) = timeout(SILENCE_STEP, &mut check).await {
+                if let Ok(is_ready) = timeout(STALL_STEP, &mut check).await {
                     self.record_check(is_ready);
                     sleep(if is_ready {
                         CHECK_INTERVAL
@@ -142,10 +142,10 @@ impl Health {
                     break;
                 }
 
-                if let Some(silence) = self.record_silence(program.request_timeout()) {
+                if let Some(stall) = self.record_stall(program.request_timeout()) {
                     return io::Error::other(format!(
-                        "the program is hung and is restarted: it has answered nothing for {} s; if a request takes longer, raise `limits.timeout_s` of its route",
-                        silence.as_secs()
+                        "the program is hung and is restarted: it has not responded for {} s; if a request takes longer, raise `limits.timeout_s` of its route",
+                        stall.as_secs()
                     ));
                 }
             }
@@ -153,33 +153,33 @@ impl Health {
     }
 
     fn record_check(&self, is_ready: bool) {
-        self.record_answer();
+        self.record_reply();
 
         let mut state = lock(&self.state);
         state.is_ready = is_ready;
         state.has_started |= is_ready;
         state.has_progressed = false;
-        state.silence = Duration::ZERO;
+        state.stall = Duration::ZERO;
     }
 
-    /// Records a step without an answer to the check. Returns the whole silence if the program is hung.
-    fn record_silence(&self, request_timeout: Option<Duration>) -> Option<Duration> {
+    /// Records a step without a reply to the check. Returns the whole stall if the program is hung.
+    fn record_stall(&self, request_timeout: Option<Duration>) -> Option<Duration> {
         let mut state = lock(&self.state);
         let has_progressed = std::mem::take(&mut state.has_progressed);
         let Some(limit) = request_timeout.filter(|_| state.has_started && !has_progressed) else {
-            state.silence = Duration::ZERO;
+            state.stall = Duration::ZERO;
             return None;
         };
 
         state.is_busy = true;
-        state.silence += SILENCE_STEP;
-        if state.silence <= limit.max(HUNG_AFTER_MIN) {
+        state.stall += STALL_STEP;
+        if state.stall <= limit.max(HUNG_AFTER_MIN) {
             return None;
         }
 
         state.is_ready = false;
         state.has_started = false;
-        Some(state.silence)
+        Some(state.stall)
     }
 
     /// Monitors a program in another container, which only the kubelet can restart. Returns only if it cannot listen.
@@ -208,10 +208,9 @@ mod tests {
 
     const TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 
-    /// Whether the program counts as hung within a silence of `seconds`.
+    /// Whether the program counts as hung within a stall of `seconds`.
     fn hangs(health: &Health, seconds: u64, request_timeout: Option<Duration>) -> bool {
-        (0..seconds / SILENCE_STEP.as_secs())
-            .any(|_| health.record_silence(request_timeout).is_some())
+        (0..seconds / STALL_STEP.as_secs()).any(|_| health.record_stall(request_timeout).is_some())
     }
 
     #[test]
@@ -222,19 +221,19 @@ mod tests {
 
         health.record_check(true);
         assert!(!hangs(&health, 60, TIMEOUT), "it is in a long request");
-        assert!(health.is_silent());
+        assert!(health.is_unresponsive());
 
         health.record_progress();
         assert!(!hangs(&health, 60, TIMEOUT), "it sends a long response");
         assert!(!hangs(&health, 600, None), "a move holds its statements");
-        assert!(!health.is_silent());
+        assert!(!health.is_unresponsive());
 
         assert!(hangs(&health, 65, TIMEOUT) && !health.is_ready());
         assert!(!hangs(&health, 600, TIMEOUT), "its successor starts slowly");
     }
 
     #[tokio::test]
-    async fn refuses_requests_until_the_program_answers() {
+    async fn refuses_requests_until_the_program_replies() {
         let health = Health::default();
         assert!(!health.admits(Box::pin(pending())).await);
         assert!(!health.admits(Box::pin(ready(true))).await);

@@ -203,7 +203,7 @@ impl Upstream {
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.0.health.is_ready() && !self.0.health.is_silent()
+        self.0.health.is_ready() && !self.0.health.is_unresponsive()
     }
 
     /// Keeps the program's readiness current. Returns when the sidecar must exit, so that a hung program is restarted.
@@ -221,13 +221,13 @@ impl Upstream {
         let Ok(mut stream) = self.connect().await else {
             return false;
         };
-        let answer = async {
+        let reply = async {
             stream.shutdown().await?;
             stream.read_u8().await
         };
 
-        match answer.await {
-            // A reset is an answer too, unless the program has exited.
+        match reply.await {
+            // A reset is a reply too, unless the program has exited.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 self.connect().await.is_ok()
             }
@@ -455,7 +455,7 @@ async fn serve_gateway(State(upstream): State<Upstream>, request: Request) -> Re
                 Ordering::Relaxed,
             );
 
-            // A silent program counts as ready, or the gateway would abandon the long request that it may be working on.
+            // An unresponsive program counts as ready, or the gateway would abandon the long request that it may be working on.
             return readiness(health.is_ready()).into_response();
         }
         // The address of a Pod is soon reused.

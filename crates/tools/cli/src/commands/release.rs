@@ -99,10 +99,10 @@ struct CreateArgs {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::Create(args) => create(args, context),
-        Command::List { pipeline, output } => {
+        Command::List { pipeline, output } => context.block_on(async {
             let client = context.client()?;
-            let pipeline = context.block_on(pipeline_id(&client, pipeline.as_str()))?;
-            let mut releases = context.call(client.resources::<ReleaseSpec>().list(None))?;
+            let pipeline = pipeline_id(&client, pipeline.as_str()).await?;
+            let mut releases = client.resources::<ReleaseSpec>().list(None).await?;
             releases.retain(|release| release.spec.pipeline == pipeline);
             releases.sort_by_key(|release| release.spec.number);
 
@@ -111,7 +111,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             } else {
                 print(&releases)
             }
-        }
+        }),
         Command::Promote {
             release,
             to,
