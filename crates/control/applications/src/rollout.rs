@@ -1,7 +1,7 @@
 //! The rollout state machine. In one data center at a time it starts the new instances beside the old ones, switches
 //! the routes once all are ready, and stops the old ones once no gateway uses them.
 //!
-//! A canary starts in all data centers at once. It replaces the old instances only when the spec takes on its template.
+//! A canary starts in all data centers at once. It replaces all old instances at once when the spec takes on its template.
 
 use std::collections::BTreeMap;
 
@@ -97,6 +97,11 @@ pub(crate) fn advance(
                 format!("revision {} runs as a canary", canary.revision),
             ))
         })
+    } else if status.canary.is_some() {
+        // A promoted canary already has all requests, so an order among data centers would protect nobody.
+        reporting
+            .filter_map(|(dc, state, hosts)| rollout.step(dc, state, hosts))
+            .min_by_key(|(state, _)| *state != ConditionStatus::False)
     } else {
         reporting.find_map(|(dc, state, hosts)| rollout.step(dc, state, hosts))
     };
@@ -598,6 +603,21 @@ mod tests {
                 .map(|sets| sets.serving)
                 .eq(canaries),
             "no instance restarts"
+        );
+    }
+
+    #[test]
+    fn promoted_canary_replaces_all_data_centers_at_once() {
+        let mut platform = Platform::new();
+        platform.start_canary("v2");
+        platform.run();
+
+        platform.has_current_routes = false;
+        platform.deploy("v2");
+        assert_eq!(platform.run().0, ["v2", "v2"]);
+        assert!(
+            !is_complete(&platform.application),
+            "the old instances wait for the gateways"
         );
     }
 
