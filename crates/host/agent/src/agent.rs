@@ -216,7 +216,10 @@ impl Agent {
             } else if resources.is_removed {
                 return tracing::warn!(host = %name, "this host was removed from the platform");
             }
-            self.shared.set_instances(self.instances.report());
+            if self.shared.set_instances(self.instances.report()) {
+                // A rollout may be waiting for it.
+                self.context.report_now.notify_one();
+            }
             *lock(&self.shared.commands) = self.instances.commands();
             *lock(&self.shared.storage) = self.instances.storage.report().map(Arc::new);
 

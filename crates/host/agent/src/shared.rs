@@ -109,7 +109,14 @@ impl Shared {
         lock(&self.instances).clone()
     }
 
-    pub(crate) fn set_instances(&self, instances: BTreeMap<String, InstanceReport>) {
-        *lock(&self.instances) = instances;
+    /// Returns whether an instance has become ready.
+    pub(crate) fn set_instances(&self, instances: BTreeMap<String, InstanceReport>) -> bool {
+        let mut current = lock(&self.instances);
+        let has_become_ready = instances
+            .iter()
+            .any(|(name, new)| new.ready && current.get(name).is_none_or(|old| !old.ready));
+
+        *current = instances;
+        has_become_ready
     }
 }
