@@ -13,7 +13,7 @@ const LOCALE: &str = "SELECT concat_ws(' ', datcollate, datctype, datlocprovider
     FROM pg_database AS d WHERE datname = current_database()";
 
 /// SQL: the OIDs of all roles that the application has ever declared.
-fn declared_roles_sql() -> String {
+pub(crate) fn declared_roles_sql() -> String {
     format!("SELECT member FROM pg_auth_members WHERE roleid = '{ROLE_DECLARED}'::regrole")
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn compare_locales(
 }
 
 /// Statements that give the declared roles in another database the objects that they own in this one.
-pub(crate) async fn owners_sql(session: &Session) -> Result<String, PostgresError> {
+pub(crate) async fn owner_statements(session: &Session) -> Result<Vec<String>, PostgresError> {
     // The sequence of a column changes its owner only together with its table, and a multirange with its range.
     let sql = format!(
         "SELECT format('ALTER %s %s OWNER TO %s;', replace(type, 'statistics object', 'statistics'), identity, refobjid::regrole)
@@ -60,8 +60,7 @@ pub(crate) async fn owners_sql(session: &Session) -> Result<String, PostgresErro
         declared_roles_sql()
     );
 
-    let statements: Vec<String> = session.column("list the roles' objects", &sql).await?;
-    Ok(statements.concat())
+    session.column("list the roles' objects", &sql).await
 }
 
 impl Replica {

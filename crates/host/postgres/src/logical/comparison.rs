@@ -11,6 +11,7 @@ use dujiang_api::validation::join;
 use dujiang_database::command::Publisher;
 use dujiang_database::schema::differences;
 
+use super::privileges::privileges;
 use super::stream::{NAME, marker_sql, tables, write_marker};
 use crate::error::PostgresError;
 use crate::replica::Replica;
@@ -30,13 +31,20 @@ const APPLY_IS_BLOCKED: &str = "SELECT FROM pg_locks JOIN pg_stat_subscription U
 /// Row count and sum of the row hashes, by bucket.
 type Checksums = BTreeMap<u32, (u64, String)>;
 
-/// Fails unless both databases have the same objects, and the publisher publishes all of its tables.
+/// Fails unless both databases have the same objects and privileges, and the publisher publishes all of its tables.
 pub(super) async fn compare_schemas(
     publisher: &Session,
     subscriber: &Session,
 ) -> Result<(), PostgresError> {
     let (expected, actual) = tokio::try_join!(objects(publisher, true), objects(subscriber, true))?;
     let mut found = differences(&expected, &actual);
+
+    let (expected, actual) = tokio::try_join!(
+        Box::pin(privileges(publisher)),
+        Box::pin(privileges(subscriber))
+    )?;
+    found.extend(differences(&expected, &actual));
+
     let sql = format!(
         "SELECT prrelid::regclass::text FROM pg_publication_rel JOIN pg_publication AS p ON p.oid = prpubid WHERE pubname = '{NAME}'"
     );

@@ -13,12 +13,13 @@ use dujiang_service::files;
 use dujiang_service::process::Priority;
 
 use super::comparison::compare_schemas;
+use super::privileges::copy_privileges;
 use super::publisher::{drop_slots, unpublish};
 use super::stream::{NAME, SETUP_TIMEOUT, marker_sql, relations_sql, write_marker};
 use crate::config::conninfo;
 use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
-use crate::options::{compare_locales, owners_sql};
+use crate::options::compare_locales;
 use crate::replica::Replica;
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
@@ -74,7 +75,6 @@ impl Replica {
 
         compare_locales(&remote, &local).await?;
         let roles = self.copy_roles_sql(&remote).await?;
-        let owners = owners_sql(&remote).await?;
         let schema = self.dump_schema(publisher, &local, &remote).await?;
         self.end_replication().await?;
 
@@ -92,9 +92,7 @@ impl Replica {
             .await?
             .rows_within(SCHEMA_TIMEOUT, "create the schema", &create)
             .await?;
-        local
-            .rows_within(SCHEMA_TIMEOUT, "assign the objects to their roles", &owners)
-            .await?;
+        copy_privileges(&remote, &local).await?;
 
         self.subscribe(&local, publisher, true).await?;
         local

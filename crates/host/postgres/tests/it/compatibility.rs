@@ -67,7 +67,7 @@ async fn declarations_grant_no_existing_privilege() {
 }
 
 #[tokio::test]
-async fn logical_copy_has_the_roles_extensions_and_owners() {
+async fn logical_copy_has_the_roles_extensions_and_privileges() {
     let dir = temp_dir();
     let (source, _source_lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
     let (target, _target_lease) = Box::pin(primary(dir.path(), "b", &set(0, &[]))).await;
@@ -79,7 +79,8 @@ async fn logical_copy_has_the_roles_extensions_and_owners() {
     source.replica.apply_options(&options).await.unwrap();
     source.replica.open_admission().await.unwrap();
 
-    let schema = "GRANT CREATE ON SCHEMA public TO clerk; SET ROLE clerk;
+    let schema = "ALTER ROLE app SET search_path = other, public; ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO clerk;
+        GRANT CREATE ON SCHEMA public TO clerk; SET ROLE clerk;
         CREATE TABLE notes (id serial PRIMARY KEY, body citext); INSERT INTO notes (body) VALUES ('A')";
     run(&source.connect().await.unwrap(), &[schema]).await;
     source.replica.publish().await.unwrap();
@@ -114,6 +115,33 @@ async fn logical_copy_has_the_roles_extensions_and_owners() {
         "has_table_privilege('dujiang_readonly', 'notes', 'SELECT')",
     )
     .await;
+
+    for condition in [
+        "has_schema_privilege('clerk', 'public', 'USAGE')",
+        "rolconfig[1] = 'search_path=other, public' FROM pg_roles WHERE rolname = 'app'",
+        "EXISTS (SELECT FROM pg_default_acl WHERE 'clerk=r/app'::aclitem = ANY (defaclacl))",
+    ] {
+        assert_holds(&admin, condition).await;
+    }
+
+    wait_until(
+        &admin,
+        "NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')",
+    )
+    .await;
+    Box::pin(target.replica.compare_with(&publisher))
+        .await
+        .unwrap();
+
+    run(&admin, &["REVOKE USAGE ON SCHEMA public FROM PUBLIC"]).await;
+    let error = Box::pin(target.replica.compare_with(&publisher))
+        .await
+        .unwrap_err()
+        .chain();
+    assert!(
+        error.contains("ON SCHEMA public TO PUBLIC is missing"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

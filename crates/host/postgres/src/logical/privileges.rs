@@ -1,0 +1,72 @@
+//! Copies and compares who may do what. A dump of single schemas omits role settings and most default privileges, and
+//! assumes that schema `public` has its initial privileges.
+
+use dujiang_database::schema::SchemaObjects;
+use tokio_postgres::SimpleQueryRow;
+
+use super::stream::SETUP_TIMEOUT;
+use crate::error::PostgresError;
+use crate::options::{declared_roles_sql, owner_statements};
+use crate::schema::IS_APPLICATION_SCHEMA;
+use crate::sql::{Session, field};
+
+/// The columns of `privileges.sql`.
+const DESCRIPTION: usize = 0;
+const ESTABLISH: usize = 1;
+const REMOVE: usize = 2;
+
+async fn list(session: &Session) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+    let sql = format!(
+        "WITH schemas AS (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}), roles AS ({}),\n{}",
+        declared_roles_sql(),
+        include_str!("privileges.sql")
+    );
+    session.rows("list the privileges", &sql).await
+}
+
+/// The statements in one column, by description.
+fn statements(rows: &[SimpleQueryRow], column: usize) -> SchemaObjects {
+    rows.iter()
+        .filter_map(|row| Some((field(row, DESCRIPTION)?, field(row, column)?)))
+        .collect()
+}
+
+/// The privileges, the role settings and the objects of declared roles, for a comparison.
+pub(super) async fn privileges(session: &Session) -> Result<SchemaObjects, PostgresError> {
+    let (rows, owners) = tokio::try_join!(list(session), owner_statements(session))?;
+
+    let mut found = statements(&rows, ESTABLISH);
+    found.extend(
+        owners
+            .into_iter()
+            .map(|statement| (statement, String::new())),
+    );
+    Ok(found)
+}
+
+/// Gives the subscriber's objects the owners and privileges of the publisher's. Its session must be a superuser's.
+pub(super) async fn copy_privileges(
+    publisher: &Session,
+    subscriber: &Session,
+) -> Result<(), PostgresError> {
+    let owners = owner_statements(publisher).await?.concat();
+    subscriber
+        .rows_within(SETUP_TIMEOUT, "assign the objects to their roles", &owners)
+        .await?;
+
+    let expected = statements(&list(publisher).await?, ESTABLISH);
+    let rows = list(subscriber).await?;
+    let actual = statements(&rows, ESTABLISH);
+
+    let mut changes = String::new();
+    for (description, statement) in statements(&rows, REMOVE).iter().chain(&expected) {
+        if expected.get(description) != actual.get(description) {
+            changes.push_str(statement);
+        }
+    }
+
+    subscriber
+        .rows_within(SETUP_TIMEOUT, "copy the privileges", &changes)
+        .await
+        .map(drop)
+}
