@@ -197,9 +197,8 @@ pub fn check_privileges(
     has_own_user: bool,
 ) -> ApiResult<()> {
     let change = match required_privileges(new, old, has_own_user).first() {
-        Some(Privilege::Sdk | Privilege::Unisolated) => {
-            "a program that runs as the platform's user"
-        }
+        Some(Privilege::Sdk) => "a program on the SDK",
+        Some(Privilege::Unisolated) => "a program that runs as the platform's user",
         Some(Privilege::SharedRoutes) => "routes that are not bound to a hostname",
         None => return Ok(()),
     };

@@ -283,7 +283,7 @@ fn replication(status: &CacheStatus) -> (ConditionStatus, String) {
     match lag_s {
         Some(lag_s) => (
             ConditionStatus::True,
-            format!("a crash of the primary's data center can lose the writes of the last {lag_s} s"),
+            format!("a crash of the primary's data center can lose the writes of the last {lag_s} s; a partition also loses those on the primary's side"),
         ),
         None => (
             ConditionStatus::False,

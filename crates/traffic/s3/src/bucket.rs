@@ -209,6 +209,12 @@ impl Bucket {
             usage.used_bytes += total_size(&page)?;
         }
 
+        // SeaweedFS keeps the directories of deleted objects, which no listing shows.
+        let entries = upstream.metadata_entries(&self.uid).await?;
+        usage.used_bytes = usage
+            .used_bytes
+            .max(entries.saturating_mul(OBJECT_BYTES_MIN));
+
         Ok(usage)
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use axum::http::{HeaderValue, Method, StatusCode, header};
+use data_encoding::BASE64;
 use dujiang_api::bindings::BUCKET_REGION;
 use dujiang_api::object_store::ports;
 use dujiang_assignment::StorageAssignment;
@@ -14,7 +15,7 @@ use dujiang_pki::{StorageKey, anonymous_http_client};
 use dujiang_service::files;
 use jiff::Timestamp;
 use reqwest::{Client, RequestBuilder, Response};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::request::{COPY_SOURCE, S3Request};
@@ -56,6 +57,20 @@ struct VolumeServerStatus {
 struct Volume {
     id: u32,
     file_count: u64,
+}
+
+/// Request of etcd's `POST /v3/kv/range`, with the keys in Base64.
+#[derive(Serialize)]
+struct RangeRequest {
+    key: String,
+    range_end: String,
+    count_only: bool,
+}
+
+/// etcd sends 64-bit integers as strings, and omits zero.
+#[derive(Deserialize)]
+struct RangeResponse {
+    count: Option<String>,
 }
 
 /// The store's name for a bucket. A later bucket with the same id has another UID, and never sees its objects.
@@ -233,6 +248,28 @@ impl Upstream {
             expect_success(request.header("Seaweed-X-Amz-Allow-Empty-Folders", "true")).await?;
         }
         Ok(())
+    }
+
+    /// The bucket's files and directories in the metadata store, which all tenants share; 0 for an existing service.
+    pub(crate) async fn metadata_entries(&self, uid: &str) -> Result<u64, Error> {
+        let Some(SeaweedFs { filer, .. }) = &self.seaweedfs else {
+            return Ok(0);
+        };
+
+        // A key continues with a zero byte or a slash, both of which sort before `0`.
+        let prefix = format!("/buckets/{}", bucket_name(uid));
+        let range = RangeRequest {
+            key: BASE64.encode(prefix.as_bytes()),
+            range_end: BASE64.encode(format!("{prefix}0").as_bytes()),
+            count_only: true,
+        };
+
+        let etcd = SocketAddr::new(filer.ip(), ports::ETCD);
+        let request = self.client.post(format!("https://{etcd}/v3/kv/range"));
+        let response: RangeResponse = expect_success(request.json(&range)).await?.json().await?;
+        response
+            .count
+            .map_or(Ok(0), |count| count.parse().map_err(|_| Error::Incomplete))
     }
 
     /// See [`dujiang_assignment::StorageReport::unreplicated_volumes`].

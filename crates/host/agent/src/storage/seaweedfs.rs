@@ -221,7 +221,7 @@ fn etcd_flags(
          --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
          --cert-file=member.pem --key-file=member.pem --trusted-ca-file=ca.pem --client-cert-auth \
          --peer-cert-file=member.pem --peer-key-file=member.pem --peer-trusted-ca-file=ca.pem --peer-client-cert-auth \
-         --experimental-peer-skip-client-san-verification --enable-grpc-gateway=false \
+         --experimental-peer-skip-client-san-verification \
          --heartbeat-interval=300 --election-timeout=3000 --pre-vote \
          --auto-compaction-retention=5m --quota-backend-bytes=8589934592 --logger=zap --log-level=error",
         options.host,
