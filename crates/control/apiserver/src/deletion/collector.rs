@@ -143,11 +143,12 @@ fn next_step(
     }
 
     if !impact.parts.is_empty() {
-        // A part with another finalizer has engine objects, and its own controller removes it.
-        let part = impact
-            .parts
-            .iter()
-            .rfind(|part| !has_other_finalizers(part));
+        // A part with a finalizer has engine objects, and its own controller removes it. Only on a kind that cascades
+        // is the purge finalizer this collector's.
+        let part = impact.parts.iter().rfind(|part| {
+            part.metadata.finalizers.is_empty()
+                || graph.cascades(part) && !has_other_finalizers(part)
+        });
         return part.map(|part| removal(cluster, graph, part)).transpose();
     }
 
