@@ -382,7 +382,10 @@ impl World {
             Action::Detach => {
                 if self.options.has_bug(InjectedBug::KeepReceivers) {
                     self.replica_mut(at).pretends_detached = true;
-                } else if !self.skips_detach(at) {
+                } else if self.skips_detach(at) {
+                    // The next poll retries. Reconciling at once would turn every poll into another endless chain of events.
+                    return;
+                } else {
                     self.set_upstream(at, None);
                 }
             }
