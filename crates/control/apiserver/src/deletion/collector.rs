@@ -144,7 +144,7 @@ fn next_step(
 
     if !impact.parts.is_empty() {
         // A part with a finalizer has engine objects, and its own controller removes it. Only on a kind that cascades
-        // is the purge finalizer this collector's.
+        // is the retention finalizer this collector's.
         let part = impact.parts.iter().rfind(|part| {
             part.metadata.finalizers.is_empty()
                 || graph.cascades(part) && !has_other_finalizers(part)

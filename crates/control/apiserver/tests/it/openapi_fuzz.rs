@@ -72,7 +72,10 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
     shop["spec"]["reports"] =
         json!({"token": {}, "items": [{"name": "sales", "title": "Sales", "path": "/sales"}]});
     server.put("/v1/applications/shop", &shop).await;
-    server.put("/v1/applications/spare", &application()).await;
+
+    let mut spare = application();
+    spare["spec"]["routes"] = json!([]);
+    server.put("/v1/applications/spare", &spare).await;
     server.settle().await;
     server
         .put("/v1/units/unit-1", &unit("0-16383", 5401, "synchronous"))
