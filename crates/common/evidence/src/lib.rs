@@ -3,7 +3,6 @@
 //! A [`Signer`] signs a [`Report`] into an [`Envelope`]. Reports form a hash chain ([`chain::check`]), and
 //! [`html::page`] renders one as a self-contained page.
 
-mod algorithm;
 pub mod chain;
 mod digest;
 mod envelope;
@@ -11,8 +10,8 @@ pub mod html;
 mod key;
 mod report;
 
-pub use algorithm::SignatureAlgorithm;
 pub use digest::{Digest, Hasher};
+pub use dujiang_api::config::SignatureAlgorithm;
 pub use envelope::{Envelope, EnvelopeError, Signature};
 pub use key::{KeyError, PublicKey, Signer};
 pub use report::{

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::{
@@ -248,9 +249,31 @@ impl ResourceCache {
         owned.chain(published).collect()
     }
 
+    /// The record of the platform's settings, even if it is corrupt; `None` until the first manifest is applied.
+    pub fn settings_record(&self) -> Option<&Record> {
+        self.records(&SettingsSpec::key("")).next()
+    }
+
+    /// The platform's settings: the defaults while there are none, and the most cautious ones if they are corrupt.
+    pub fn settings(&self) -> &SettingsSpec {
+        static DEFAULT: LazyLock<SettingsSpec> = LazyLock::new(SettingsSpec::default);
+        static CAUTIOUS: LazyLock<SettingsSpec> = LazyLock::new(|| SettingsSpec {
+            production: true,
+            approve_moves: true,
+            timing: TimingProfile::MAX,
+            ..SettingsSpec::default()
+        });
+
+        match self.settings_record().map(Record::object::<SettingsSpec>) {
+            Some(Some(settings)) => &settings.spec,
+            Some(None) => &CAUTIOUS,
+            None => &DEFAULT,
+        }
+    }
+
     /// The platform's timing profile.
     pub fn timing(&self) -> TimingProfile {
-        TimingProfile::of(self.datacenters.values())
+        self.settings().timing
     }
 
     /// The control hosts.

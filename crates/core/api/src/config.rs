@@ -1,68 +1,152 @@
-//! Configuration files of the API server: access settings and the OIDC provider.
+//! Spec and status of the platform's `Settings`, which every control server follows (ADR 0089).
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use crate::auth::is_loopback_url;
-use crate::validation::{FieldError, FieldErrors, check_url};
+use crate::Resource;
+use crate::host::HostSpec;
+use crate::platform::TimingProfile;
+pub use crate::signature_algorithm::SignatureAlgorithm;
 
-/// The manifest's access settings.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AccessSpec {
-    /// File, on every control server host, with Cedar policies in addition to the built-in ones.
-    pub policies: Option<PathBuf>,
-    /// Marks a production platform, where fault drills need approval.
+/// The settings resource.
+pub type Settings = Resource<SettingsSpec, SettingsStatus>;
+
+/// The settings of the whole platform. There is one such resource, and it has the platform's name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct SettingsSpec {
+    /// Marks a production platform, where fault drills and changes of the platform's own resources need approval.
     pub production: bool,
     /// Whether planned moves need approval.
     pub approve_moves: bool,
+    /// Whether a manifest may have addresses outside 127.0.0.0/8.
+    pub allow_non_loopback: bool,
+    /// How long hosts may stall before a unit fails over.
+    pub timing: TimingProfile,
+    /// Cedar policies in addition to the built-in ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policies: Option<String>,
+    /// Single sign-on for the console.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oidc: Option<OidcConfig>,
+    /// The control plane of a platform on one machine. Cannot change.
+    pub control: ControlSettings,
+    /// Where and how the control servers serve the console.
+    pub console: ConsoleSettings,
+    /// The certificates of the platform's own processes.
+    pub certificates: CertificateSettings,
+    /// The signatures of evidence.
+    pub evidence: EvidenceSettings,
+}
+
+/// The control plane of a platform on one machine.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ControlSettings {
+    /// Address of a single control server with an embedded store. Without it, or with `up --ha`, the control hosts run etcd.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "127.0.1.1:7000")]
+    pub listen: Option<SocketAddr>,
+}
+
+/// The console's listener.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ConsoleSettings {
+    /// Address of the console of a single control server. Default: port 7080 at the address of its API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, example = "127.0.1.1:7080")]
+    pub listen: Option<SocketAddr>,
+    /// PEM file, on every control host, with the certificate, its chain and its key. Without it, only loopback is served.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub tls: Option<PathBuf>,
+}
+
+impl ConsoleSettings {
+    /// The console's address on the control server whose API is at `api`; `None` if that would expose plain HTTP.
+    pub fn address(&self, api: SocketAddr, is_replicated: bool) -> Option<SocketAddr> {
+        let has_tls = self.tls.is_some();
+        if is_replicated {
+            return HostSpec::console_address(api.ip(), has_tls);
+        }
+
+        let default = SocketAddr::new(api.ip(), HostSpec::PORT_CONSOLE);
+        let address = self.listen.unwrap_or(default);
+        (has_tls || address.ip().is_loopback()).then_some(address)
+    }
+}
+
+/// The certificates of the platform's own processes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct CertificateSettings {
+    /// Lifetime in seconds, from a minute to a week. A change applies to each certificate at its next renewal.
+    pub lifetime_s: u64,
+}
+
+impl Default for CertificateSettings {
+    fn default() -> Self {
+        Self {
+            lifetime_s: 24 * 60 * 60,
+        }
+    }
+}
+
+/// The signatures of evidence.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct EvidenceSettings {
+    /// The algorithm of the evidence key. A change is pending until that key is rotated.
+    pub signature_algorithm: SignatureAlgorithm,
+}
+
+/// How far the settings are in effect.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct SettingsStatus {
+    /// The last report of each control server, by its address.
+    pub servers: BTreeMap<String, AppliedSettings>,
+}
+
+/// What one control server has made of the settings.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct AppliedSettings {
+    /// The `metadata.generation` that it follows.
+    pub observed_generation: u64,
+    /// The fields that are not in effect there, each with the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pending: BTreeMap<String, String>,
 }
 
 /// The OpenID Connect provider for console logins.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OidcConfig {
     /// Issuer URL, exactly as in the `iss` claim.
     pub issuer: String,
     /// The console's client ID.
     pub client_id: String,
-    /// File, on every control server host, with the client secret.
+    /// File, on every control host, with the client secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub client_secret_file: Option<PathBuf>,
     /// Public base URL of the console.
     pub console_url: String,
     /// The ID token claim that holds the user name.
     #[serde(default = "default_username_claim")]
     pub username_claim: String,
-    /// PEM file, on every control server host, with the CA of the provider's TLS certificate.
+    /// PEM file, on every control host, with the CA of the provider's TLS certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub ca_file: Option<PathBuf>,
 }
 
 fn default_username_claim() -> String {
     "preferred_username".to_owned()
-}
-
-impl OidcConfig {
-    /// Returns all validation errors.
-    pub fn validate(&self) -> Vec<FieldError> {
-        let mut errors = FieldErrors::default();
-        if self.issuer.starts_with("https://") {
-            errors.check("issuer", check_url(&self.issuer));
-            errors.require(
-                self.ca_file.is_some(),
-                "ca_file",
-                "is required to verify the provider's TLS certificate",
-            );
-        } else if !is_loopback_url(&self.issuer) {
-            errors.add(
-                "issuer",
-                format!("{:?} must start with https://", self.issuer),
-            );
-        }
-
-        errors.check("console_url", check_url(&self.console_url));
-        errors.0
-    }
 }

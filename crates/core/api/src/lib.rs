@@ -57,6 +57,7 @@ pub mod rpo;
 pub mod scope;
 pub mod selector;
 pub mod settings;
+mod signature_algorithm;
 pub mod status;
 pub mod storage_ports;
 pub mod telemetry;

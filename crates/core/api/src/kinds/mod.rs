@@ -4,6 +4,7 @@ mod application;
 mod datacenter;
 mod host;
 mod processes;
+mod settings;
 mod unit;
 
 use crate::registry::Registry;
@@ -11,6 +12,7 @@ use crate::registry::Registry;
 /// All built-in kinds. Register a kind after those that it refers to.
 pub fn registry() -> Registry {
     let mut registry = Registry::default();
+    registry.register::<crate::config::SettingsSpec>();
     registry.register::<crate::platform::DataCenterSpec>();
     registry.register::<crate::host::HostSpec>();
     registry.register::<crate::domain::DomainSpec>();

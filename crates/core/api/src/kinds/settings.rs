@@ -1,0 +1,156 @@
+//! The `Settings` kind: a singleton that cannot be deleted, and the validation of its fields.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use jiff::Timestamp;
+
+use crate::auth::is_loopback_url;
+use crate::config::{OidcConfig, Settings, SettingsSpec, SettingsStatus};
+use crate::error::{Code, Problem};
+use crate::validation::check_url;
+use crate::{AccessClass, FieldErrors, Kind, ResourceSet};
+
+/// Long enough for a renewal, and short because a leaked certificate is valid until it expires.
+const CERTIFICATE_LIFETIME_S: RangeInclusive<u64> = 60..=7 * 24 * 60 * 60;
+/// A request for approval holds the text three times, and must fit in one store value.
+const POLICY_BYTES_MAX: usize = 32 << 10;
+
+impl Kind for SettingsSpec {
+    type Status = SettingsStatus;
+
+    const KIND: &'static str = "Settings";
+    const PLURAL: &'static str = "settings";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Production", "/spec/production"),
+        ("Timing", "/spec/timing"),
+        ("Version", "/metadata/generation"),
+    ];
+    const RELATED: &'static [&'static str] = &[Self::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    // With these, a stolen session could sign in as anybody, grant itself anything, or read files of the control hosts.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &[
+        "production",
+        "approve_moves",
+        "policies",
+        "oidc",
+        "console",
+        "certificates",
+    ];
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _now: Timestamp) -> SettingsStatus {
+        SettingsStatus::default()
+    }
+
+    fn validate(
+        new: &Settings,
+        old: Option<&Settings>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let spec = &new.spec;
+        for other in others.documents(Self::KIND) {
+            let message = format!(
+                "the platform's settings are named {}; change those",
+                other.name()
+            );
+            errors.add("metadata.name", message);
+        }
+
+        errors.range(
+            "spec.certificates.lifetime_s",
+            spec.certificates.lifetime_s,
+            CERTIFICATE_LIFETIME_S,
+        );
+        errors.require(
+            spec.policies.as_ref().map_or(0, String::len) <= POLICY_BYTES_MAX,
+            "spec.policies",
+            format!("exceeds {POLICY_BYTES_MAX} bytes"),
+        );
+        validate_listeners(spec, errors);
+        if let Some(oidc) = &spec.oidc {
+            validate_oidc(oidc, errors);
+        }
+
+        errors.require(
+            old.is_none_or(|old| old.spec.control == spec.control),
+            "spec.control.listen",
+            "cannot change, because the hosts know the control plane by it; keep the current value",
+        );
+    }
+
+    fn check_deletion(_settings: &Settings) -> Result<(), Problem> {
+        Err(Problem::new(
+            Code::Rejected,
+            "the platform's settings cannot be deleted; remove a field to restore its default",
+        ))
+    }
+}
+
+fn validate_listeners(spec: &SettingsSpec, errors: &mut FieldErrors) {
+    const FIXED_PORT: &str = "port 0 is not allowed; choose a fixed port";
+
+    if let Some(address) = spec.control.listen {
+        let field = "spec.control.listen";
+        let ip = address.ip();
+        errors.require(address.port() != 0, field, FIXED_PORT);
+        errors.require(
+            !ip.is_unspecified(),
+            field,
+            format!("agents cannot connect to {ip}; use this host's address"),
+        );
+    }
+
+    if let Some(address) = spec.console.listen {
+        let field = "spec.console.listen";
+        let ip = address.ip();
+        errors.require(address.port() != 0, field, FIXED_PORT);
+        errors.require(
+            spec.control.listen.is_some(),
+            field,
+            "applies only with `control.listen`; remove it",
+        );
+        errors.require(
+            spec.console.tls.is_some() || ip.is_loopback(),
+            field,
+            format!(
+                "{ip} is not a loopback address; set `console.tls`, so that passwords are encrypted"
+            ),
+        );
+    }
+
+    validate_path("spec.console.tls", spec.console.tls.as_deref(), errors);
+}
+
+fn validate_oidc(oidc: &OidcConfig, errors: &mut FieldErrors) {
+    if oidc.issuer.starts_with("https://") {
+        errors.check("spec.oidc.issuer", check_url(&oidc.issuer));
+        errors.require(
+            oidc.ca_file.is_some(),
+            "spec.oidc.ca_file",
+            "is required to verify the provider's TLS certificate",
+        );
+    } else if !is_loopback_url(&oidc.issuer) {
+        errors.add(
+            "spec.oidc.issuer",
+            format!("{:?} must start with https://", oidc.issuer),
+        );
+    }
+
+    errors.check("spec.oidc.console_url", check_url(&oidc.console_url));
+    validate_path("spec.oidc.ca_file", oidc.ca_file.as_deref(), errors);
+    validate_path(
+        "spec.oidc.client_secret_file",
+        oidc.client_secret_file.as_deref(),
+        errors,
+    );
+}
+
+fn validate_path(field: &str, path: Option<&Path>, errors: &mut FieldErrors) {
+    errors.require(
+        path.is_none_or(Path::is_absolute),
+        field,
+        "must be an absolute path",
+    );
+}
