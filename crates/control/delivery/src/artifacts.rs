@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use dujiang_api::scope::name_of;
-use dujiang_api::{Code, Kind as _};
+use dujiang_api::{Code, Kind as _, Scope, ScopeLevel};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_apiserver::{App, admission};
@@ -277,6 +277,35 @@ fn check_free_space(dir: &Path) -> ApiResult<()> {
     Ok(())
 }
 
+/// Keeps a tenant from taking the space of all others: its packages may be as large as what is still free.
+fn check_share(cluster: &Cluster, scope: &Scope) -> ApiResult<()> {
+    let store = store(cluster);
+    let tenant = scope.truncate(ScopeLevel::Tenant);
+    let used: u64 = cluster
+        .cache()
+        .list::<ReleaseSpec>()
+        .filter(|release| tenant.contains(release.scope()))
+        .map(|release| {
+            store
+                .layout(&release.spec.digest)
+                .blob(&release.spec.package_sha256)
+        })
+        .flat_map(fs::metadata)
+        .map(|package| package.len())
+        .sum();
+
+    let disk = statvfs(&store.dir).map_err(ApiError::internal)?;
+    if used > disk.blocks_available() * disk.fragment_size() {
+        return Err(rejected(format!(
+            "the releases of {tenant} use {} MiB, which is more than the control host has left; delete unused applications \
+             and pipelines, or ask an operator for a larger disk",
+            used >> 20
+        )));
+    }
+
+    Ok(())
+}
+
 /// The SHA-256 of a received package, in hexadecimal.
 pub(crate) async fn digest(staging: &TempDir) -> ApiResult<String> {
     let package = staging.path().join(PACKAGE_FILE);
@@ -339,6 +368,8 @@ pub(crate) async fn create(
     }
 
     let stored = app.require::<PipelineSpec>(pipeline).await?;
+    check_share(app, stored.scope())?;
+
     let environment = stored
         .spec
         .stages

@@ -191,7 +191,7 @@ pub struct ApplicationSpec {
     /// Small text files for the working directory, by relative path. Not with the SDK.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, String>,
-    /// Path of the readiness probe; without one, accepting connections suffices. Not with the SDK.
+    /// Path of the readiness probe; without one, the program must accept and close a connection. Not with the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<String>,
     /// Path at which it serves Prometheus metrics. Not with the SDK.

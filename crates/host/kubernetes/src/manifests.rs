@@ -15,6 +15,7 @@ use dujiang_api::report::Dependency;
 use dujiang_api::variables::{ExpansionError, Invocation, SettingValues, Variables, expand};
 use dujiang_api::{AppId, HostId, PlatformId, Scope};
 use dujiang_assignment::{PodQuota, Section};
+use dujiang_service::sandbox::EPHEMERAL_STORAGE_MIB;
 use serde_json::{Value, json};
 
 /// The application's certificate and key, among [`Workload::credentials`].
@@ -418,6 +419,11 @@ impl DesiredState {
         if !template.files.is_empty() {
             container["workingDir"] = "/dujiang/files".into();
         }
+
+        // Without a request, the scheduler would reserve the whole limit.
+        container["resources"]["requests"]["ephemeral-storage"] = "0".into();
+        container["resources"]["limits"]["ephemeral-storage"] =
+            format!("{EPHEMERAL_STORAGE_MIB}Mi").into();
         if let Some(mib) = template.memory_mib {
             container["resources"]["limits"]["memory"] = format!("{mib}Mi").into();
         }

@@ -173,6 +173,11 @@ impl Builds {
                 if let Err(error) = child.and_then(finish) {
                     let _ = fs::write(dir.join("error"), error.to_string());
                 }
+                if let Some(eviction) = sandbox.eviction() {
+                    let _ = files::remove_dir(&job.dir.join(WORK_DIR));
+                    let _ = fs::write(dir.join("error"), eviction.to_string());
+                }
+
                 drop(sandbox);
                 lock(&registry).remove(&id);
             })?;

@@ -16,6 +16,8 @@ use crate::job::{Job, Task};
 /// Holds the sandboxes' own directories, beside those of the pipelines.
 pub(crate) const SCRATCH_DIR: &str = ".sandboxes";
 const MEMORY_MIB: u32 = 8 << 10;
+/// Includes what is cached for the next run.
+const DISK_MIB: u32 = 16 << 10;
 const SSH_PORT: u16 = 22;
 const GIT_PORT: u16 = 9418;
 
@@ -67,6 +69,7 @@ pub(crate) fn create(job: &Job, program: &Path, data: &Path) -> io::Result<Sandb
         limits: Limits {
             cpu_millis: None,
             memory_mib: Some(MEMORY_MIB),
+            disk_mib: Some(DISK_MIB),
             is_background: true,
         },
         hosts,

@@ -40,11 +40,7 @@ pub(crate) fn create(launch: &Launch, template: &InstanceTemplate) -> io::Result
         mounts,
         hidden: vec![options.data.clone()],
         workdir: launch.workdir.clone(),
-        limits: Limits {
-            cpu_millis: template.cpu_millis,
-            memory_mib: template.memory_mib,
-            is_background: false,
-        },
+        limits: Limits::of_instance(template),
         is_required: read_policy(&policy)?.is_required,
         ..Spec::default()
     })?;

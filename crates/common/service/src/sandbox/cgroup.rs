@@ -139,6 +139,17 @@ impl Cgroup {
             .map(|directory| directory.path.join(PROCESSES))
     }
 
+    /// The processes that are in it now.
+    pub(super) fn processes(&self) -> Vec<Pid> {
+        let (Self::V1 { pids, .. } | Self::V2(pids)) = self;
+        processes_of(&pids.path)
+    }
+
+    /// Kills its processes. One that is forked meanwhile dies with its PID namespace.
+    pub(super) fn kill(&self) {
+        kill_all(self.processes());
+    }
+
     /// Shows the program its own limits, by which a JVM or Node.js sizes its heap.
     pub(super) fn mounts(&self) -> impl Iterator<Item = Mount> {
         // A JVM ignores version 1 unless it also finds these. One that is a symbolic link is mounted together with `cpu`.
@@ -277,13 +288,24 @@ fn remove_abandoned(parent: &Path) -> io::Result<()> {
 
 /// Kills a cgroup's processes. If they take time to exit, the directory is left for [`remove_abandoned`].
 fn remove(path: &Path) {
-    let processes = fs::read_to_string(path.join(PROCESSES)).unwrap_or_default();
-    for line in processes.lines() {
-        // A process in another PID namespace is listed as 0.
-        if let Ok(pid @ 1..) = line.parse::<i32>() {
-            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-        }
-    }
-
+    kill_all(processes_of(path));
     let _ = fs::remove_dir(path);
+}
+
+fn processes_of(path: &Path) -> Vec<Pid> {
+    let listed = fs::read_to_string(path.join(PROCESSES)).unwrap_or_default();
+
+    // A process in another PID namespace is listed as 0.
+    listed
+        .lines()
+        .filter_map(|line| line.parse::<i32>().ok().filter(|pid| *pid > 0))
+        .map(Pid::from_raw)
+        .collect()
+}
+
+fn kill_all(processes: Vec<Pid>) {
+    for pid in processes {
+        // It fails only if the process has already exited.
+        let _ = kill(pid, Signal::SIGKILL);
+    }
 }

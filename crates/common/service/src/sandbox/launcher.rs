@@ -23,6 +23,7 @@ use nix::unistd::{Pid, geteuid};
 
 use super::bubblewrap;
 use super::cgroup::{Cgroup, TASKS_MAX};
+use super::disk::{DiskMonitor, Eviction};
 use super::egress::Egress;
 use super::network::Network;
 use super::policy::{self, PolicyWatcher};
@@ -89,7 +90,7 @@ impl Support {
             missing.push(format!("no namespaces: {error}"));
         }
         if let Err(error) = &cgroup {
-            missing.push(format!("no CPU and memory limits: {error}"));
+            missing.push(format!("no CPU, memory and disk limits: {error}"));
         }
 
         Self {
@@ -118,7 +119,8 @@ pub struct Sandbox {
     mounts: Vec<Mount>,
     network: Network,
     egress: Option<Arc<Egress>>,
-    cgroup: Option<Cgroup>,
+    cgroup: Option<Arc<Cgroup>>,
+    eviction: Arc<OnceLock<Eviction>>,
 }
 
 impl Sandbox {
@@ -166,14 +168,41 @@ impl Sandbox {
         let network = is_private.then(Network::create).transpose()?;
         let egress = network.as_ref().map(Egress::start).transpose()?;
 
-        Ok(Self {
+        let sandbox = Self {
             spec,
             support,
             mounts,
             network: network.unwrap_or_default(),
             egress: egress.map(Arc::new),
-            cgroup,
-        })
+            cgroup: cgroup.map(Arc::new),
+            eviction: Arc::default(),
+        };
+        sandbox.limit_disk(tmp)?;
+        Ok(sandbox)
+    }
+
+    fn limit_disk(&self, tmp: PathBuf) -> io::Result<()> {
+        let Some((mib, cgroup)) = self.spec.limits.disk_mib.zip(self.cgroup.as_ref()) else {
+            return Ok(());
+        };
+
+        let writable = self.spec.mounts.iter().filter(|mount| mount.is_writable);
+        let mut dirs = vec![tmp];
+        dirs.extend(writable.map(|mount| mount.source.clone()));
+
+        let monitor = DiskMonitor {
+            uid: self.spec.uid,
+            dirs,
+            limit_bytes: u64::from(mib) << 20,
+            cgroup: Arc::downgrade(cgroup),
+            eviction: Arc::clone(&self.eviction),
+        };
+        monitor.start()
+    }
+
+    /// Set once its processes have been killed for exceeding the disk limit. The caller then empties the writable mounts.
+    pub fn eviction(&self) -> Option<Eviction> {
+        self.eviction.get().copied()
     }
 
     /// The program's network.
@@ -270,7 +299,7 @@ impl Sandbox {
         command.args(["/bin/bash", "--norc", "-ec", PREPARE, "sandbox"]);
         command.arg(filter.unwrap_or_default());
         command
-            .args(self.cgroup.iter().flat_map(Cgroup::process_files))
+            .args(self.cgroup.iter().flat_map(|cgroup| cgroup.process_files()))
             .arg("--");
 
         if let Some(namespace) = self.network.path() {

@@ -6,6 +6,7 @@
 pub mod broker;
 mod bubblewrap;
 mod cgroup;
+mod disk;
 mod egress;
 mod launcher;
 mod network;
@@ -13,7 +14,8 @@ mod policy;
 mod seccomp;
 mod spec;
 
+pub use disk::Eviction;
 pub use launcher::{Sandbox, Support};
 pub use network::{Connector, Network};
 pub use policy::{read_isolation, read_policy};
-pub use spec::{APP_DIR, Limits, Mount, NetworkMode, Spec};
+pub use spec::{APP_DIR, EPHEMERAL_STORAGE_MIB, Limits, Mount, NetworkMode, Spec};

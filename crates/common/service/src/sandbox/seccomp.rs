@@ -15,16 +15,22 @@ const NUMBER_OFFSET: u32 = 0;
 const ARCHITECTURE_OFFSET: u32 = 4;
 /// The lower half of the first argument.
 const FLAGS_OFFSET: u32 = 16;
+/// The lower half of the second argument.
+const REQUEST_OFFSET: u32 = 24;
+/// `FS_IOC_RESVSP`, `FS_IOC_RESVSP64` and `FS_IOC_ZERO_RANGE` of `linux/falloc.h`.
+const PREALLOCATING_IOCTLS: [u32; 3] = [0x4030_5828, 0x4030_582A, 0x4030_5839];
 const AUDIT_ARCH_X86_64: u32 = 0xC000_003E;
 const AUDIT_ARCH_AARCH64: u32 = 0xC000_00B7;
 const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 
 const NOT_PERMITTED: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM.cast_unsigned();
 const NOT_IMPLEMENTED: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned();
+const NOT_SUPPORTED: u32 = libc::SECCOMP_RET_ERRNO | libc::EOPNOTSUPP.cast_unsigned();
 
 /// A filter cannot read the flags of `clone3`, so the C library must fall back to `clone`. A keyring would outlast its sandbox,
-/// and pass to the next application with that user ID.
-const UNAVAILABLE: [libc::c_long; 4] = [
+/// and pass to the next application with that user ID. The operations of an `io_uring` would bypass the filter.
+const UNAVAILABLE: [libc::c_long; 5] = [
+    libc::SYS_io_uring_setup,
     libc::SYS_clone3,
     libc::SYS_add_key,
     libc::SYS_keyctl,
@@ -61,6 +67,17 @@ pub(super) fn filter() -> io::Result<Vec<u8>> {
     for call in UNAVAILABLE {
         add(JUMP_IF_EQUAL, 0, 1, number(call)?);
         add(RETURN, 0, 0, NOT_IMPLEMENTED);
+    }
+
+    // Preallocation would fill a disk between two measurements. The C library falls back to writing.
+    add(JUMP_IF_EQUAL, 0, 1, number(libc::SYS_fallocate)?);
+    add(RETURN, 0, 0, NOT_SUPPORTED);
+    for request in PREALLOCATING_IOCTLS {
+        add(JUMP_IF_EQUAL, 0, 4, number(libc::SYS_ioctl)?);
+        add(LOAD_WORD, 0, 0, REQUEST_OFFSET);
+        add(JUMP_IF_EQUAL, 0, 1, request);
+        add(RETURN, 0, 0, NOT_SUPPORTED);
+        add(LOAD_WORD, 0, 0, NUMBER_OFFSET);
     }
 
     add(JUMP_IF_EQUAL, 1, 0, number(libc::SYS_clone)?);

@@ -3,10 +3,13 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use dujiang_api::instances::InstanceTemplate;
 use serde::{Deserialize, Serialize};
 
 /// Where an instance sees its release.
 pub const APP_DIR: &str = "/app";
+/// What an instance may write to its host's disk.
+pub const EPHEMERAL_STORAGE_MIB: u32 = 2 << 10;
 /// The operating system. File permissions still apply.
 pub(super) const SYSTEM: [&str; 8] = [
     "/usr",
@@ -95,8 +98,22 @@ pub struct Limits {
     pub cpu_millis: Option<u32>,
     /// Resident memory in MiB.
     pub memory_mib: Option<u32>,
+    /// The size in MiB of the files that it has created, beyond which it is evicted.
+    pub disk_mib: Option<u32>,
     /// Whether it gets half the usual share of a busy CPU.
     pub is_background: bool,
+}
+
+impl Limits {
+    /// The limits of an application's instance.
+    pub fn of_instance(template: &InstanceTemplate) -> Self {
+        Self {
+            cpu_millis: template.cpu_millis,
+            memory_mib: template.memory_mib,
+            disk_mib: Some(EPHEMERAL_STORAGE_MIB),
+            is_background: false,
+        }
+    }
 }
 
 /// The network of a sandbox.

@@ -36,6 +36,7 @@ impl Fixture {
             limits: Limits {
                 cpu_millis: Some(1_000),
                 memory_mib: Some(64),
+                disk_mib: Some(4),
                 is_background: false,
             },
             is_required: true,
@@ -77,6 +78,17 @@ async fn confines_user_files_processes_and_memory() {
     let _leaked = nix::unistd::dup(fs::File::open("/").unwrap()).unwrap();
 
     assert_succeeds(fixture.start("escape", &[])).await;
+}
+
+#[tokio::test]
+#[ignore = "engines: needs root to create sandboxes"]
+async fn evicts_a_program_that_fills_the_disk() {
+    for attack in ["fill_file", "fill_removed_file", "fill_inodes"] {
+        let fixture = Fixture::new();
+        let status = fixture.start(attack, &[]).wait().await.unwrap();
+
+        assert!(fixture.sandbox.eviction().is_some(), "{attack}: {status}");
+    }
 }
 
 #[tokio::test]

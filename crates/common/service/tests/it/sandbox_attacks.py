@@ -2,18 +2,23 @@
 
 import contextlib
 import ctypes
+import fcntl
 import json
 import os
 import pwd
 import signal
 import socket
+import struct
 import subprocess
 import sys
+import tempfile
 import threading
 from pathlib import Path
 
 LOOPBACK = "127.0.0.1"
 SO_DETACH_FILTER = 27
+FS_IOC_RESVSP64 = 0x4030582A
+MIB = 1 << 20
 
 
 @contextlib.contextmanager
@@ -119,6 +124,29 @@ def reuse_sockets(own, database, other):
     print("ready")
     for passed in request_socket("connect", database), listener.accept()[0], listener:
         assert_cannot_reconnect(passed, other)
+
+
+def fill(file):
+    assert ctypes.CDLL(None).fallocate(file.fileno(), 0, ctypes.c_long(0), ctypes.c_long(MIB)) == -1
+    with raises(OSError):
+        fcntl.ioctl(file, FS_IOC_RESVSP64, struct.pack("hhqq24x", 0, 0, 0, MIB))
+
+    os.posix_fallocate(file.fileno(), 0, 8 * MIB)
+    signal.pause()
+
+
+def fill_file():
+    fill(tempfile.NamedTemporaryFile())
+
+
+def fill_removed_file():
+    fill(tempfile.TemporaryFile())
+
+
+def fill_inodes():
+    for number in range(2000):
+        Path(f"/tmp/{number}").touch()
+    signal.pause()
 
 
 if __name__ == "__main__":

@@ -147,11 +147,7 @@ pub(super) fn sdk_instance(
         dir: dir.join(format!("{}.sandbox", address.port())),
         mounts,
         workdir: release.unwrap_or_else(|| dir.to_owned()),
-        limits: Limits {
-            cpu_millis: template.cpu_millis,
-            memory_mib: template.memory_mib,
-            is_background: false,
-        },
+        limits: Limits::of_instance(template),
         ..Spec::default()
     };
 

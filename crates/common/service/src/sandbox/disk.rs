@@ -1,0 +1,180 @@
+//! Evicts a program that has written too much, as the kubelet does for ephemeral storage.
+//!
+//! The kernel has no limit for a directory, except on file systems that were prepared for project quotas. The supervisor
+//! therefore measures, and does so more often while the file system loses free space.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+use nix::sys::statvfs::statvfs;
+
+use super::cgroup::Cgroup;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Space that others free can hide what a program writes.
+const MEASUREMENT_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The unit of `st_blocks`, see stat(2).
+const BLOCK_BYTES: u64 = 512;
+/// What an empty file counts for, so that the limit also covers inodes.
+const FILE_BYTES_MIN: u64 = 4_096;
+/// A file system is under pressure with less than this free, or a tenth of a small one.
+const RESERVED_BYTES: u64 = 4 << 30;
+/// The limit under pressure. What is left belongs to the databases.
+const PRESSURE_LIMIT_BYTES: u64 = 256 << 20;
+/// The usage is measured this many times while as much as the limit is written.
+const MEASUREMENTS_PER_LIMIT: u64 = 8;
+
+/// Why a sandbox's processes were killed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "evicted for using {used_mib} MiB of disk where {limit_mib} MiB are allowed; keep large files in a bucket"
+)]
+pub struct Eviction {
+    used_mib: u64,
+    limit_mib: u64,
+}
+
+/// Watches one sandbox until its cgroup is dropped.
+pub(super) struct DiskMonitor {
+    /// Only this user's files count, and not those of its release.
+    pub(super) uid: u32,
+    /// The writable directories, all on the file system of the first.
+    pub(super) dirs: Vec<PathBuf>,
+    pub(super) limit_bytes: u64,
+    pub(super) cgroup: Weak<Cgroup>,
+    pub(super) eviction: Arc<OnceLock<Eviction>>,
+}
+
+/// The state of a file system.
+struct FreeSpace {
+    bytes: u64,
+    inodes: u64,
+    is_under_pressure: bool,
+}
+
+impl FreeSpace {
+    fn of(dir: &Path) -> io::Result<Self> {
+        let disk = statvfs(dir)?;
+        let bytes = disk.blocks_available() * disk.fragment_size();
+        let reserved = RESERVED_BYTES.min(disk.blocks() * disk.fragment_size() / 10);
+
+        Ok(Self {
+            bytes,
+            inodes: disk.files_available(),
+            is_under_pressure: bytes < reserved,
+        })
+    }
+
+    fn bytes_lost_since(&self, earlier: &Self) -> u64 {
+        let by_inodes = earlier.inodes.saturating_sub(self.inodes) * FILE_BYTES_MIN;
+        earlier.bytes.saturating_sub(self.bytes).max(by_inodes)
+    }
+}
+
+impl DiskMonitor {
+    pub(super) fn start(self) -> io::Result<()> {
+        let initial = FreeSpace::of(&self.dirs[0])?;
+        thread::Builder::new()
+            .name("disk".to_owned())
+            .spawn(move || self.run(initial))
+            .map(drop)
+    }
+
+    fn run(&self, mut previous: FreeSpace) {
+        let mut unmeasured_bytes = 0;
+        let mut measured_at = Instant::now();
+        while self.cgroup.strong_count() > 0 {
+            thread::sleep(POLL_INTERVAL);
+            let Ok(current) = FreeSpace::of(&self.dirs[0]) else {
+                continue;
+            };
+
+            let limit = if current.is_under_pressure {
+                self.limit_bytes.min(PRESSURE_LIMIT_BYTES)
+            } else {
+                self.limit_bytes
+            };
+            unmeasured_bytes += current.bytes_lost_since(&previous);
+            previous = current;
+
+            if unmeasured_bytes >= limit / MEASUREMENTS_PER_LIMIT
+                || measured_at.elapsed() >= MEASUREMENT_INTERVAL_MAX
+            {
+                unmeasured_bytes = 0;
+                measured_at = Instant::now();
+                if let Err(error) = self.enforce(limit) {
+                    tracing::error!(%error, "cannot measure a sandbox's disk usage");
+                }
+            }
+        }
+    }
+
+    fn enforce(&self, limit: u64) -> io::Result<()> {
+        let linked = self.linked_bytes()?;
+        let Some(cgroup) = self.cgroup.upgrade() else {
+            return Ok(());
+        };
+
+        let used = linked + self.unlinked_bytes(&cgroup)?;
+        if used > limit {
+            let eviction = self.eviction.get_or_init(|| Eviction {
+                used_mib: used >> 20,
+                limit_mib: limit >> 20,
+            });
+            tracing::error!("{eviction}");
+            cgroup.kill();
+        }
+
+        Ok(())
+    }
+
+    /// `find` copes with a hostile tree: one of any depth, whose directories turn into symbolic links.
+    fn linked_bytes(&self) -> io::Result<u64> {
+        let mut find = Command::new("/usr/bin/find")
+            .args(&self.dirs)
+            .args(["-xdev", "-uid", &self.uid.to_string(), "-printf", "%b\n"])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()?;
+
+        let lines = find.stdout.take().map(|out| BufReader::new(out).lines());
+        let total = lines
+            .into_iter()
+            .flatten()
+            .map_while(|line| line.ok()?.parse::<u64>().ok())
+            .map(|blocks| FILE_BYTES_MIN.max(blocks * BLOCK_BYTES))
+            .sum();
+
+        // Its status only says that files were removed meanwhile.
+        find.wait()?;
+        Ok(total)
+    }
+
+    /// Files that were removed, and are still open or mapped.
+    fn unlinked_bytes(&self, cgroup: &Cgroup) -> io::Result<u64> {
+        let device = fs::metadata(&self.dirs[0])?.dev();
+        let mut by_inode = BTreeMap::new();
+
+        for pid in cgroup.processes() {
+            let links = ["fd", "map_files"]
+                .into_iter()
+                .flat_map(|table| fs::read_dir(format!("/proc/{pid}/{table}")))
+                .flatten()
+                .flatten();
+
+            for file in links.flat_map(|link| fs::metadata(link.path())) {
+                if file.nlink() == 0 && file.dev() == device && file.uid() == self.uid {
+                    by_inode.insert(file.ino(), file.blocks() * BLOCK_BYTES);
+                }
+            }
+        }
+
+        Ok(by_inode.values().sum())
+    }
+}
