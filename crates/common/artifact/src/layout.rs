@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
 use dujiang_pki::ReleaseKey;
-use dujiang_release::release::Provenance;
+use dujiang_release::release::{Provenance, ReleaseSpec};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::digest::{sha256, sha256_of_file};
@@ -28,6 +29,22 @@ pub struct SignedImage {
     pub digest: String,
     /// Of its package, in hexadecimal.
     pub package_sha256: String,
+}
+
+impl From<&ReleaseSpec> for SignedImage {
+    fn from(release: &ReleaseSpec) -> Self {
+        Self {
+            digest: release.digest.clone(),
+            package_sha256: release.package_sha256.clone(),
+        }
+    }
+}
+
+/// The JSON files of a layout, which is everything except its package. It names no path, so it may be untrusted.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LayoutIndex {
+    index: String,
+    blobs: Vec<String>,
 }
 
 impl Layout {
@@ -65,6 +82,58 @@ impl Layout {
         self.add(MANIFEST_TYPE, &json!({"schemaVersion": 2, "mediaType": MANIFEST_TYPE, "config": config, "layers": [layer], "annotations": annotations}))
     }
 
+    /// Moves a package into the layout, and returns its size in bytes.
+    fn add_package(&self, package: &Path, sha256: &str) -> Result<u64, ArtifactError> {
+        let blob = self.blob(sha256);
+        let stored = fs::create_dir_all(self.blob(""))
+            .and_then(|()| fs::rename(package, &blob))
+            .and_then(|()| File::open(&blob));
+
+        stored
+            .and_then(|file| file.sync_all().and(file.metadata()))
+            .map(|metadata| metadata.len())
+            .map_err(file_error("write", &blob))
+    }
+
+    fn write_index(&self, index: &str) -> Result<(), ArtifactError> {
+        Self::write(
+            &self.0.join("oci-layout"),
+            r#"{"imageLayoutVersion":"1.0.0"}"#,
+        )?;
+        Self::write(&self.0.join("index.json"), index)
+    }
+
+    /// Reads everything except the package of `image`, without verifying it.
+    pub fn export_index(&self, image: &SignedImage) -> Result<LayoutIndex, ArtifactError> {
+        let read = |path: PathBuf| fs::read_to_string(&path).map_err(file_error("read", &path));
+        let package = self.blob(&image.package_sha256);
+        let entries = fs::read_dir(self.blob("")).map_err(file_error("read", &self.0))?;
+        let others = entries
+            .flatten()
+            .map(|entry| entry.path())
+            .filter(|path| *path != package);
+
+        Ok(LayoutIndex {
+            index: read(self.0.join("index.json"))?,
+            blobs: others.map(read).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Creates the layout from another's index, and moves `package` into it. Call [`Self::verify`] before using it.
+    pub fn import(
+        &self,
+        index: &LayoutIndex,
+        package: &Path,
+        image: &SignedImage,
+    ) -> Result<(), ArtifactError> {
+        self.add_package(package, &image.package_sha256)?;
+        for blob in &index.blobs {
+            Self::write(&self.blob(&sha256(blob.as_bytes())), blob)?;
+        }
+
+        self.write_index(&index.index)
+    }
+
     /// Creates the layout, and moves `package` into it. `creator` must be unique, so that no two releases share a digest.
     pub fn create(
         &self,
@@ -74,14 +143,7 @@ impl Layout {
         key: &ReleaseKey,
     ) -> Result<SignedImage, ArtifactError> {
         let package_sha256 = sha256_of_file(package)?;
-        let blob = self.blob(&package_sha256);
-        let stored = fs::create_dir_all(self.blob(""))
-            .and_then(|()| fs::rename(package, &blob))
-            .and_then(|()| File::open(&blob));
-        let size = stored
-            .and_then(|file| file.sync_all().and(file.metadata()))
-            .map_err(file_error("write", &blob))?
-            .len();
+        let size = self.add_package(package, &package_sha256)?;
 
         let layer = json!({"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": format!("sha256:{package_sha256}"), "size": size});
         let annotations = json!({"org.opencontainers.image.title": pipeline, "org.opencontainers.image.revision": provenance.commit,
@@ -98,12 +160,7 @@ impl Layout {
         image["annotations"] = json!({REF_NAME: REFS[0], "kind": "dev.cosignproject.cosign/image"});
         signature["annotations"] =
             json!({REF_NAME: REFS[1], "kind": "dev.cosignproject.cosign/sigs"});
-        Self::write(
-            &self.0.join("oci-layout"),
-            r#"{"imageLayoutVersion":"1.0.0"}"#,
-        )?;
-        Self::write(
-            &self.0.join("index.json"),
+        self.write_index(
             &json!({"schemaVersion": 2, "manifests": [image, signature]}).to_string(),
         )?;
 

@@ -14,7 +14,7 @@ pub use digest::sha256_of_file;
 pub use error::{ArtifactError, JunitError};
 pub use files::read_text;
 pub use junit::summarize_tests;
-pub use layout::{Layout, SignedImage};
+pub use layout::{Layout, LayoutIndex, SignedImage};
 pub use metadata::{BuildOutputs, Metadata};
 pub use package::{
     PACKAGE_BYTES_MAX, extract, flush, pack, pack_source, read_metadata, unpack, validate,

@@ -507,6 +507,7 @@ fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), 
         }
         // A host learns of resources only through its assignment.
         Action::StatusRead
+        | Action::ArtifactsReplicate
         | Action::ResourcesRead
         | Action::ReadinessRead
         | Action::EvidenceRead
@@ -576,6 +577,7 @@ mod tests {
             let callers = allowed(action, "a");
             match action {
                 Action::StatusRead
+                | Action::ArtifactsReplicate
                 | Action::ResourcesRead
                 | Action::ReadinessRead
                 | Action::EvidenceRead

@@ -31,7 +31,8 @@ use crate::{operations, proxy};
 /// How often an event stream checks that its session is still valid.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
-const FOLLOWER_ACTIONS: [Action; 12] = [
+const FOLLOWER_ACTIONS: &[Action] = &[
+    Action::ArtifactsReplicate,
     Action::ApplicationsRun,
     Action::AgentsReport,
     Action::GatewaysReport,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, Method};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::protocol::LEADER_HINT;
@@ -196,6 +196,12 @@ pub async fn query(app: &App, promql: &str) -> Option<Vec<f64>> {
         .iter()
         .map(|sample| sample.pointer("/value/1")?.as_str()?.parse().ok())
         .collect()
+}
+
+/// Starts a request to the control server of another host, in this server's own name.
+pub fn to_peer(app: &App, host: &HostSpec, method: Method, path: &str) -> reqwest::RequestBuilder {
+    app.peers
+        .request(method, format!("https://{}{path}", host.control_address()))
 }
 
 /// Downloads a file from a host's agent. Any failure, including an error status, is returned as its cause.

@@ -1,4 +1,4 @@
-//! Creates, verifies and removes the artifacts of releases. Each is an OCI layout on the control host, and a copy in the registry.
+//! Creates, verifies and removes the artifacts of releases. Each is an OCI layout on every control host, and a copy in the registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -14,8 +14,8 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_apiserver::{App, admission};
 use dujiang_artifact::{
-    ArtifactError, Layout, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata, registry,
-    sha256_of_file, validate,
+    ArtifactError, Layout, LayoutIndex, Metadata, PACKAGE_BYTES_MAX, SignedImage, read_metadata,
+    registry, sha256_of_file, validate,
 };
 use dujiang_cluster::Cluster;
 use dujiang_pki::ReleaseKey;
@@ -165,10 +165,7 @@ impl ArtifactStore {
         release: &ReleaseSpec,
         remote: Option<&RegistrySpec>,
     ) -> Result<PathBuf, StorageError> {
-        let image = SignedImage {
-            digest: release.digest.clone(),
-            package_sha256: release.package_sha256.clone(),
-        };
+        let image = SignedImage::from(release);
         let verify_local = || self.verify(&image);
         let local = verify_local();
         let Some(remote) = remote.filter(|_| local.is_err()) else {
@@ -212,6 +209,41 @@ pub(crate) async fn open(cluster: &Cluster, release: &ReleaseSpec) -> ApiResult<
                 release: release.to_ref().name,
                 cause: Box::new(cause),
             })
+    })
+    .await
+}
+
+/// Verifies this server's own copy, and returns the path of its package.
+pub(crate) async fn open_local(cluster: &Cluster, image: SignedImage) -> ApiResult<PathBuf> {
+    let store = store(cluster);
+    blocking(move || Ok(store.verify(&image)?)).await
+}
+
+/// What a peer needs besides the package to [`import`] this server's copy.
+pub(crate) async fn index(cluster: &Cluster, image: SignedImage) -> ApiResult<LayoutIndex> {
+    let store = store(cluster);
+    blocking(move || Ok(store.layout(&image.digest).export_index(&image)?)).await
+}
+
+/// Verifies a package that was received from a peer, and makes it this server's copy.
+pub(crate) async fn import(
+    cluster: &Cluster,
+    staging: TempDir,
+    index: LayoutIndex,
+    image: SignedImage,
+) -> ApiResult<()> {
+    let store = store(cluster);
+    blocking(move || {
+        let staged = Layout(staging.path().join("layout"));
+        staged.import(&index, &staging.path().join(PACKAGE_FILE), &image)?;
+        staged.verify(&image, &store.key)?;
+
+        // A concurrent import may have finished, and its copy may be in use.
+        let _guard = lock(&store.replacing);
+        if store.verify(&image).is_err() {
+            store.install(&staged, &image.digest)?;
+        }
+        Ok(())
     })
     .await
 }

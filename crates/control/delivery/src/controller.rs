@@ -20,7 +20,6 @@ use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord, 
 use dujiang_store::Txn;
 
 use crate::admission::releases_in_use;
-use crate::artifacts;
 use crate::source::GitServers;
 use crate::support::result_of;
 
@@ -167,8 +166,7 @@ impl Controller for Retention {
     }
 
     async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
-        let digests = transaction(|| prune(cluster)).await?;
-        artifacts::retain(cluster, digests).await?;
+        transaction(|| prune(cluster)).await?;
         Ok(Action::RequeueAfter(PRUNE_INTERVAL))
     }
 }
@@ -405,11 +403,10 @@ fn publish_metrics(cluster: &Cluster, pipelines: &[&Pipeline]) {
     }
 }
 
-/// Deletes the releases that nothing needs, and returns the digests of the others. It conflicts with a new rollout.
-async fn prune(cluster: &Cluster) -> ApiResult<Vec<String>> {
+/// Deletes the releases that nothing needs. It conflicts with a new rollout.
+async fn prune(cluster: &Cluster) -> ApiResult<()> {
     let pipelines = cluster.resources.list::<PipelineSpec>().await?;
     let mut needed = releases_in_use(cluster, &dujiang_api::Scope::PLATFORM);
-    let mut digests = Vec::new();
     needed.extend(
         pipelines
             .iter()
@@ -435,9 +432,7 @@ async fn prune(cluster: &Cluster) -> ApiResult<Vec<String>> {
             pipeline.id() == release.spec.pipeline
                 && pipeline.status.releases < release.spec.number + retained
         });
-        if is_recent || needed.iter().any(|id| id == release.id()) {
-            digests.push(release.spec.digest);
-        } else {
+        if !is_recent && needed.iter().all(|id| id != release.id()) {
             cluster
                 .commit(
                     Txn::new()
@@ -448,5 +443,5 @@ async fn prune(cluster: &Cluster) -> ApiResult<Vec<String>> {
         }
     }
 
-    Ok(digests)
+    Ok(())
 }

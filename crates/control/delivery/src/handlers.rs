@@ -1,7 +1,6 @@
 //! HTTP handlers for webhooks, packages, run logs, the control of rollouts and delivery metrics.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use axum::Json;
@@ -28,16 +27,14 @@ use ring::hmac;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_util::io::ReaderStream;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use crate::support::{rejected, result_of};
-use crate::{artifacts, deploy, source};
+use crate::support::{rejected, result_of, send_package};
+use crate::{artifacts, copies, deploy, source};
 
 /// The header of Gitea and GitHub: `sha256=` and the HMAC of the body in hexadecimal.
 const SIGNATURE_HEADER: &str = "x-hub-signature-256";
-const CHUNK_BYTES: usize = 256 << 10;
 /// Attempts of a write that races with a workflow.
 const ATTEMPTS: usize = 8;
 
@@ -138,6 +135,8 @@ async fn upload_release(
         caller.has_certificate(),
     )
     .await?;
+    copies::replicate(&app, &release).await?;
+
     let name = retry_conflicts(|| async {
         let (name, txn) = artifacts::number(&app, release.clone()).await?;
         app.commit(txn).await.map(|_| name)
@@ -200,17 +199,6 @@ pub(crate) async fn download_release(
 ) -> ApiResult<Response> {
     let package = artifacts::open(&app, &app.require::<ReleaseSpec>(&name).await?.spec).await?;
     send_package(package).await
-}
-
-pub(crate) async fn send_package(package: PathBuf) -> ApiResult<Response> {
-    let file = tokio::fs::File::open(package)
-        .await
-        .map_err(ApiError::internal)?;
-    Ok((
-        [("content-type", "application/octet-stream")],
-        Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)),
-    )
-        .into_response())
 }
 
 /// Returns the public key that verifies releases, in PEM.

@@ -22,7 +22,7 @@ use dujiang_release::pipeline::{
 use serde_json::json;
 use utoipa_axum::routes;
 
-use crate::support::{build_zone, is_production, rejected};
+use crate::support::{build_zone, is_production, rejected, send_package};
 use crate::{artifacts, handlers, source};
 
 pub(crate) fn routes(all: &mut Routes) {
@@ -148,7 +148,7 @@ async fn download_task_source(
             "this server does not have the upload; deploy again",
         ));
     }
-    handlers::send_package(source).await
+    send_package(source).await
 }
 
 /// Downloads the package of a release that one of the host's applications runs.

@@ -5,6 +5,7 @@
 mod admission;
 mod artifacts;
 mod controller;
+mod copies;
 mod deploy;
 mod git_servers;
 mod handlers;
@@ -35,6 +36,7 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     });
     handlers::routes(&mut extensions.routes);
     host_inputs::routes(&mut extensions.routes);
+    copies::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
     extensions.state(Arc::new(store));
     extensions.controller(Settings::new("promotions"), |_| controller::Promotions);
@@ -44,6 +46,12 @@ pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
     extensions.controller(Settings::new("delivery-outcomes"), |app| {
         controller::Outcomes(source::GitServers::new(app))
     });
+    extensions.controller(
+        Settings::new("release-copies")
+            .on_every_server()
+            .concurrency(2),
+        copies::Copies::new,
+    );
     extensions.controller(Settings::new("release-retention"), |_| {
         controller::Retention
     });

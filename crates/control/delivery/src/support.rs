@@ -1,7 +1,10 @@
 //! Helpers that the handlers, the controller and the workflows share.
 
 use std::fmt::Display;
+use std::path::PathBuf;
 
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
 use dujiang_api::Code;
 use dujiang_api::Scope;
 use dujiang_api::operation::{Operation, OperationState};
@@ -14,6 +17,7 @@ use dujiang_standards_service::team_and_zone;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
+use tokio_util::io::ReaderStream;
 
 /// Bounds the size of an operation that waits for changing reasons.
 const WAITING_EVENTS_MAX: usize = 100;
@@ -104,4 +108,18 @@ pub(crate) fn competitors(
             .cloned(),
         newer.cloned(),
     ]
+}
+
+/// Streams a file as the response.
+pub(crate) async fn send_package(package: PathBuf) -> ApiResult<Response> {
+    const CHUNK_BYTES: usize = 256 << 10;
+
+    let file = tokio::fs::File::open(package)
+        .await
+        .map_err(ApiError::internal)?;
+    Ok((
+        [("content-type", "application/octet-stream")],
+        Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)),
+    )
+        .into_response())
 }

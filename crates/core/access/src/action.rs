@@ -129,6 +129,8 @@ actions! {
     AgentsReport = "agents.report", None;
     /// Report as a gateway.
     GatewaysReport = "gateways.report", None;
+    /// Copy a release from one control server to another.
+    ArtifactsReplicate = "artifacts.replicate", None;
     /// Sign in.
     SessionsCreate = "sessions.create", Denied;
     /// Read the current session and its permissions.

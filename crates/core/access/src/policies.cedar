@@ -306,6 +306,7 @@ forbid (
         Action::"webhooks.receive",
         Action::"hosts.join",
         Action::"certificates.issue",
+        Action::"artifacts.replicate",
         Action::"agents.report",
         Action::"gateways.report"
     ],

@@ -34,7 +34,7 @@ pub(crate) async fn download(
     sha256: &str,
     target: &Path,
 ) -> Result<(), DownloadError> {
-    // Without a registry, only the server that received the package has it.
+    // Only one server has an uploaded source, and one that was down may still lack a release.
     let mut result = Err(io::ErrorKind::NotFound.into());
     for server in control.per_endpoint() {
         result = transfer(&server, path, target).await;

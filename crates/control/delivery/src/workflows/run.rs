@@ -23,7 +23,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use crate::support::{competitors, rejected, result_of, wait};
-use crate::{artifacts, source};
+use crate::{artifacts, copies, source};
 
 /// How long a run's host may be unreachable.
 const HOST_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
@@ -145,6 +145,7 @@ impl Workflow for RunWorkflow {
                     params.trusted_upload || pipeline.spec.grants_privileges(),
                 )
                 .await?;
+                copies::replicate(app, &release).await?;
 
                 let digest = release.digest.clone();
                 let (name, txn) = artifacts::number(app, release).await?;

@@ -107,6 +107,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         Action::WebhooksReceive
         | Action::HostsJoin
         | Action::CertificatesIssue
+        | Action::ArtifactsReplicate
         | Action::AgentsReport
         | Action::GatewaysReport => false,
     }
@@ -173,6 +174,7 @@ fn machine_actions_cannot_be_granted() {
         Action::WebhooksReceive,
         Action::HostsJoin,
         Action::CertificatesIssue,
+        Action::ArtifactsReplicate,
         Action::AgentsReport,
         Action::GatewaysReport,
     ];

@@ -1,0 +1,207 @@
+//! Keeps a copy of each release on every control server, so that releases survive the loss of a data center.
+//!
+//! A server pulls what it lacks from its peers, and trusts only the signature. A release is recorded after a second server has it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use dujiang_access::Action as ApiAction;
+use dujiang_api::error::chain;
+use dujiang_api::host::Host;
+use dujiang_api::{Code, HostId};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::{App, proxy};
+use dujiang_artifact::{LayoutIndex, SignedImage};
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_release::release::{Release, ReleaseSpec};
+use futures_util::future::select_ok;
+use utoipa_axum::routes;
+
+use crate::artifacts;
+use crate::support::send_package;
+
+/// Enough for the largest package at 2 MB/s.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
+const INDEX_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a copy is verified again, and replaced if it is damaged.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+
+pub(crate) fn routes(all: &mut Routes) {
+    all.add(ApiAction::ArtifactsReplicate, routes!(get_artifact_index));
+    all.add(
+        ApiAction::ArtifactsReplicate,
+        routes!(download_artifact, replicate_artifact),
+    );
+}
+
+/// `id` is the hexadecimal digest of the manifest, a hyphen, and that of the package.
+fn image_of(id: &str) -> ApiResult<SignedImage> {
+    let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let (manifest, package) = id
+        .split_once('-')
+        .filter(|(manifest, package)| is_hex(manifest) && is_hex(package))
+        .ok_or_else(|| {
+            ApiError::invalid("id: must be two hexadecimal digests, joined by a hyphen")
+        })?;
+
+    Ok(SignedImage {
+        digest: format!("sha256:{manifest}"),
+        package_sha256: package.to_owned(),
+    })
+}
+
+/// Returns everything of this server's copy of a release except its package.
+#[utoipa::path(get, path = "/v1/artifacts/{id}/index", tag = "delivery", params(("id" = String, Path,)),
+    responses((status = 200, body = Object)))]
+async fn get_artifact_index(
+    State(app): State<App>,
+    Path(id): Path<String>,
+) -> ApiResult<Json<LayoutIndex>> {
+    artifacts::index(&app, image_of(&id)?).await.map(Json)
+}
+
+/// Downloads the package of this server's copy of a release.
+#[utoipa::path(get, path = "/v1/artifacts/{id}/content", tag = "delivery", params(("id" = String, Path,)),
+    responses((status = 200, body = String, content_type = "application/octet-stream")))]
+async fn download_artifact(State(app): State<App>, Path(id): Path<String>) -> ApiResult<Response> {
+    send_package(artifacts::open_local(&app, image_of(&id)?).await?).await
+}
+
+/// Makes this server pull a release from its peers. Responds once its copy is verified and durable.
+#[utoipa::path(post, path = "/v1/artifacts/{id}/content", tag = "delivery", params(("id" = String, Path,)),
+    responses((status = 204)))]
+async fn replicate_artifact(
+    State(app): State<App>,
+    Path(id): Path<String>,
+) -> ApiResult<StatusCode> {
+    pull(&app, &image_of(&id)?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// The control hosts of the other data centers, those that report first. A control plane of one server has none.
+fn peers(app: &App) -> Vec<Host> {
+    let own = app.trust.identity.name().dc();
+    let mut hosts = app.hosts_nearest_first();
+    hosts.retain(|host| host.spec.control && own.is_some_and(|dc| *dc != host.spec.dc));
+    hosts
+}
+
+async fn call(
+    app: &App,
+    peer: &Host,
+    method: Method,
+    image: &SignedImage,
+    part: &str,
+    timeout: Duration,
+) -> ApiResult<reqwest::Response> {
+    let manifest = image.digest.trim_start_matches("sha256:");
+    let path = format!("/v1/artifacts/{manifest}-{}/{part}", image.package_sha256);
+    let request = proxy::to_peer(app, &peer.spec, method, &path).timeout(timeout);
+
+    let response = request.send().await;
+    response
+        .and_then(reqwest::Response::error_for_status)
+        .map_err(|error| {
+            let detail = format!(
+                "cannot copy the release between control servers: {}: {}; see `dujiang logs control`",
+                peer.name(),
+                chain(&error)
+            );
+            ApiError::new(Code::EngineFailed, detail)
+        })
+}
+
+/// Waits until one other control server has a new release. A server without a running peer keeps the only copy for now.
+pub(crate) async fn replicate(app: &App, release: &ReleaseSpec) -> ApiResult<()> {
+    let image = SignedImage::from(release);
+    let mut running = peers(app);
+    running.retain(|host| {
+        host.name()
+            .parse::<HostId>()
+            .is_ok_and(|name| app.is_reporting(&name))
+    });
+    if running.is_empty() {
+        return Ok(());
+    }
+
+    let requests = running.iter().map(|peer| {
+        Box::pin(call(
+            app,
+            peer,
+            Method::POST,
+            &image,
+            "content",
+            TRANSFER_TIMEOUT,
+        ))
+    });
+    select_ok(requests).await.map(drop)
+}
+
+/// Replaces a missing or damaged copy with that of the first peer that has an intact one.
+async fn pull(app: &App, image: &SignedImage) -> ApiResult<()> {
+    let mut result = artifacts::open_local(app, image.clone()).await.map(drop);
+    for peer in peers(app) {
+        if result.is_err() {
+            result = pull_from(app, &peer, image).await;
+        }
+    }
+
+    result
+}
+
+async fn pull_from(app: &App, peer: &Host, image: &SignedImage) -> ApiResult<()> {
+    let response = call(app, peer, Method::GET, image, "index", INDEX_TIMEOUT).await?;
+    let index = response.json().await.map_err(ApiError::internal)?;
+
+    let response = call(app, peer, Method::GET, image, "content", TRANSFER_TIMEOUT).await?;
+    let staging = artifacts::receive(app, response.bytes_stream()).await?;
+
+    artifacts::import(app, staging, index, image.clone()).await
+}
+
+/// Runs on every server, and makes its directory hold exactly the recorded releases.
+pub(crate) struct Copies(App);
+
+impl Copies {
+    pub(crate) fn new(app: &App) -> Self {
+        Self(Arc::clone(app))
+    }
+}
+
+#[async_trait]
+impl Controller for Copies {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().list::<ReleaseSpec>().map(Release::id));
+            queue.add_after(SINGLETON, PRUNE_INTERVAL);
+        }
+        queue.add_all(event.changed::<ReleaseSpec>());
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
+        if key == SINGLETON {
+            let releases = cluster.resources.list::<ReleaseSpec>().await?;
+            let digests = releases.into_iter().map(|release| release.spec.digest);
+            artifacts::retain(cluster, digests.collect()).await?;
+            return Ok(Action::RequeueAfter(PRUNE_INTERVAL));
+        }
+
+        let Some(release) = cluster.cache().get::<ReleaseSpec>(key).cloned() else {
+            return Ok(Action::Done);
+        };
+
+        // Opening it also tries the registry.
+        if !peers(&self.0).is_empty() && artifacts::open(cluster, &release.spec).await.is_err() {
+            pull(&self.0, &SignedImage::from(&release.spec)).await?;
+        }
+        Ok(Action::RequeueAfter(SCRUB_INTERVAL))
+    }
+}
