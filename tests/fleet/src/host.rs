@@ -274,6 +274,7 @@ impl HostState {
         memory.sequence += 1;
         Some(AgentReport {
             dc: self.options.dc.clone(),
+            member: None,
             session: self.session.clone(),
             sequence: memory.sequence,
             units,

@@ -234,6 +234,7 @@ impl World {
 
         let report = AgentReport {
             dc: dc_name,
+            member: None,
             session: agent.session.to_string(),
             sequence: agent.sequence,
             units: reports,

@@ -151,10 +151,11 @@ impl ServerState {
         }))
     }
 
-    /// All hosts, starting with the reporting ones in this server's data center.
+    /// All hosts with a gateway, starting with the reporting ones in this server's data center.
     pub fn hosts_nearest_first(&self) -> Vec<Host> {
         let cache = self.cache();
         let mut all = Vec::from_iter(&cache.hosts);
+        all.retain(|(_, host)| !host.spec.witness);
         all.sort_by_key(|(name, host)| {
             (
                 !self.is_reporting(name),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dujiang_api::host::Host;
+use dujiang_api::member::MemberReport;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::rpo::CurrentRpo;
 use dujiang_api::status::{AgentView, GatewayView, HostView, ReplicaView, Status, UnitView};
@@ -119,13 +120,16 @@ fn rpo_of(app: &App, id: &UnitId, observed: &ObservedState, unit: &Unit) -> Curr
 fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
     let observed = app.observed();
     let view = |(name, host): (&HostId, &Host)| {
-        let age_ms = observed.agents.get(name).map(|seen| app.age_ms(seen.at));
+        let seen = observed.agents.get(name);
+        let member = seen.and_then(|seen| seen.report.member.as_ref());
+        let age_ms = seen.map(|seen| app.age_ms(seen.at));
         let reporting = age_ms.is_some_and(|age| age <= app.timing().fresh_ms);
         (
             name.clone(),
             HostView {
                 dc: host.spec.dc.clone(),
                 phase: host.status.phase,
+                member: MemberReport::of(&host.spec, member.filter(|_| reporting)),
                 reporting,
                 age_ms,
             },

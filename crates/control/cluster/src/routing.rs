@@ -31,11 +31,13 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
         mesh: cache
             .hosts
             .iter()
+            .filter(|(_, host)| !host.spec.witness)
             .map(|(name, host)| (name.clone(), host.spec.mesh_address()))
             .collect(),
         data_centers: cache
             .hosts
             .iter()
+            .filter(|(_, host)| !host.spec.witness)
             .map(|(name, host)| (name.clone(), host.spec.dc.clone()))
             .collect(),
         applications: applications.collect(),

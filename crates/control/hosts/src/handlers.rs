@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use dujiang_access::Action;
 use dujiang_api::HostId;
+use dujiang_api::member::MemberReport;
 use dujiang_api::status::HostView;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -91,12 +92,16 @@ async fn get_agent_status(
         .hosts
         .get(&host)
         .ok_or_else(|| ApiError::not_found("Host", host.as_str()))?;
-    let reported_at = app.observed().agents.get(&host).map(|seen| seen.at);
+    let reporting = app.is_reporting(&host);
+    let observed = app.observed();
+    let seen = observed.agents.get(&host);
+    let member = seen.and_then(|seen| seen.report.member.as_ref());
 
     Ok(Json(HostView {
         dc: record.spec.dc.clone(),
         phase: record.status.phase,
-        reporting: app.is_reporting(&host),
-        age_ms: reported_at.map(|at| app.age_ms(at)),
+        member: MemberReport::of(&record.spec, member.filter(|_| reporting)),
+        reporting,
+        age_ms: seen.map(|seen| app.age_ms(seen.at)),
     }))
 }

@@ -32,7 +32,7 @@ pub type Host = Resource<HostSpec, HostStatus>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HostSpec {
-    /// The host's data center.
+    /// The host's data center. For a witness, any name for its location other than that of a data center.
     pub dc: DcId,
     /// The advertised address, within the data center's network. The host's certificates are issued for it.
     #[schema(value_type = String, example = "10.1.0.11")]
@@ -40,6 +40,9 @@ pub struct HostSpec {
     /// Whether it also runs a control server and an etcd member, and therefore holds the platform's CA keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub control: bool,
+    /// Whether it runs only an etcd member, which keeps the quorum when a region is lost. It holds no root key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
     /// What may be placed on it; everything if empty.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<HostRole>,
@@ -144,7 +147,8 @@ impl HostSpec {
     pub const PORTS_ALLOCATED: Range<u16> = 15_000..20_000;
     /// Ports for application instances and caches. Each host has its own allocation.
     pub const PORTS_INSTANCES: Range<u16> = 12_000..15_000;
-    const PORT_AGENT: u16 = 7100;
+    /// Port of the agent.
+    pub const PORT_AGENT: u16 = 7100;
     const PORT_MESH: u16 = 7200;
     const PORT_GATEWAY_ADMIN: u16 = 7201;
     const PORT_DMZ_GATEWAY_ADMIN: u16 = 7202;
@@ -173,7 +177,12 @@ impl HostSpec {
         let has_role = self.roles.is_empty() || self.roles.contains(&role);
         let has_zone = self.zones.is_empty() || self.zones.contains(zone);
 
-        has_role && has_zone
+        has_role && has_zone && !self.witness
+    }
+
+    /// Whether it runs an etcd member.
+    pub fn is_store_member(&self) -> bool {
+        self.control || self.witness
     }
 
     /// A port at the host's address.
@@ -290,7 +299,9 @@ pub fn instance_addresses(
 
 /// The host that runs the telemetry collector of `dc`: its control host, or else its oldest host.
 pub fn collector<'a>(hosts: impl IntoIterator<Item = &'a Host>, dc: &DcId) -> Option<&'a Host> {
-    let local = hosts.into_iter().filter(|host| host.spec.dc == *dc);
+    let local = hosts
+        .into_iter()
+        .filter(|host| host.spec.dc == *dc && !host.spec.witness);
     local.min_by_key(|host| (!host.spec.control, host.metadata.created_at, host.name()))
 }
 

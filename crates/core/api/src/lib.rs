@@ -35,6 +35,7 @@ pub mod join;
 pub mod kind;
 pub mod kinds;
 pub mod loss;
+pub mod member;
 pub mod migration;
 mod network;
 pub mod object_store;

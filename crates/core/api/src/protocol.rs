@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use crate::cache::CacheReport;
 use crate::host::HostSpec;
+use crate::member::MemberReport;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
 use crate::{AppId, DcId, Epoch, Revision, UnitId};
@@ -81,6 +82,9 @@ pub struct AgentReport {
     /// The responding servers of durable caches, by application.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub caches: BTreeMap<AppId, CacheReport>,
+    /// The host's etcd member, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<MemberReport>,
     /// Leases to renew, for primaries that passed a write probe.
     pub renew: BTreeMap<UnitId, Epoch>,
     /// Replica statistics by unit.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::host::HostPhase;
+use crate::member::MemberReport;
 use crate::operation::Operation;
 use crate::platform::Drained;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
@@ -105,6 +106,9 @@ pub struct HostView {
     pub dc: DcId,
     /// Its maintenance phase.
     pub phase: HostPhase,
+    /// The etcd member of a control host or a witness.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<MemberReport>,
     /// Whether its agent's report is fresh. If not, the state is unknown.
     pub reporting: bool,
     /// Milliseconds since its agent reported; `None` if it never did.
@@ -158,4 +162,20 @@ pub struct Restored {
     /// The last known replication lag before the control plane failed, shown for a forced promotion.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lag: BTreeMap<UnitId, BTreeMap<DcId, ReplicationLag>>,
+}
+
+impl Restored {
+    /// No store commits 2^20 revisions per second, so a revision derived from the clock exceeds all earlier ones.
+    const REVISIONS_PER_SECOND_BITS: u32 = 20;
+    /// Minimum increase over the backup's revision in case the clock is wrong: years of heartbeats.
+    const REVISION_GAP_MIN: u64 = 1 << 32;
+
+    /// The first revision of the new store, which identifies its generation. It exceeds every revision of the replaced
+    /// store, so clients do not mistake new data for old.
+    pub fn generation(&self) -> Revision {
+        let seconds = u64::try_from(self.at.as_second()).unwrap_or_default();
+        let by_clock = seconds << Self::REVISIONS_PER_SECOND_BITS;
+
+        Revision(by_clock.max(self.revision.0.saturating_add(Self::REVISION_GAP_MIN)))
+    }
 }

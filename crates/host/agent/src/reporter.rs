@@ -200,6 +200,7 @@ impl Reporter {
         self.sequence += 1;
         let report = AgentReport {
             dc: self.shared.options.dc.clone(),
+            member: None,
             session: self.shared.session.clone(),
             sequence: self.sequence,
             units,

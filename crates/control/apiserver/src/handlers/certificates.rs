@@ -159,7 +159,9 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
     }
 
     match name.role() {
-        Role::Store if !host.control => deny("only a control host runs an etcd member"),
+        Role::Store if !host.is_store_member() => {
+            deny("only a control host or a witness runs an etcd member")
+        }
         Role::Agent
         | Role::Gateway
         | Role::DmzGateway

@@ -63,9 +63,8 @@ pub(super) async fn create(
 
 async fn issue_token(app: &App, caller: &Caller, body: &JoinTokenRequest) -> ApiResult<Response> {
     let host = app.require::<HostSpec>(body.host.as_str()).await?.spec;
-    if host.control && !caller.has_certificate() {
-        let detail =
-            "a control host receives the CA keys, so its token requires an operator certificate";
+    if host.is_store_member() && !caller.has_certificate() {
+        let detail = "a control host receives the CA keys and a witness the store, so their tokens require an operator certificate";
         return Err(ApiError::new(Code::Forbidden, detail));
     }
 

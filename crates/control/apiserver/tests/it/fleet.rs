@@ -140,6 +140,7 @@ impl Fleet {
 
         AgentReport {
             dc: dc.clone(),
+            member: None,
             session: format!("session-{}", self.session),
             sequence: self.sequence,
             units: BTreeMap::from([(id, report)]),

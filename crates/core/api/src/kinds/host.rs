@@ -27,8 +27,8 @@ impl Kind for HostSpec {
     ];
     const RELATED: &'static [&'static str] = &[DataCenterSpec::PLURAL, Self::PLURAL];
     const ACCESS: AccessClass = AccessClass::Platform;
-    // A control host receives the CA keys.
-    const PRIVILEGED_FIELDS: &'static [&'static str] = &["control"];
+    // A control host receives the CA keys, and a witness can write to the store.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["control", "witness"];
     const DELETABLE_IF_CORRUPT: bool = true;
 
     fn initial_status(&self, _now: Timestamp) -> HostStatus {
@@ -40,6 +40,7 @@ impl Kind for HostSpec {
             dc,
             address,
             control,
+            witness,
             capacity,
             zones,
             ..
@@ -70,7 +71,13 @@ impl Kind for HostSpec {
         {
             let message = format!("{address} is not in {network}, the network of {dc}");
             errors.require(network.contains(*address), "spec.address", message);
+            errors.require(!witness, "spec.dc", format!("a witness would be lost with {dc}; name a third location, which is not a data center"));
         }
+        errors.require(
+            !(*witness && *control),
+            "spec.witness",
+            "a witness cannot be a control host",
+        );
 
         for other in others.list::<Self>() {
             let name = other.name();
@@ -96,6 +103,7 @@ impl Kind for HostSpec {
             ("spec.dc", old.dc == *dc),
             ("spec.address", old.address == *address),
             ("spec.control", old.control == *control),
+            ("spec.witness", old.witness == *witness),
         ] {
             errors.require(
                 is_unchanged,
@@ -106,6 +114,10 @@ impl Kind for HostSpec {
     }
 
     fn references(host: &Host) -> Vec<Reference> {
+        if host.spec.witness {
+            return Vec::new();
+        }
+
         vec![Reference::to::<DataCenterSpec>("spec.dc", &host.spec.dc)]
     }
 

@@ -72,6 +72,9 @@ struct Add {
     /// Make it the data center's control host, in place of a removed one
     #[arg(long)]
     control_host: bool,
+    /// Make it a witness, which runs only an etcd member; --dc names its location, which is not a data center
+    #[arg(long, conflicts_with = "control_host")]
+    witness: bool,
     /// Maximum number of replicas
     #[arg(long, value_name = "N", default_value_t = HostCapacity::default().databases)]
     databases: u16,
@@ -149,6 +152,7 @@ fn add(args: &Add, context: &Context) -> Result<(), Failure> {
         dc: args.dc.clone(),
         address: args.address,
         control: args.control_host,
+        witness: args.witness,
         roles: args.role.iter().copied().collect(),
         zones: args.zone.iter().cloned().collect(),
         capacity,

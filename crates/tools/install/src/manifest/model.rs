@@ -99,6 +99,7 @@ pub(crate) fn simulated_host(dc: &DcId, network: Network, control: bool) -> Host
         dc: dc.clone(),
         address: network.host(1),
         control,
+        witness: false,
         roles: [].into(),
         zones: [].into(),
         capacity: HostCapacity::default(),

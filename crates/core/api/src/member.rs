@@ -1,0 +1,65 @@
+//! The state of a host's etcd member, as its agent observes it.
+//!
+//! Every restore or recovery starts a new *generation* of the control store, which is a new etcd cluster. Members of an
+//! earlier generation may still have a quorum among themselves, so their agents keep them stopped.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::Revision;
+use crate::host::HostSpec;
+
+/// What a member is doing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum MemberState {
+    /// It votes, and has just served a linearizable read.
+    Voting,
+    /// It is being added, or is catching up as a learner.
+    Joining,
+    /// It is started but serves no reads, because it has no quorum or etcd fails.
+    Unavailable,
+    /// It is stopped until all other control hosts confirm that they have not replaced the store.
+    Fenced,
+    /// Its data is missing, and it needs a repair.
+    NoData,
+    /// Its agent is not reporting, or has only just started.
+    #[default]
+    Unknown,
+}
+
+impl fmt::Display for MemberState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// An agent's report about its etcd member, to the control servers and to the other members' agents.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MemberReport {
+    /// What it is doing.
+    pub state: MemberState,
+    /// The first revision of the latest store that the host knows; 0 until the first restore or recovery.
+    pub generation: Revision,
+    /// Milliseconds since that generation was last known to be the latest; `None` if it is not confirmed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_age_ms: Option<u64>,
+    /// Why it does not vote, with the remedy.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+}
+
+impl MemberReport {
+    /// The status of a host's member, given what a fresh report of its agent says. `None` if the host has no member.
+    pub fn of(host: &HostSpec, reported: Option<&Self>) -> Option<Self> {
+        host.is_store_member()
+            .then(|| reported.cloned().unwrap_or_default())
+    }
+
+    /// Whether the member counts toward the quorum now.
+    pub fn is_voting(&self) -> bool {
+        self.state == MemberState::Voting
+    }
+}
