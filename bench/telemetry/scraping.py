@@ -48,8 +48,7 @@ def measure(program, seconds):
         day = a_day()
         blocks(day, dc / "telemetry/metrics", directory)
         (dc / "resource-cache.json").write_text(json.dumps(records()))
-        telemetry = [program, "telemetry", "--dc", "a", "--data", directory / "data", "--identity", pem, "--control",
-                    "https://127.93.2.1:7000", "--listen", OURS.removeprefix("https://")]
+        telemetry = [program, "telemetry", "--dc", "a", "--data", dc, "--identity", pem, "--listen", OURS.removeprefix("https://")]
         scraped = directory / "scrape.yml"
         scraped.write_text(json.dumps(scrape(pem)))
         # The priority at which the collector runs Prometheus.

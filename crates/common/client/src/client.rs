@@ -1,12 +1,15 @@
 //! The control plane `Client`: its construction, authentication and endpoint failover.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::Scope;
 use dujiang_api::error::chain;
 use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
+use dujiang_service::{control_servers, lock};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{ClientBuilder, Url};
 use tokio::sync::Notify;
@@ -16,13 +19,13 @@ use crate::error::Error;
 /// Allows one SYN retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A client of one control plane with one or more servers. Clones share connections and the current endpoint.
+/// A client of one control plane with one or more servers. Clones share connections and endpoints.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) http: reqwest::Client,
-    endpoints: Arc<[String]>,
-    /// One failure signal per endpoint.
-    pub(crate) failures: Arc<[Arc<Notify>]>,
+    endpoints: Arc<Mutex<Vec<String>>>,
+    /// The failure signal of each endpoint, by base URL.
+    failures: Arc<Mutex<BTreeMap<String, Arc<Notify>>>>,
     /// Index of the endpoint to try first.
     pub(crate) current: Arc<AtomicUsize>,
     pub(crate) on_warning: fn(&str),
@@ -34,7 +37,7 @@ impl Client {
     pub fn new(endpoints: &[String], identity: &Identity) -> Result<Self, Error> {
         let endpoints: Vec<_> = endpoints
             .iter()
-            .map(|url| https_url(url))
+            .map(|url| base_url(url))
             .collect::<Result<_, _>>()?;
         let http = http_client(identity, AllowedPeers::roles(&[Role::Control]))
             .map_err(|error| Error::Config(format!("cannot configure TLS: {}", chain(&error))))?;
@@ -54,13 +57,15 @@ impl Client {
 
     /// Uses a preconfigured HTTP client with these base URLs.
     pub fn with_http(endpoints: &[String], http: reqwest::Client) -> Self {
+        let endpoints = endpoints
+            .iter()
+            .map(|url| url.trim_end_matches('/').to_owned())
+            .collect();
+
         Self {
             http,
-            endpoints: endpoints
-                .iter()
-                .map(|url| url.trim_end_matches('/').to_owned())
-                .collect(),
-            failures: endpoints.iter().map(|_| Arc::default()).collect(),
+            endpoints: Arc::new(Mutex::new(endpoints)),
+            failures: Arc::default(),
             current: Arc::default(),
             on_warning: |_| (),
             scope: Scope::PLATFORM,
@@ -139,54 +144,88 @@ impl Client {
     }
 
     /// The base URLs of all servers.
-    pub fn endpoints(&self) -> &[String] {
-        &self.endpoints
+    pub fn endpoints(&self) -> Vec<String> {
+        lock(&self.endpoints).clone()
     }
 
     /// The base URL that the next request tries first; empty if there are no endpoints.
-    pub fn endpoint(&self) -> &str {
-        self.endpoints
-            .get(self.current.load(Ordering::Relaxed))
-            .map_or("", String::as_str)
+    pub fn endpoint(&self) -> String {
+        let index = self.current.load(Ordering::Relaxed);
+        let endpoints = lock(&self.endpoints);
+
+        endpoints
+            .get(index)
+            .or(endpoints.first())
+            .cloned()
+            .unwrap_or_default()
     }
 
-    /// One client per endpoint. These neither fail over nor retry.
-    pub fn per_endpoint(&self) -> Vec<Self> {
-        let single = |index| Self {
-            http: self.http.clone(),
-            endpoints: self.endpoints[index..=index].into(),
-            failures: self.failures[index..=index].into(),
+    /// Gives this client and its clones the control servers that are listed in a host's data directory, and ends the
+    /// watches of any other. A missing or unreadable list changes nothing.
+    pub fn reload_endpoints(&self, data: &Path) {
+        let listed = control_servers::load(data).unwrap_or_default();
+        let previous = self.endpoints();
+        if listed.is_empty() || listed == previous {
+            return;
+        }
+
+        tracing::info!(
+            servers = listed.join(" "),
+            "the control servers have changed"
+        );
+        lock(&self.endpoints).clone_from(&listed);
+        self.current.store(0, Ordering::Relaxed);
+
+        for removed in previous.into_iter().filter(|url| !listed.contains(url)) {
+            self.failure_signal(removed).notify_waiters();
+        }
+    }
+
+    /// A client of the one server with this base URL. It neither fails over nor retries, and keeps its endpoint.
+    #[must_use]
+    pub fn only(&self, endpoint: String) -> Self {
+        Self {
+            endpoints: Arc::new(Mutex::new(vec![endpoint])),
             current: Arc::default(),
-            on_warning: self.on_warning,
-            scope: self.scope.clone(),
-        };
-        (0..self.endpoints.len()).map(single).collect()
+            ..self.clone()
+        }
+    }
+
+    /// [`Self::only`] for each current endpoint.
+    pub fn per_endpoint(&self) -> Vec<Self> {
+        let endpoints = self.endpoints();
+        endpoints.into_iter().map(|url| self.only(url)).collect()
     }
 
     /// Makes [`Self::watch_forever`] leave this client's endpoints. Failed requests reveal a hung server sooner than
     /// the watch's idle timeout does.
     pub fn report_failure(&self) {
-        for failure in self.failures.iter() {
-            failure.notify_waiters();
+        for endpoint in self.endpoints() {
+            self.failure_signal(endpoint).notify_waiters();
         }
+    }
+
+    pub(crate) fn failure_signal(&self, endpoint: String) -> Arc<Notify> {
+        Arc::clone(lock(&self.failures).entry(endpoint).or_default())
     }
 
     pub(crate) fn unreachable(&self, source: reqwest::Error) -> Error {
         Error::Unreachable {
-            endpoints: self.endpoints.join(", "),
+            endpoints: self.endpoints().join(", "),
             source,
         }
     }
 }
 
-fn https_url(endpoint: &str) -> Result<String, Error> {
+/// Converts `[https://]HOST:PORT[/]` to `https://HOST:PORT`. Fails with [`Error::Config`] for any other scheme.
+pub fn base_url(endpoint: &str) -> Result<String, Error> {
     let url = if endpoint.contains("://") {
         endpoint.to_owned()
     } else {
         format!("https://{endpoint}")
     };
     if Url::parse(&url).is_ok_and(|url| url.scheme() == "https") {
-        return Ok(url);
+        return Ok(url.trim_end_matches('/').to_owned());
     }
 
     Err(Error::Config(format!(

@@ -1,13 +1,15 @@
 //! Client of the control plane API: endpoint failover, authentication, problem details, resources and watches.
 
 mod client;
+mod endpoint_tasks;
 mod error;
 mod events;
 mod request;
 mod resources;
 mod watch;
 
-pub use client::Client;
+pub use client::{Client, base_url};
+pub use endpoint_tasks::EndpointTasks;
 pub use error::Error;
 pub use events::{Event, EventStream};
 pub use request::{Precondition, Request};

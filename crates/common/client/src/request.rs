@@ -166,7 +166,8 @@ impl Request {
     async fn execute(&self, streaming: bool) -> Result<Response, Error> {
         let endpoints = self.client.endpoints();
         let deadline = Instant::now() + FAILOVER_WINDOW;
-        let first = self.client.current.load(Ordering::Relaxed);
+        // The index may stem from a longer list.
+        let first = self.client.current.load(Ordering::Relaxed) % endpoints.len().max(1);
         let mut index = first;
         loop {
             let unconfigured =

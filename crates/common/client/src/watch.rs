@@ -32,7 +32,16 @@ impl Client {
         mut handle: impl FnMut(Event) -> F,
     ) {
         let mut backoff = Duration::ZERO;
-        for server in self.per_endpoint().into_iter().cycle() {
+        let mut round = self.per_endpoint().into_iter();
+        loop {
+            // Each round has the endpoints of its time.
+            if round.len() == 0 {
+                round = self.per_endpoint().into_iter();
+            }
+            let Some(server) = round.next() else {
+                break;
+            };
+
             let Err(error) = server.watch_endpoint(path, &mut handle, &mut backoff).await;
             // Log once per outage.
             if backoff.is_zero() {
@@ -58,7 +67,8 @@ impl Client {
         handle: &mut impl FnMut(Event) -> F,
         backoff: &mut Duration,
     ) -> Result<Infallible, Error> {
-        let mut failure = pin!(self.failures[0].notified());
+        let signal = self.failure_signal(self.endpoint());
+        let mut failure = pin!(signal.notified());
         let unresponsive = || Error::Stream("other requests to this server failed".to_owned());
         let mut events = tokio::select! {
             events = self.request(Method::GET, path).timeout(OPEN_TIMEOUT).events() => events?,

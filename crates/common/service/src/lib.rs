@@ -2,9 +2,11 @@
 //! sandboxes, logging and metrics.
 
 pub mod clock;
+pub mod control_servers;
 pub mod files;
 pub mod http;
 mod isolation;
+pub mod layout;
 pub mod lease_thread;
 pub mod logging;
 pub mod metrics;

@@ -54,9 +54,7 @@ pub(crate) async fn removed_hosts(app: &App) -> ApiResult<Vec<HostId>> {
         .collect())
 }
 
-/// The first control host is installed without a token. A host that `dujiang up` simulates shares its certificates'
-/// name with its data center, which may be created again.
+/// The first control host is installed without a token.
 fn has_certificates(host: &Document) -> bool {
-    !host.status["joined_at"].is_null()
-        || host.spec["control"] == true && host.spec["dc"] != host.name()
+    !host.status["joined_at"].is_null() || host.spec["control"] == true
 }

@@ -311,6 +311,11 @@ impl Catalog {
 
     fn small_sections(&self, host: &HostId, assignment: &Assignment) -> AssignmentPatch {
         let mut peers: BTreeSet<&HostId> = self.collectors.values().chain([host]).collect();
+        let members = self
+            .hosts
+            .iter()
+            .filter(|(_, other)| other.spec.is_store_member());
+        peers.extend(members.map(|(id, _)| id));
         if let Some(dc) = self.collected_by(host) {
             peers.extend(
                 self.hosts

@@ -20,6 +20,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::cache::{self, ResourceCache};
+use crate::discovery::Discovery;
 use crate::error::AgentError;
 use crate::instances::Instances;
 use crate::keyring::KeyringFile;
@@ -96,6 +97,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         .extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));
 
     let shared = Arc::new(shared);
+    background.spawn(Discovery::new(&shared).run(resources.clone()));
     background.spawn(purge::run(shared.clone(), resources.clone()));
     background.spawn(commands::stop_all(&options));
     background.spawn(executor::run(Arc::clone(&shared), resources.clone()));

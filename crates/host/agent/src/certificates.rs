@@ -54,7 +54,7 @@ pub(crate) struct CertificateManager {
 impl CertificateManager {
     pub(crate) fn new(options: &Options, control: Client) -> Self {
         Self {
-            dir: IdentityDir::of(&options.data, &options.dc),
+            dir: IdentityDir::of(&options.data),
             dc: options.dc.clone(),
             host: options.host.clone(),
             platform: options.identity.name().platform().clone(),

@@ -39,7 +39,7 @@ impl Endpoint {
     }
 
     pub(crate) fn url(&self) -> String {
-        self.client.endpoint().to_owned()
+        self.client.endpoint()
     }
 
     /// Reserves a slot for a report, unless too many are in flight.

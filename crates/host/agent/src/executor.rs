@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use dujiang_api::UnitId;
 use dujiang_assignment::{StorageReport, Work};
+use dujiang_client::EndpointTasks;
 use dujiang_database::command::Command;
 use dujiang_database::report::DatabaseReport;
+use dujiang_service::control_servers::RELOAD_INTERVAL;
 use dujiang_service::lock;
 use dujiang_tasks::{Executor, TaskError, TaskHandle, TaskRunner, WorkReporter};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, to_value};
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::cache::ResourceCache;
@@ -32,25 +34,24 @@ pub(crate) async fn run(shared: Arc<Shared>, mut resources: watch::Receiver<Reso
     };
     let mut runner = TaskRunner::new(Arc::new(executor), shared.options.dir().join("tasks"));
 
-    let mut reporters = JoinSet::new();
-    for (client, server) in shared
-        .control
-        .per_endpoint()
-        .into_iter()
-        .zip(&shared.servers)
-    {
-        let reporter = WorkReporter::new(&runner, client, &shared.options.host, &shared.session);
-        reporters.spawn(reporter.run(Arc::clone(&server.needs_work_report)));
-    }
-
+    let mut reporters = EndpointTasks::default();
+    resources.mark_changed();
     loop {
+        reporters.update(&shared.control, |client| {
+            let requested = Arc::clone(&shared.server(client.endpoint()).needs_work_report);
+            WorkReporter::new(&runner, client, &shared.options.host, &shared.session).run(requested)
+        });
+
+        let Ok(changed) = tokio::time::timeout(RELOAD_INTERVAL, resources.changed()).await else {
+            continue;
+        };
+        if changed.is_err() {
+            return;
+        }
+
         let current = resources.borrow_and_update().clone();
         if current.synced {
             runner.apply(&current.tasks).await;
-        }
-
-        if resources.changed().await.is_err() {
-            return;
         }
     }
 }

@@ -210,44 +210,24 @@ impl Instances {
         tokio::join!(self.caches.stop(), self.storage.stop());
     }
 
-    /// `words`, followed by the flags that gateway and collector share.
-    fn command(&self, words: [&str; 3]) -> Vec<String> {
-        let mut args: Vec<String> = words.map(str::to_owned).into();
-        for url in &self.options.control {
-            args.extend(["--control".to_owned(), url.clone()]);
-        }
-        args
-    }
-
     fn telemetry(&self, host: &HostSpec, identity: &Path) -> Spec {
-        let mut args = self.command(["telemetry", "--dc", self.options.dc.as_str()]);
-        let rest = [
-            ("--listen", host.telemetry_address().to_string()),
-            ("--identity", identity.display().to_string()),
+        let listen = host.telemetry_address();
+        let args = vec![
+            "telemetry".to_owned(),
+            format!("--dc={}", self.options.dc),
+            format!("--listen={listen}"),
+            format!("--identity={}", identity.display()),
         ];
-        args.extend(
-            rest.into_iter()
-                .flat_map(|(name, value)| [name.to_owned(), value]),
-        );
-        args.extend(
-            self.options
-                .members
-                .iter()
-                .map(|(dc, host)| format!("--member={dc}={host}")),
-        );
 
-        self.spec(
-            TELEMETRY,
-            args,
-            host.telemetry_address(),
-            Priority::Telemetry,
-        )
+        self.spec(TELEMETRY, args, listen, Priority::Telemetry)
     }
 
     fn gateway(&self, host: &HostSpec, dc: &DataCenterSpec, identity: &Path) -> Spec {
         let admin = host.gateway_admin_address();
-        let mut args = self.command(["gateway", "--host", self.options.host.as_str()]);
+        let mut args = vec!["gateway".to_owned()];
         let rest = [
+            ("--host", self.options.host.to_string()),
+            ("--host-dir", self.options.data.display().to_string()),
             ("--listen", host.socket(dc.gateway.port).to_string()),
             ("--mesh", host.mesh_address().to_string()),
             ("--admin", admin.to_string()),

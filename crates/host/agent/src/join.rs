@@ -93,7 +93,7 @@ pub async fn join(
         return Err(JoinError::WrongIdentity(agent));
     }
 
-    let dir = IdentityDir::of(data, &reply.host.dc);
+    let dir = IdentityDir::of(data);
     dir.create()
         .map_err(|source| JoinError::Write(dir.file(&agent), source))?;
     bundle.write(&dir.file(&agent))?;
@@ -111,7 +111,7 @@ async fn send(
     let mut last = "no control server is configured".to_owned();
     while Instant::now() < deadline {
         for endpoint in Client::new(&servers, identity)?.per_endpoint() {
-            let server = endpoint.endpoint().to_owned();
+            let server = endpoint.endpoint();
             match endpoint
                 .request(Method::POST, "/v1/join")
                 .timeout(REQUEST_TIMEOUT)

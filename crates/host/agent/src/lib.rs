@@ -9,6 +9,7 @@ mod cache;
 mod cache_file;
 mod certificates;
 mod commands;
+mod discovery;
 mod download;
 mod endpoint;
 mod error;

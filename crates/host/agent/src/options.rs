@@ -1,4 +1,4 @@
-//! The agent's configuration, and the layout of its data center's directory.
+//! The agent's configuration, and the layout of its host's data directory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ pub struct Options {
     pub dc: DcId,
     /// The local host, as named in the identity.
     pub host: HostId,
-    /// Base URLs of the control servers, nearest first. All receive reports; one at a time is watched.
+    /// Base URLs of the control servers, nearest first, at the start. The agent then follows the list in `data`.
     pub control: Vec<String>,
     /// The address of each member of a replicated control plane. The agent runs the local one, if there is one.
     pub members: BTreeMap<DcId, IpAddr>,
@@ -33,7 +33,7 @@ pub struct Options {
     pub initial_members: Option<BTreeMap<DcId, IpAddr>>,
     /// The console's TLS certificate, for the local control server.
     pub console_certificate: Option<PathBuf>,
-    /// The platform's data directory.
+    /// The host's data directory.
     pub data: PathBuf,
     /// The agent's TLS identity.
     pub identity: Identity,
@@ -68,9 +68,9 @@ impl Options {
         })
     }
 
-    /// The data center's directory.
+    /// The host's data directory.
     pub(crate) fn dir(&self) -> PathBuf {
-        self.data.join("dc").join(self.dc.as_str())
+        self.data.clone()
     }
 
     pub(crate) fn create_dirs(&self) -> Result<(), AgentError> {
@@ -81,7 +81,7 @@ impl Options {
     }
 
     pub(crate) fn identity_file(&self, name: &SpiffeId) -> PathBuf {
-        IdentityDir::of(&self.data, &self.dc).file(name)
+        IdentityDir::of(&self.data).file(name)
     }
 
     /// The certificate bundle of a local role.
@@ -161,14 +161,14 @@ pub(crate) fn mtls_client(
         .build()?)
 }
 
-/// The directory with a data center's certificate bundles.
+/// The directory with a host's certificate bundles.
 #[derive(Debug, Clone)]
 pub struct IdentityDir(PathBuf);
 
 impl IdentityDir {
-    /// The directory of `dc` within the data directory `data`.
-    pub fn of(data: &Path, dc: &DcId) -> Self {
-        Self(data.join("dc").join(dc.as_str()).join("identity"))
+    /// The directory within the data directory `data`.
+    pub fn of(data: &Path) -> Self {
+        Self(data.join("identity"))
     }
 
     /// Creates the directory with mode 0700. Its ancestors stay accessible to PostgreSQL's user.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use dujiang_api::{DcId, UnitId};
+use dujiang_service::layout::HOSTS_DIR;
 use dujiang_service::proc;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -103,7 +104,7 @@ impl Process {
     }
 }
 
-/// Running processes of the platform in `data`, or of one data center, except this process and its ancestors.
+/// Running processes of the host or the local platform in `data`, or of one data center, except this process and its ancestors.
 ///
 /// A process is recognized by its environment, its working directory (PostgreSQL overwrites its environment with its title)
 /// or its parent. The supervisor is recognized by its lock file.
@@ -122,7 +123,7 @@ pub fn find(data: &Path, dc: Option<&DcId>) -> io::Result<Vec<Process>> {
 
     let mut pending: Vec<_> = stats
         .keys()
-        .filter_map(|pid| membership(*pid, &data))
+        .filter_map(|pid| membership(*pid, &data, dc))
         .collect();
     if let Some(dc) = dc {
         pending.retain(|(_, member_of)| member_of.as_deref() == Some(dc.as_str()));
@@ -193,10 +194,11 @@ pub fn kill_all(data: &Path, dc: Option<&DcId>) -> io::Result<usize> {
 
 /// The PostgreSQL processes of one replica.
 pub fn replica(data: &Path, dc: &DcId, unit: &UnitId) -> io::Result<Vec<Process>> {
-    let pgdata = fs::canonicalize(data)?.join(format!("dc/{dc}/units/{unit}/pgdata"));
+    let pgdata = format!("units/{unit}/pgdata");
     let mut processes = find(data, Some(dc))?;
     processes.retain(|process| {
-        process.kind != Kind::Guard && proc::cwd(process.pid).is_some_and(|cwd| cwd == pgdata)
+        process.kind != Kind::Guard
+            && proc::cwd(process.pid).is_some_and(|cwd| cwd.ends_with(&pgdata))
     });
     Ok(processes)
 }
@@ -208,11 +210,13 @@ pub fn postmaster(data: &Path, dc: &DcId, unit: &UnitId) -> io::Result<Option<Pr
         .find(|process| process.kind == Kind::Postmaster))
 }
 
-/// The PID and data center of a process, if it belongs to the platform in `data`.
-fn membership(pid: i32, data: &Path) -> Option<(i32, Option<String>)> {
-    if proc::env_var(pid, ENV_DATA)
-        .is_some_and(|dir| fs::canonicalize(dir).is_ok_and(|dir| dir == data))
-    {
+/// The PID and data center of a process, if it belongs to `data`. If that is the directory of a host, it is in `host_dc`.
+fn membership(pid: i32, data: &Path, host_dc: Option<&DcId>) -> Option<(i32, Option<String>)> {
+    // The directory of a host cannot be resolved while its disk is failing.
+    let is_within = |dir: &Path| {
+        dir.starts_with(data) || fs::canonicalize(dir).is_ok_and(|dir| dir.starts_with(data))
+    };
+    if proc::env_var(pid, ENV_DATA).is_some_and(|dir| is_within(Path::new(&dir))) {
         return Some((
             pid,
             proc::env_var(pid, ENV_DC).and_then(|dc| dc.into_string().ok()),
@@ -220,7 +224,11 @@ fn membership(pid: i32, data: &Path) -> Option<(i32, Option<String>)> {
     }
 
     let cwd = proc::cwd(pid)?;
-    let dc = cwd.strip_prefix(data.join("dc")).ok()?.iter().next();
+    if cwd.starts_with(data.join("units")) {
+        return Some((pid, host_dc.map(DcId::to_string)));
+    }
+
+    let dc = cwd.strip_prefix(data.join(HOSTS_DIR)).ok()?.iter().next();
     Some((pid, dc.map(|dc| dc.to_string_lossy().into_owned())))
 }
 

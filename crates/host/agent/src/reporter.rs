@@ -136,7 +136,7 @@ impl Reporter {
 
         self.skipped = false;
         let timing = self.timing();
-        for server in &self.shared.servers {
+        for server in self.shared.servers() {
             server.check_stalled(Instant::now(), &timing);
             if server.try_reserve() {
                 let host = self.shared.options.host.clone();
@@ -162,7 +162,7 @@ impl Reporter {
 
         let shared = &self.shared;
         let responses = &self.responses.0;
-        let sends = shared.servers.iter().map(|server| {
+        let sends = shared.servers().into_iter().map(|server| {
             // The final report ignores the in-flight limit.
             let _ = server.try_reserve();
             send_report(

@@ -13,7 +13,7 @@ use dujiang_client::Client;
 use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_runner::Builds;
 use dujiang_service::clock::boottime_ms;
-use dujiang_service::lock;
+use dujiang_service::{layout, lock};
 use tokio::runtime::Handle;
 
 use crate::certificates::CertificateManager;
@@ -28,7 +28,10 @@ use crate::options::{Options, mtls_client};
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) control: Client,
-    pub(crate) servers: Vec<Arc<Endpoint>>,
+    /// The same servers, over the connections of the lease thread.
+    reports: Client,
+    /// The state of the reports to each server, by base URL.
+    servers: Mutex<BTreeMap<String, Arc<Endpoint>>>,
     /// Client for promise requests to peer agents.
     pub(crate) promises: reqwest::Client,
     pub(crate) certificates: Arc<CertificateManager>,
@@ -67,13 +70,8 @@ impl Shared {
         Ok(Self {
             host_stats: Mutex::default(),
             workers: Handle::current(),
-            servers: control
-                .with_connections(reports)
-                .per_endpoint()
-                .into_iter()
-                .map(Endpoint::new)
-                .map(Arc::new)
-                .collect(),
+            reports: control.with_connections(reports),
+            servers: Mutex::default(),
             promises: client(Role::Agent)?,
             certificates: Arc::new(CertificateManager::new(&options, control.clone())),
             metrics: Metrics::default(),
@@ -90,7 +88,7 @@ impl Shared {
             session: uuid::Uuid::new_v4().to_string(),
             builds: Arc::new(Builds::new(
                 options.dir().join("builds"),
-                options.data.clone(),
+                layout::root(&options.data).to_owned(),
                 options.program.clone(),
                 options.env(),
             )),
@@ -99,6 +97,18 @@ impl Shared {
             control,
             options,
         })
+    }
+
+    /// The current control servers.
+    pub(crate) fn servers(&self) -> Vec<Arc<Endpoint>> {
+        let urls = self.control.endpoints();
+        urls.into_iter().map(|url| self.server(url)).collect()
+    }
+
+    /// The control server with this base URL.
+    pub(crate) fn server(&self, url: String) -> Arc<Endpoint> {
+        let create = |url: &String| Arc::new(Endpoint::new(self.reports.only(url.clone())));
+        Arc::clone(lock(&self.servers).entry(url).or_insert_with_key(create))
     }
 
     pub(crate) fn handles(&self) -> BTreeMap<UnitId, Arc<ReplicaHandle>> {

@@ -1,6 +1,7 @@
 //! Keeps one control server's copy of the host's work report current.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dujiang_api::HostId;
@@ -17,6 +18,9 @@ use crate::runner::{Executor, States, TaskRunner};
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time in which a server reads a body.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Shared by all reporters, so that a server does not discard the reports of one that replaces another.
+static NEXT_SEQUENCE: AtomicU64 = AtomicU64::new(1);
 
 /// Reports to one server, so that a slow one delays no other.
 pub struct WorkReporter {
@@ -79,7 +83,7 @@ impl WorkReporter {
 
     /// Returns whether the server has accepted the report.
     async fn send(&mut self) -> bool {
-        self.last.sequence += 1;
+        self.last.sequence = NEXT_SEQUENCE.fetch_add(1, Ordering::Relaxed);
         let report = WorkReport {
             session: self.last.session.clone(),
             sequence: self.last.sequence,

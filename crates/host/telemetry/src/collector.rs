@@ -23,9 +23,8 @@ pub async fn run(
     options: Options,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), TelemetryError> {
-    let dc_dir = options.data.join("dc").join(options.dc.as_str());
-    let mut engines = Engines::prepare(&options, &dc_dir)?;
-    let mut pipeline = LogPipeline::open(&dc_dir)?;
+    let mut engines = Engines::prepare(&options, &options.data)?;
+    let mut pipeline = LogPipeline::open(&options.data)?;
     let (external, configured) = watch::channel(None);
     let servers = Servers {
         local: engines.backends(),
@@ -33,8 +32,8 @@ pub async fn run(
         logs: pipeline.logs().clone(),
     };
 
-    let serving = server::listen(&options, &dc_dir, servers).await?;
-    let cache = dc_dir.join(RESOURCE_CACHE);
+    let serving = server::listen(&options, &options.data, servers).await?;
+    let cache = options.data.join(RESOURCE_CACHE);
     tokio::select! {
         () = reconcile(&options, &cache, &mut engines, &mut pipeline, &external) => {}
         () = serving => {}

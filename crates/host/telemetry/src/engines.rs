@@ -121,14 +121,11 @@ impl Engines {
             private: &ca,
             rules: &rules,
         };
-        let Options {
-            dc,
-            control,
-            members,
-            ..
-        } = options;
+        let dc = &options.dc;
+        let control = options.control_servers();
+        let members = inventory.store_members();
 
-        let metrics = config::prometheus(dc, inventory, control, members, self.addresses, files);
+        let metrics = config::prometheus(dc, inventory, &control, &members, self.addresses, files);
         let receiving = ["--web.enable-remote-write-receiver".to_owned()];
         let args = self
             .prometheus_args("metrics", RETENTION_DAYS, RETENTION_SIZE)

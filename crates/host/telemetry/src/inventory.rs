@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use dujiang_api::host::{self, Host};
@@ -15,7 +15,7 @@ use dujiang_service::files;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// File name of the agent's cache in the data center's directory.
+/// File name of the agent's cache in the host's data directory.
 pub(crate) const RESOURCE_CACHE: &str = "resource-cache.json";
 
 /// The cached resources that telemetry needs.
@@ -64,6 +64,15 @@ impl Inventory {
     /// Whether `host` runs the collector of `dc`. Any other host only ships logs and exports its own metrics.
     pub(crate) fn is_collector(&self, dc: &DcId, host: &HostId) -> bool {
         host::collector(&self.hosts, dc).is_some_and(|collector| collector.name() == host.as_str())
+    }
+
+    /// The address of each etcd member, including the witness; none with the embedded store.
+    pub(crate) fn store_members(&self) -> BTreeMap<DcId, IpAddr> {
+        self.hosts
+            .iter()
+            .filter(|host| host.spec.is_store_member())
+            .map(|host| (host.spec.dc.clone(), host.spec.address))
+            .collect()
     }
 
     /// Collector addresses of the other data centers.

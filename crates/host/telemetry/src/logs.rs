@@ -9,6 +9,7 @@ use dujiang_api::host;
 use dujiang_api::telemetry::{LogsSpec, TracesSpec};
 use dujiang_logs::{Limits, Logs};
 use dujiang_pki::{AllowedPeers, Role, http_client};
+use dujiang_service::layout;
 use dujiang_service::metrics::MetricFamily;
 use tokio::task::JoinSet;
 
@@ -86,9 +87,10 @@ impl LogPipeline {
 
     fn follow(&mut self, options: &Options, inventory: &Inventory) {
         let mut dirs = vec![self.dc_dir.join("log")];
-        if inventory.first() == Some(options.dc.as_str()) {
+        let root = layout::root(&options.data);
+        if root != options.data && inventory.first() == Some(options.dc.as_str()) {
             // Logs that belong to no data center: the supervisor's and a standalone control server's.
-            dirs.push(options.data.join("log"));
+            dirs.push(root.join("log"));
         }
 
         for dir in dirs {

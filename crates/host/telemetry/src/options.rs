@@ -1,13 +1,13 @@
 //! The collector's options, listen addresses and startup errors.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::{DcId, HostId};
 use dujiang_pki::Identity;
+use dujiang_service::control_servers;
 
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -30,16 +30,12 @@ pub(crate) enum ExternalClientError {
 pub struct Options {
     /// The local data center.
     pub dc: DcId,
-    /// The platform's data directory.
+    /// The host's data directory.
     pub data: PathBuf,
     /// The collector's mTLS identity.
     pub identity: Identity,
     /// The identity's PEM file, which Prometheus also uses.
     pub identity_file: PathBuf,
-    /// The platform's control servers.
-    pub control: Vec<SocketAddr>,
-    /// Hosts of the etcd members, including the witness; empty for an embedded store.
-    pub members: BTreeMap<DcId, IpAddr>,
     /// Listen address. Child processes use the next four ports.
     pub listen: SocketAddr,
     /// Sample interval of long-term metrics, normally [`LONG_TERM_INTERVAL`].
@@ -47,6 +43,14 @@ pub struct Options {
 }
 
 impl Options {
+    /// The addresses in the host's list of control servers.
+    pub(crate) fn control_servers(&self) -> Vec<SocketAddr> {
+        let urls = control_servers::load(&self.data).unwrap_or_default();
+        urls.iter()
+            .filter_map(|url| url.strip_prefix("https://")?.parse().ok())
+            .collect()
+    }
+
     /// The local host, as named in the identity.
     pub(crate) fn host(&self) -> HostId {
         self.identity

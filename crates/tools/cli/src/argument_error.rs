@@ -6,15 +6,6 @@
 pub enum ArgumentError {
     #[error("expected NAME=VALUE")]
     Pair,
-    #[error("expected DC=IP")]
-    Member,
-    #[error(transparent)]
-    Name(#[from] dujiang_api::ids::NameError),
-    #[error("{host}: {error}")]
-    Address {
-        host: String,
-        error: std::net::AddrParseError,
-    },
     #[error("{text:?} is neither a timestamp (2026-12-18T19:20:00Z) nor a duration (10m, 2h, 3d)")]
     Time { text: String },
     #[error(transparent)]

@@ -6,8 +6,8 @@ use std::pin::{Pin, pin};
 
 use dujiang_api::Scope;
 use dujiang_client::Client;
-use dujiang_install::data_dir::{is_installed_host, xdg_dir};
-use dujiang_install::{Failure, RunState, operator_file};
+use dujiang_install::data_dir::{control_urls, is_installed_host, xdg_dir};
+use dujiang_install::{Failure, operator_file};
 use dujiang_pki::Identity;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Builder;
@@ -194,7 +194,7 @@ impl Context {
     pub fn local_client(&self) -> Result<Client, Failure> {
         let urls = self
             .required_controls()
-            .or_else(|_| RunState::read(&self.data).map(|state| state.control))?;
+            .or_else(|_| control_urls(&self.data))?;
         Ok(Client::new(&urls, &self.operator()?)?)
     }
 

@@ -1,7 +1,7 @@
 //! Options and progress output that `init` and `join` share.
 
+use dujiang_install::Reporter;
 use dujiang_install::host::Service;
-use dujiang_install::supervisor::Reporter;
 
 use crate::output::Format;
 use crate::progress::Progress;

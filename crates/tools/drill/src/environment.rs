@@ -9,6 +9,7 @@ use dujiang_api::hooks::HooksSpec;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::units_file::UnitsFile;
 use dujiang_api::{DcId, Slot, SlotRange, UnitId};
+use dujiang_install::data_dir::key_dir;
 use dujiang_install::{Failure, RunState};
 use dujiang_pki::{
     CaDirectory, Connector, Keyring, anonymous_http_client, ca_file, read_token_file,
@@ -166,7 +167,7 @@ impl Environment {
                 .as_deref()
                 .and_then(|file| read_token_file(file).ok())
         } else {
-            let issuer = CaDirectory::of(data).token_issuer();
+            let issuer = CaDirectory::of(&key_dir(data)).token_issuer();
             let token = issuer.and_then(|issuer| issuer.issue(name, &hooks.token.request(SUBJECT)));
             Some(token.map_err(|error| Failure::because("cannot issue an access token", &error))?)
         };
@@ -215,7 +216,7 @@ fn units(
     application: &str,
     files: Vec<UnitsFile>,
 ) -> Result<BTreeMap<UnitId, UnitEndpoints>, Failure> {
-    let path = data.join("secret");
+    let path = key_dir(data).join("secret");
     let secret = Keyring::read(&path).map_err(Failure::file("read", &path))?;
     let mut units = BTreeMap::<UnitId, UnitEndpoints>::new();
     for file in files {

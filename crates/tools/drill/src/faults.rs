@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_api::DcId;
-use dujiang_install::DataDir;
+use dujiang_install::{DataDir, data_dir};
 use dujiang_service::files;
 use nix::sys::signal::Signal;
 
@@ -12,7 +12,7 @@ use crate::processes::{self, Process};
 
 /// Whether `data` belongs to a platform on this machine. If not, faults are injected through the API.
 pub(crate) fn is_local(data: &Path) -> bool {
-    data.join("dc").is_dir()
+    data_dir::is_local_platform(data)
 }
 
 /// Powers a data center on or off. The supervisor kills, and does not restart, a data center that is off.

@@ -9,7 +9,8 @@ use dujiang_api::status::{Status, UnitView};
 use dujiang_api::unit::Phase;
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::{Client, Method};
-use dujiang_install::{Failure, RunState, operator_file};
+use dujiang_install::data_dir::control_urls;
+use dujiang_install::{Failure, operator_file};
 use dujiang_pki::Identity;
 use tokio::time::{Instant, sleep};
 
@@ -105,7 +106,7 @@ impl Goal {
 
 /// A client of the platform running in `data`, with the certificate `identity` or the default operator's.
 pub fn connect(data: &Path, identity: Option<&Path>) -> Result<Client, Failure> {
-    let endpoints = RunState::read(data)?.control;
+    let endpoints = control_urls(data)?;
     let file = identity.map_or_else(|| operator_file(data), Path::to_owned);
     Ok(Client::new(
         &endpoints,

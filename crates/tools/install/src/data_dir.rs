@@ -1,6 +1,7 @@
-//! The platform's data directory: creation, format check, locking and removal.
+//! A data directory: creation, format check, locking and removal.
+//!
+//! Each host has one. So has `dujiang up`, which keeps those of its hosts under `dc/`.
 
-use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -8,17 +9,17 @@ use std::path::{Path, PathBuf};
 
 use dujiang_api::DcId;
 use dujiang_postgres::{Installation, shared_memory};
-use dujiang_service::files;
+use dujiang_service::layout::{HOSTS_DIR, MARKER_FILE};
+use dujiang_service::{control_servers, files};
 use nix::unistd::{Uid, User};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
-use crate::manifest::{Checks, ControlPlane, Manifest};
 
 /// The version of this build.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The last manifest that was applied successfully.
+/// The last manifest that `dujiang up` has applied, which is the default of the next one.
 pub const MANIFEST_FILE: &str = "manifest.yaml";
 /// The console's OIDC configuration, read by the control servers.
 pub const OIDC_FILE: &str = "oidc.json";
@@ -30,10 +31,8 @@ pub const REDB_FILE: &str = "control/store.redb";
 pub(crate) const HOST_FILE: &str = "host.json";
 /// The supervisor's log.
 pub const SUPERVISOR_LOG: &str = "log/supervisor.log";
-/// The etcd members that remain after `store recover`; absent while the cluster is complete.
-pub(crate) const MEMBERS_FILE: &str = "etcd-members.json";
 pub(crate) const RUN_STATE_FILE: &str = "run/platform.json";
-const MARKER_FILE: &str = "dujiang.json";
+const POWER_OFF_DIR: &str = "run/power-off";
 /// Exists while the directory is being purged.
 const PURGING: &str = "purging";
 /// Version of the layout and of all formats stored in it. A build starts only its own format.
@@ -50,6 +49,46 @@ pub fn operator_file(data: &Path) -> PathBuf {
 /// Whether `dujiang init` or `dujiang join` has set up the directory.
 pub fn is_installed_host(data: &Path) -> bool {
     data.join(HOST_FILE).exists()
+}
+
+/// Whether the directory is that of `dujiang up`.
+pub fn is_local_platform(data: &Path) -> bool {
+    data.join(HOSTS_DIR).is_dir()
+}
+
+/// The data directories of the installed hosts in name order: `data` itself, or those of `dujiang up` within it.
+pub fn host_dirs(data: &Path) -> Vec<PathBuf> {
+    let mut dirs: Vec<PathBuf> = children(&data.join(HOSTS_DIR))
+        .chain([data.to_owned()])
+        .collect();
+    dirs.retain(|dir| is_installed_host(dir));
+    dirs.sort_unstable();
+
+    dirs
+}
+
+/// The directory with the root keys: `data` itself or, under `dujiang up --ha`, that of a control host. A host that is
+/// powered on is preferred, because its keys are current.
+pub fn key_dir(data: &Path) -> PathBuf {
+    let markers = data.join(POWER_OFF_DIR);
+    host_dirs(data)
+        .into_iter()
+        .filter(|dir| operator_file(dir).exists())
+        .min_by_key(|dir| dir.file_name().is_some_and(|dc| markers.join(dc).exists()))
+        .unwrap_or_else(|| data.to_owned())
+}
+
+/// The base URLs of the control servers, as a host has last learned them or as `dujiang up` runs them. Fails as
+/// unreachable if `data` belongs to neither.
+pub fn control_urls(data: &Path) -> Result<Vec<String>, Failure> {
+    if !is_installed_host(data) {
+        return Ok(RunState::read(data)?.control);
+    }
+
+    control_servers::load(data).map_err(|error| {
+        Failure::file("read the control servers in", data)(error)
+            .hint("name one with `dujiang join --control URL`")
+    })
 }
 
 /// The absolute path of the data directory: `explicit`, or the default for the current user.
@@ -188,8 +227,20 @@ impl DataDir {
         }
 
         let data = Self::open(path)?;
-        for dir in ["run/power-off", "log", "dc"].map(|dir| data.join(dir)) {
+        for dir in ["run", "log"].map(|dir| data.join(dir)) {
             fs::create_dir_all(&dir).map_err(io_error("create", &dir))?;
+        }
+
+        Ok(data)
+    }
+
+    /// Like [`Self::create`], for `dujiang up`.
+    pub(crate) fn create_local_platform(path: &Path) -> Result<Self, Failure> {
+        let data = Self::create(path)?;
+        for dir in [POWER_OFF_DIR, HOSTS_DIR].map(|dir| data.join(dir)) {
+            fs::create_dir_all(&dir)
+                .and_then(|()| fs::set_permissions(&dir, Permissions::from_mode(MODE_DIR)))
+                .map_err(io_error("create", &dir))?;
         }
 
         Ok(data)
@@ -261,48 +312,25 @@ impl DataDir {
         self.path.join(file)
     }
 
-    /// Loads the last applied manifest, with the control plane that is actually in use.
-    pub fn manifest(&self) -> Result<Manifest, Failure> {
-        let mut manifest = Manifest::read(&self.join(MANIFEST_FILE), Checks::Portable)?;
-        self.adopt_control_plane(&mut manifest)?;
-        Ok(manifest)
-    }
-
-    /// Applies the lasting effects of `up --ha` and `store recover` to a manifest.
-    pub(crate) fn adopt_control_plane(&self, manifest: &mut Manifest) -> Result<(), Failure> {
-        if self.has_etcd() {
-            manifest.control = ControlPlane::Replicated;
-        }
-        if let Some(names) = self.read(MEMBERS_FILE)? {
-            manifest.member_names = names;
-        }
-        Ok(())
-    }
-
     /// While this file exists, the supervisor keeps the data center powered off.
     pub fn power_off_marker(&self, dc: &DcId) -> PathBuf {
-        self.join(format!("run/power-off/{dc}"))
+        self.join(POWER_OFF_DIR).join(dc.as_str())
     }
 
-    /// Whether the control store is an etcd cluster.
-    pub fn has_etcd(&self) -> bool {
-        !self.etcd_members().is_empty()
+    /// The data directory of the host that `dujiang up` runs for a data center.
+    pub fn host_dir(&self, dc: &DcId) -> PathBuf {
+        self.join(HOSTS_DIR).join(dc.as_str())
     }
 
-    /// The data directory of a data center's etcd member.
-    pub fn etcd_dir(&self, dc: &DcId) -> PathBuf {
-        self.join(format!("dc/{dc}/etcd"))
-    }
-
-    /// The etcd members that have data here, whether or not the manifest defines them.
-    pub(crate) fn etcd_members(&self) -> BTreeSet<DcId> {
-        let names =
-            children(&self.join("dc")).filter_map(|dir| dir.file_name()?.to_str()?.parse().ok());
-        names.filter(|dc| self.etcd_dir(dc).exists()).collect()
+    /// The data directory of a host's etcd member.
+    pub fn etcd_dir(&self) -> PathBuf {
+        self.join("etcd")
     }
 
     fn replica_dirs(&self) -> impl Iterator<Item = PathBuf> {
-        children(&self.join("dc")).flat_map(|dc| children(&dc.join("units")))
+        children(&self.join(HOSTS_DIR))
+            .chain([self.path.clone()])
+            .flat_map(|host| children(&host.join("units")))
     }
 
     pub(crate) fn read<T: DeserializeOwned>(&self, file: &str) -> Result<Option<T>, Failure> {
@@ -336,8 +364,10 @@ impl DataDir {
 
             match file.try_lock() {
                 Ok(()) => {
-                    file.set_len(0)?;
-                    write!(file, "{}", std::process::id())?;
+                    // Overwritten in place, so that an agent also starts on a full disk.
+                    let pid = std::process::id().to_string();
+                    file.write_all(pid.as_bytes())?;
+                    file.set_len(pid.len() as u64)?;
                     Ok(Ok(Lock { _file: file }))
                 }
                 Err(TryLockError::WouldBlock) => {

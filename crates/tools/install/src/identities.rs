@@ -15,7 +15,7 @@ use dujiang_service::files;
 
 use crate::data_dir::{DataDir, operator_file};
 use crate::failure::Failure;
-use crate::manifest::{Manifest, simulated_host};
+use crate::manifest::Manifest;
 use crate::os_user::{certificate_name, current_user};
 
 /// Interval between checks for certificates that are due for renewal.
@@ -78,27 +78,6 @@ impl Issuer {
             .map_err(|error| Failure::because("cannot issue the supervisor's certificate", &error))
     }
 
-    /// Issues missing or expiring certificates for agents and etcd members. Running agents renew them
-    /// themselves.
-    pub(crate) fn renew_agents(&self, data: &DataDir, manifest: &Manifest) -> Result<(), Failure> {
-        for (name, host) in &manifest.hosts() {
-            self.renew_host(data, name, host)?;
-        }
-        self.renew_witness(data, manifest)
-    }
-
-    /// Renews the witness's certificates if due. A witness has no connection to a control server.
-    pub(crate) fn renew_witness(&self, data: &DataDir, manifest: &Manifest) -> Result<(), Failure> {
-        let Some(witness) = &manifest.witness else {
-            return Ok(());
-        };
-        self.renew_host(
-            data,
-            &HostId::from(&witness.name),
-            &simulated_host(&witness.name, witness.network, true),
-        )
-    }
-
     /// Renews the certificates of a host's agent and, on a control host, of its etcd member.
     pub(crate) fn renew_host(
         &self,
@@ -111,7 +90,7 @@ impl Issuer {
         };
         let dc = &host.dc;
         let addresses = [host.address];
-        let identities = IdentityDir::of(data.path(), dc);
+        let identities = IdentityDir::of(data.path());
         identities.create().map_err(|error| failed(&error))?;
 
         let name_of = |role| SpiffeId::in_dc(self.ca.platform(), dc, role).on(name);

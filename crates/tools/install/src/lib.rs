@@ -1,16 +1,20 @@
-//! A complete platform on one machine: its manifest, data directory and process supervisor (`dujiang up`),
-//! offline maintenance of its control store, and the installation of the same manifest on real hosts.
+//! Installs a platform from its manifest: `init` and `join` on each host, the supervisor that runs them on one machine
+//! (`dujiang up`), and the recovery of the control store.
 
 mod batch;
 pub mod data_dir;
 mod duration;
 pub mod evidence_key;
 mod failure;
+pub mod first_user;
 pub mod host;
 mod identities;
 pub mod manifest;
+mod merge;
 mod os_user;
 pub mod processes;
+pub mod readiness;
+mod reporter;
 pub mod store;
 pub mod supervisor;
 
@@ -19,3 +23,4 @@ pub use data_dir::{DataDir, RunState, VERSION, operator_file};
 pub use duration::{DurationError, parse_duration};
 pub use failure::Failure;
 pub use os_user::current_user;
+pub use reporter::Reporter;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 pub use dujiang_agent::processes::{ENV_DATA, ENV_DC};
 use dujiang_api::DcId;
-use dujiang_service::proc;
 use dujiang_service::process::ENV_RECORD;
+use dujiang_service::{layout, proc};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
@@ -31,7 +31,7 @@ pub(crate) fn outside_sandbox(pid: i32) -> i32 {
 pub(crate) fn platform_of(pid: i32) -> Option<PathBuf> {
     proc::env_var(pid, ENV_RECORD)
         .and(proc::env_var(pid, ENV_DATA))
-        .map(PathBuf::from)
+        .map(|data| layout::root(Path::new(&data)).to_owned())
 }
 
 /// Lists the live processes of a platform or of one data center, except the current process.

@@ -8,9 +8,9 @@ use dujiang_api::error::chain;
 use dujiang_api::protocol::GatewayReportRequest;
 use dujiang_api::report::GatewayReport;
 use dujiang_api::{HostId, Revision};
-use dujiang_client::{Client, Error, Event, Method};
+use dujiang_client::{Client, EndpointTasks, Error, Event, Method};
 use dujiang_routing::{CompiledTable, Destination, RoutingTable};
-use dujiang_service::lock;
+use dujiang_service::{control_servers, lock};
 use tokio::sync::watch;
 
 use crate::canary::CanaryCounts;
@@ -24,6 +24,8 @@ use crate::{cache, cutover};
 pub(crate) struct ControlLink {
     pub(crate) host: HostId,
     pub(crate) control: Client,
+    /// Holds the list of control servers.
+    pub(crate) host_dir: Option<PathBuf>,
     pub(crate) cache: PathBuf,
     /// Replaces the control plane for a DMZ gateway.
     pub(crate) host_gateway: Option<HostGateway>,
@@ -177,8 +179,21 @@ impl ControlLink {
         }
     }
 
-    /// Reports to one server until cancelled. Every server gets reports, because any may become the leader.
-    pub(crate) async fn report(self: Arc<Self>, server: Client) {
+    /// Follows the host's list of control servers until cancelled. Every server gets reports, because any may become the
+    /// leader.
+    pub(crate) async fn report_to_all(self: Arc<Self>) {
+        let mut reporters = EndpointTasks::default();
+        loop {
+            if let Some(dir) = &self.host_dir {
+                self.control.reload_endpoints(dir);
+            }
+
+            reporters.update(&self.control, |server| Arc::clone(&self).report(server));
+            tokio::time::sleep(control_servers::RELOAD_INTERVAL).await;
+        }
+    }
+
+    async fn report(self: Arc<Self>, server: Client) {
         let path = format!("/v1/gateways/{}/report", self.host);
         let mut failing = false;
         let mut changes = self.counts.report_trigger.subscribe();

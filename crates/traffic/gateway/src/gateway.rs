@@ -121,6 +121,7 @@ impl Gateway {
             canaries: canaries.clone(),
             host: options.host.clone(),
             cache: options.cache.clone(),
+            host_dir: options.host_dir.clone(),
             host_gateway: options.host_gateway,
             gateways: gateways.clone(),
         });

@@ -18,6 +18,8 @@ pub struct Options {
     pub identity: Identity,
     /// Control server URLs, e.g. `https://127.0.1.1:7000`. The gateway reports to all and watches one.
     pub control: Vec<String>,
+    /// The data directory of the host, whose list of control servers replaces `control` whenever it changes.
+    pub host_dir: Option<PathBuf>,
     /// Makes it a DMZ gateway, which uses neither `control`, `mesh` nor `cache`.
     pub host_gateway: Option<HostGateway>,
     /// Client listen address. Port 0 selects a free port.
@@ -118,6 +120,7 @@ impl Options {
             host,
             identity,
             control: Vec::new(),
+            host_dir: None,
             host_gateway: None,
             listen: any,
             certificates: Vec::new(),

@@ -111,10 +111,7 @@ pub(crate) fn background(
     spawn(name, events, move || {
         runtime.block_on(async {
             tokio::spawn(link.clone().watch());
-            for server in link.control.per_endpoint() {
-                tokio::spawn(link.clone().report(server));
-            }
-
+            tokio::spawn(link.clone().report_to_all());
             tokio::spawn(certificates.run());
             tokio::spawn(admin::serve(TlsListener::mutual(admin, acceptor), metrics));
 

@@ -1,6 +1,5 @@
 //! Fuzzes every route with Schemathesis and checks the responses against the OpenAPI document.
 
-use std::collections::BTreeMap;
 use std::future::IntoFuture as _;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -132,6 +131,8 @@ async fn collector_options(server: &TestServer, data: &Path, host_spec: &HostSpe
     let cache = json!({"data_centers": [server.get("/v1/datacenters/a").await], "hosts": [server.get("/v1/hosts/a").await], "applications": [], "units": []});
     std::fs::write(dir.join("resource-cache.json"), cache.to_string()).unwrap();
 
+    dujiang_service::control_servers::save(&dir, &[server.url("")]).unwrap();
+
     let identity_file = data.join("telemetry.pem");
     let name = server.ca.name("dc/a/telemetry");
     server
@@ -144,11 +145,9 @@ async fn collector_options(server: &TestServer, data: &Path, host_spec: &HostSpe
 
     Options {
         dc: name.dc().unwrap().clone(),
-        data: data.to_owned(),
+        data: dir,
         identity: Identity::from_file(&identity_file).unwrap(),
         identity_file,
-        control: vec![server.address()],
-        members: BTreeMap::new(),
         listen: host_spec.telemetry_address(),
         long_term_interval: LONG_TERM_INTERVAL,
     }

@@ -1,6 +1,5 @@
 //! Test fixture: two data centers that run only a collector, with fake webhook and SMTP receivers.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -141,11 +140,9 @@ impl Fixture {
         let identity_file = self.identity(&format!("dc/{dc}/telemetry"), spec.address);
         let options = Options {
             identity: Identity::from_file(&identity_file).unwrap(),
+            data: self.data.path().join("dc").join(dc.as_str()),
             dc,
-            data: self.data.path().to_owned(),
             identity_file,
-            control: vec![],
-            members: BTreeMap::new(),
             listen: spec.telemetry_address(),
             long_term_interval: LONG_TERM_INTERVAL,
         };

@@ -9,7 +9,7 @@ use dujiang_api::HostId;
 use dujiang_api::loss::RESPONSES_FILE;
 use dujiang_gateway::{AccessLog, HostGateway, Options};
 use dujiang_install::Failure;
-use dujiang_service::logging;
+use dujiang_service::{control_servers, logging};
 
 use crate::context::Context;
 
@@ -24,6 +24,9 @@ pub struct Args {
     /// The host
     #[arg(long)]
     host: HostId,
+    /// The data directory of the host, whose list of control servers replaces --control
+    #[arg(long, value_name = "DIR", conflicts_with = "dmz")]
+    host_dir: Option<PathBuf>,
     /// Listen address for clients
     #[arg(long, value_name = "ADDR")]
     listen: SocketAddr,
@@ -82,11 +85,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             .cloned()
             .chain(default_certificate)
             .collect(),
-        control: if args.dmz.is_some() {
-            Vec::new()
-        } else {
-            context.required_controls()?
+        control: match &args.host_dir {
+            Some(dir) => control_servers::load(dir)
+                .map_err(Failure::file("read the control servers in", dir))?,
+            None if args.dmz.is_some() => Vec::new(),
+            None => context.required_controls()?,
         },
+        host_dir: args.host_dir.clone(),
         host_gateway: args.dmz.map(|admin| HostGateway {
             mesh: args.mesh,
             admin,

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use dujiang_api::HostId;
 use dujiang_install::data_dir::DataDir;
-use dujiang_install::{Failure, host};
+use dujiang_install::manifest::{Checks, Manifest};
+use dujiang_install::{Failure, first_user, host};
 use serde_json::json;
 
 use crate::context::Context;
@@ -16,12 +17,13 @@ use crate::progress::Progress;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Creates the platform's keys, starts the agent and a control plane, and applies the manifest. Units start
-to serve when their hosts have joined. Running it again applies changes of the manifest's resources.
+to serve when their hosts have joined. An interrupted run can be repeated. Make later changes with
+`dujiang apply`, from any machine.
 
 Example:
   dujiang init -f platform.yaml --host chengdu-1a")]
 pub struct Args {
-    /// The platform manifest, with a `hosts` list
+    /// The platform manifest, with a Host for each server
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
     /// The manifest's control host that this machine is
@@ -44,18 +46,20 @@ pub fn run(
     }: &Args,
     context: &Context,
 ) -> Result<(), Failure> {
+    let manifest = Manifest::read(file, Checks::Host)?;
     if let Some(file) = secret {
         DataDir::import_secret(context.data(), file)?;
     }
 
     let progress = Progress::new();
-    let (manifest, first_user) = context.block_on(host::init(
-        file,
-        host,
-        context.data(),
-        options.service(),
-        &progress,
-    ))?;
+    let service = options.service();
+    let first_user = context.block_on(async {
+        let client = host::init(&manifest, Some(host), context.data(), &service)?;
+        let data = DataDir::open(context.data())?;
+        let applied = host::apply(&client, &manifest, &data, &service, &progress).await?;
+
+        first_user::create(&client, applied.settings.production).await
+    })?;
     progress.clear();
 
     let platform = &manifest.platform;

@@ -17,38 +17,31 @@ use crate::token;
 The token names the host and authenticates the control plane. It is passed as a file, so that it does not
 appear in the process list. An interrupted join can be repeated.
 
-Example:
-  dujiang join chengdu-1b.token --control https://10.1.0.11:7000")]
+A host that has joined needs no token. If it was off while all control hosts were replaced, this
+command tells it a new address.
+
+Examples:
+  dujiang join chengdu-1b.token --control https://10.1.0.11:7000
+  dujiang join --control https://10.1.0.31:7000")]
 pub struct Args {
     /// File with a token from `dujiang token create`
-    token: PathBuf,
-    /// On a control host, the PEM file with the console's certificate, chain and key
-    #[arg(long, value_name = "FILE")]
-    console_certificate: Option<PathBuf>,
+    token: Option<PathBuf>,
     #[command(flatten)]
     options: InstallOptions,
 }
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let token = token::read(&args.token)?;
+    let token = args.token.as_deref().map(token::read).transpose()?;
     let control = context.required_controls()?;
     let progress = Progress::new();
-    let absolute =
-        |file: &PathBuf| std::fs::canonicalize(file).map_err(Failure::file("read", file));
-    let certificate = args
-        .console_certificate
-        .as_ref()
-        .map(absolute)
-        .transpose()?;
 
     let service = args.options.service();
     let host = context.block_on(host::join(
-        &token,
+        token.as_ref(),
         &control,
-        certificate,
         context.data(),
-        service,
+        &service,
         &progress,
     ))?;
     progress.clear();

@@ -9,7 +9,7 @@ use std::process::ExitStatus;
 use dujiang_api::isolation::ENV_VARIABLES;
 use dujiang_install::Failure;
 use dujiang_service::sandbox::{Sandbox, Spec, broker, read_policy};
-use dujiang_service::{logging, shutdown_signal};
+use dujiang_service::{layout, logging, shutdown_signal};
 
 use super::sidecar::exit_like;
 use crate::context::Context;
@@ -42,7 +42,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::abort_on_panic();
 
     let status = context.block_on(async {
-        supervise(args, context.data())
+        supervise(args, layout::root(context.data()))
             .await
             .map_err(|error| Failure::failed(error.to_string()))
     })?;

@@ -8,7 +8,7 @@ use std::process::ExitStatus;
 use dujiang_api::instances::ENV_TEMPLATE;
 use dujiang_api::process::ProcessType;
 use dujiang_install::Failure;
-use dujiang_service::{files, logging};
+use dujiang_service::{files, layout, logging};
 use dujiang_sidecar::{Launch, Options, Sandbox};
 
 use crate::context::{Context, shutdown_signal};
@@ -54,7 +54,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             settings: files::parent(&args.bindings).to_owned(),
             sandbox: args.uid.map(|uid| Sandbox {
                 uid,
-                data: context.data().to_owned(),
+                data: layout::root(context.data()).to_owned(),
             }),
         }),
         template: template

@@ -1,13 +1,12 @@
 //! `dujiang telemetry`: entry point of the telemetry collector.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use dujiang_api::DcId;
 use dujiang_install::Failure;
 use dujiang_service::logging;
 use dujiang_telemetry::{LONG_TERM_INTERVAL, Options};
 
-use super::agent::parse_member;
 use crate::context::{Context, shutdown_signal};
 
 /// Run a host's telemetry process (started by its agent)
@@ -17,8 +16,7 @@ Ships the host's logs. On one host per data center it is also the collector: it 
 processes every 10 s, replicates the metrics, and serves the Prometheus HTTP API over mutual TLS.
 
 Example:
-  dujiang telemetry --dc chengdu-1 --control https://127.0.1.1:7000 --listen 127.0.11.1:7300 \\
-    --identity telemetry.pem")]
+  dujiang telemetry --dc chengdu-1 --listen 127.0.11.1:7300 --identity telemetry.pem")]
 pub struct Args {
     /// The data center
     #[arg(long)]
@@ -26,9 +24,6 @@ pub struct Args {
     /// Listen address; Prometheus and Alertmanager use the next four ports
     #[arg(long, value_name = "ADDR")]
     listen: SocketAddr,
-    /// An etcd member's data center and address; repeat for each member
-    #[arg(long = "member", value_name = "DC=IP", value_parser = parse_member)]
-    members: Vec<(DcId, IpAddr)>,
 }
 
 /// Runs the command.
@@ -45,12 +40,6 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         data: context.data().to_owned(),
         identity: context.required_identity()?,
         identity_file,
-        control: context
-            .required_controls()?
-            .iter()
-            .map(|url| address(url))
-            .collect::<Result<_, _>>()?,
-        members: args.members.iter().cloned().collect(),
         listen: args.listen,
         long_term_interval: LONG_TERM_INTERVAL,
     };
@@ -60,10 +49,4 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let result = dujiang_telemetry::run(options, shutdown).await;
         result.map_err(|error| Failure::because("the telemetry collector failed", &error))
     })
-}
-
-fn address(url: &str) -> Result<SocketAddr, Failure> {
-    let host = url.trim_start_matches("https://").trim_end_matches('/');
-    host.parse()
-        .map_err(|error| Failure::usage(format!("--control {url}: {error}")))
 }

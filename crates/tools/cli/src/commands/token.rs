@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::HostId;
-use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenResponse};
+use dujiang_api::join::{JoinToken, JoinTokenList};
 use dujiang_client::{Client, Method};
 use dujiang_install::Failure;
-use dujiang_pki::{Bundle, SigningRequest};
+use dujiang_install::host::create_token;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -109,24 +109,7 @@ fn create(args: &Create, context: &Context, client: &Client) -> Result<(), Failu
             .hint("choose another file with --out"));
     }
 
-    let pki_error = |error: dujiang_pki::Error| Failure::because("cannot create the token", &error);
-    let key = SigningRequest::new().map_err(pki_error)?;
-    let ttl_s = u32::try_from(args.ttl.as_secs()).unwrap_or(u32::MAX);
-    let request = JoinTokenRequest {
-        host: args.host.clone(),
-        ttl_s,
-        request: key.pem().to_owned(),
-    };
-    let reply: JoinTokenResponse = context.call(client.post("/v1/tokens", &request))?;
-
-    let bundle = Bundle::from_response(
-        &key,
-        reply.certificate.certificate,
-        reply.certificate.ca_certificate,
-    );
-    let secret = bundle
-        .and_then(dujiang_pki::JoinToken::new)
-        .map_err(pki_error)?;
+    let (secret, reply) = context.block_on(create_token(client, &args.host, args.ttl))?;
     if let Some(out) = &args.out {
         token::write(&secret, out)?;
     }

@@ -113,7 +113,7 @@ async fn join_token_admits_one_agent() {
     let joined = joining.wait_with_output().await.unwrap();
     assert!(joined.status.success(), "{joined:?}");
     assert!(!host.path().join("secret").exists() && !host.path().join("ca").exists());
-    let identity = host.path().join("dc/chengdu-1/identity/agent.pem");
+    let identity = host.path().join("identity/agent.pem");
     let name = Bundle::read(&identity).unwrap().name().unwrap().to_string();
     assert_eq!(
         name,

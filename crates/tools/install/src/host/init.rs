@@ -1,94 +1,107 @@
-//! Founds a platform on its first control host.
+//! Founds a platform. Afterwards, its first control host is like any other.
 
 use std::path::Path;
+use std::time::Duration;
 
+use dujiang_agent::member;
 use dujiang_api::HostId;
 use dujiang_api::validation::join;
 use dujiang_client::Client;
+use dujiang_service::control_servers;
 
-use super::config::{HostConfig, Service};
-use crate::data_dir::{DataDir, MANIFEST_FILE};
+use super::config::HostConfig;
+use super::service::{ServiceManager, check_machine, create_directory};
+use crate::data_dir::{DataDir, control_urls};
 use crate::failure::Failure;
 use crate::identities::Issuer;
-use crate::manifest::{Checks, Manifest};
-use crate::supervisor::first_user::{self, FirstUser};
-use crate::supervisor::{Reporter, merge, preflight, readiness};
+use crate::manifest::Manifest;
+use crate::reporter::Reporter;
+use crate::{merge, readiness};
 
-/// Creates the keys, starts a control plane of one member, and applies the manifest. Safe to repeat.
+/// Allows for opening the redb file, or for forming an etcd quorum and electing a leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Creates the platform's keys in `path`, and starts a control plane of one member. Safe to repeat, on any control host.
 ///
-/// Returns the manifest and the first user, if it was created now.
-pub async fn init(
-    file: &Path,
-    name: &HostId,
+/// The member is the manifest's control host `host`. Without one, it is a control server on the embedded store, which only
+/// `dujiang up` can run. Returns a client for [`apply`].
+pub fn init(
+    manifest: &Manifest,
+    host: Option<&HostId>,
     path: &Path,
-    service: Service,
-    reporter: &impl Reporter,
-) -> Result<(Manifest, Option<FirstUser>), Failure> {
-    let manifest = Manifest::read(file, Checks::Host)?;
-    let mut control_hosts = manifest.declared_hosts.clone();
-    control_hosts.retain(|_, host| host.control);
-    let Some(spec) = control_hosts.get(name) else {
-        let hint = match join(control_hosts.keys()) {
-            names if names.is_empty() => {
-                "list the servers under `hosts`; see examples/hosts.yaml".to_owned()
-            }
-            names => format!("choose one of {names}"),
-        };
-        return Err(Failure::usage(format!(
-            "{name} is not a control host of {}",
-            file.display()
-        ))
-        .hint(hint));
-    };
-    let mut config = HostConfig::new(
-        manifest.platform.clone(),
-        name.clone(),
-        spec.clone(),
-        manifest.members(),
-    );
-    config.initial_members = Some([(spec.dc.clone(), spec.address)].into());
-    config.console_certificate.clone_from(&manifest.console_tls);
-    service.check(path)?;
-    config.check_machine()?;
+    service: &dyn ServiceManager,
+) -> Result<Client, Failure> {
+    let mut new_host = host.map(|name| control_host(manifest, name)).transpose()?;
+    let data = create_directory(path, service)?;
+    if let Some(config) = &new_host {
+        check_machine(config, service)?;
 
-    let data = DataDir::create(path)?;
-    let is_ours = match HostConfig::find(&data)? {
-        Some(old) => {
-            (&old.platform, &old.name, &old.initial_members)
-                == (&config.platform, name, &config.initial_members)
+        // A host that is installed must never found a second store.
+        if HostConfig::find_own(&data, &config.platform, &config.name)?.is_some() {
+            new_host = None;
         }
-        None => !data.join(MANIFEST_FILE).exists(),
-    };
-    if !is_ours {
-        return Err(Failure::usage(format!(
-            "{} belongs to another host or platform",
-            path.display()
-        ))
-        .hint("select an empty directory with --data DIR"));
     }
-    let data = DataDir::prepare(path)?;
-    preflight::check_postgres(&data.join("dc"))?;
-    let issuer = Issuer::prepare(&data, &manifest)?;
-    issuer.renew_operator()?;
-    merge::write_settings(&manifest, &data)?;
-    config.save(&data)?;
-    service.start()?;
 
-    let client = Client::new(&config.control[..1], &issuer.supervisor_identity()?)?;
-    let elected = readiness::wait(
-        &client,
-        readiness::SERVING_TIMEOUT,
-        |message| reporter.progress(message),
-        readiness::leader,
-    );
+    let data = DataDir::prepare(path)?;
+    let issuer = Issuer::prepare(&data, manifest)?;
+    issuer.renew_operator()?;
+
+    if let Some(config) = &new_host {
+        let own = control_servers::nearest_first([&config.spec], &config.spec.dc);
+        control_servers::save(data.path(), &own)
+            .and_then(|()| member::found(data.path(), &config.spec))
+            .map_err(Failure::file("write to", path))?;
+        config.save(&data)?;
+    }
+    service.start(&data)?;
+
+    Ok(Client::new(
+        &control_urls(data.path())?,
+        &issuer.supervisor_identity()?,
+    )?)
+}
+
+/// Waits for the control plane that runs from `data`, and applies the manifest's changes. Returns the manifest with the
+/// specs that are now in effect.
+pub async fn apply(
+    client: &Client,
+    manifest: &Manifest,
+    data: &DataDir,
+    service: &dyn ServiceManager,
+    reporter: &dyn Reporter,
+) -> Result<Manifest, Failure> {
+    let progress = |message: &str| reporter.progress(message);
+    let elected = readiness::wait(client, ELECTION_TIMEOUT, progress, readiness::leader);
     elected.await.map_err(|reason| {
-        Failure::failed(format!("the control plane did not start: {reason}")).hint(format!(
-            "see `journalctl -u dujiang` and {}",
-            data.join("dc/*/log").display()
-        ))
+        Failure::failed(format!("the control plane did not start: {reason}"))
+            .hint(service.hint(data))
     })?;
+
     reporter.progress("applying the manifest");
-    let manifest = merge::apply(&client, &manifest, &data, |line| reporter.note(line)).await?;
-    let first_user = first_user::create(&client, manifest.access.production).await?;
-    Ok((manifest, first_user))
+    Box::pin(merge::apply(client, manifest, data, |line| {
+        reporter.note(line)
+    }))
+    .await
+}
+
+fn control_host(manifest: &Manifest, name: &HostId) -> Result<HostConfig, Failure> {
+    let mut hosts = manifest.hosts();
+    hosts.retain(|_, host| host.control);
+
+    let Some(spec) = hosts.remove(name) else {
+        let hint = if hosts.is_empty() {
+            "add a Host for each server; see examples/hosts.yaml".to_owned()
+        } else {
+            format!("choose one of {}", join(hosts.keys()))
+        };
+        return Err(
+            Failure::usage(format!("{name} is not a control host of the manifest")).hint(hint),
+        );
+    };
+
+    Ok(HostConfig {
+        platform: manifest.platform.clone(),
+        name: name.clone(),
+        spec,
+    })
 }

@@ -1,10 +1,15 @@
-//! Installation on real hosts: `dujiang init` on the first, `dujiang join` on each other, and the agent service of both.
+//! The installation of hosts: `dujiang init` on the first, `dujiang join` on each other, and the agent service of both.
 
+mod agent;
 mod config;
 mod init;
 mod join;
-mod membership;
+mod service;
+mod token;
 
-pub use config::{HostConfig, Service, control_files, run_agent};
-pub use init::init;
+pub use agent::run_agent;
+pub use config::HostConfig;
+pub use init::{apply, init};
 pub use join::join;
+pub use service::{Service, ServiceManager};
+pub use token::create_token;

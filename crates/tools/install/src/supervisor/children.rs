@@ -1,19 +1,19 @@
-//! The supervisor's child processes: the control server and one agent per data center.
+//! The supervisor's child processes: each host's agent and, on the embedded store, the control server.
 
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_agent::IdentityDir;
 use dujiang_api::DcId;
-use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
+use dujiang_pki::plain_http_client;
 use dujiang_service::process::{Priority, Process, ProcessSupervisor, Spec};
 use futures_util::future::join_all;
 
 use crate::data_dir::DataDir;
 use crate::failure::Failure;
+use crate::host::{HostConfig, ServiceManager};
 use crate::manifest::{ControlPlane, Manifest};
 use crate::processes::{self, ENV_DATA, ENV_DC};
 
@@ -34,10 +34,13 @@ pub(super) struct Children {
     data: DataDir,
     program: PathBuf,
     build: String,
-    /// Client for readiness probes.
+    control_plane: ControlPlane,
+    /// The command prefix of each agent that has one.
+    launchers: BTreeMap<DcId, Vec<String>>,
+    /// Sends no probes, because the API tells when a child is ready.
     http: reqwest::Client,
-    control: Option<ProcessSupervisor>,
-    agents: BTreeMap<DcId, Agent>,
+    control: OnceCell<ProcessSupervisor>,
+    agents: RefCell<BTreeMap<DcId, Agent>>,
 }
 
 /// A supervised agent, or the spec of one whose data center is powered off.
@@ -47,107 +50,86 @@ enum Agent {
     Off(Spec),
 }
 
+impl ServiceManager for Children {
+    fn check_directory(&self, _: &Path) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// The preflight check has covered every address, except those in the network namespace of a launcher.
+    fn check_address(&self, _: &HostConfig) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Adopts a process that has survived an earlier supervisor.
+    fn start(&self, data: &DataDir) -> Result<(), Failure> {
+        if let Some(host) = HostConfig::find(data)? {
+            self.start_agent(&host.spec.dc);
+        } else if let ControlPlane::Single(listen) = self.control_plane {
+            let mut spec = self.spec("control", "control", data.path());
+            spec.args
+                .extend(["--listen".to_owned(), listen.to_string()]);
+            self.control
+                .get_or_init(|| ProcessSupervisor::start(spec, self.http.clone()));
+        }
+
+        Ok(())
+    }
+
+    fn hint(&self, data: &DataDir) -> String {
+        let mut parts = self.errors();
+        parts.push(format!(
+            "see `dujiang logs --data {}`",
+            data.path().display()
+        ));
+        parts.join("; ")
+    }
+}
+
 impl Children {
     /// Creates the set without starting a process.
-    pub(super) fn new(data: &DataDir, identity: &Identity) -> Result<Self, Failure> {
+    pub(super) fn new(data: &DataDir, manifest: &Manifest) -> Result<Self, Failure> {
         let program = std::env::current_exe()
             .map_err(|error| Failure::because("cannot locate the current executable", &error))?;
-        let build = build_id(&program);
-        let http = http_client(identity, AllowedPeers::roles(&[Role::Control]))
-            .map_err(|error| Failure::because("cannot load the supervisor's identity", &error))?
-            .build();
+        let http = plain_http_client()
+            .build()
+            .map_err(|error| Failure::because("cannot create an HTTP client", &error))?;
+
         Ok(Self {
             data: data.clone(),
+            build: build_id(&program),
             program,
-            build,
-            http: http.map_err(|error| Failure::because("cannot create an HTTP client", &error))?,
-            control: None,
-            agents: BTreeMap::new(),
+            control_plane: manifest.control,
+            launchers: manifest.settings.launchers.clone(),
+            http,
+            control: OnceCell::new(),
+            agents: RefCell::default(),
         })
     }
 
-    /// Starts the control plane, or adopts the one that survived.
-    pub(super) fn start_control(&mut self, listen: SocketAddr, manifest: &Manifest) {
-        let data = self.data.path();
-        let mut args = vec![
-            "control".to_owned(),
-            "--listen".to_owned(),
-            listen.to_string(),
-        ];
-        args.extend(
-            manifest
-                .console
-                .map(|address| format!("--console={address}")),
-        );
-        args.extend(certificate_argument(manifest));
+    /// Supervises the agent of a data center's host from now on.
+    pub(super) fn start_agent(&self, dc: &DcId) {
+        let mut spec = self.spec(&format!("agent-{dc}"), "agent", &self.data.host_dir(dc));
+        spec.env.insert(ENV_DC.to_owned(), dc.to_string());
 
-        let mut spec = self.spec("control", args, BTreeMap::new());
-        spec.log = data.join("log/control.log");
-        spec.ready = Some(format!("https://{listen}/readyz"));
-        self.control = Some(ProcessSupervisor::start(spec, self.http.clone()));
-    }
+        if let Some([launcher, launcher_args @ ..]) = self.launchers.get(dc).map(Vec::as_slice) {
+            let mut args = launcher_args.to_vec();
+            args.push(spec.program.display().to_string());
+            args.append(&mut spec.args);
 
-    /// Starts the agents of all data centers, or adopts those that survived.
-    pub(super) fn start_agents(&mut self, manifest: &Manifest) {
-        let witness = manifest.witness.as_ref().map(|witness| &witness.name);
-        // A witness without an etcd member has nothing to run.
-        let witness = witness.filter(|name| manifest.members().contains_key(*name));
-        for dc in manifest.data_centers.keys().chain(witness) {
-            let control = manifest.control_urls(Some(dc)).join(",");
-            let mut args = ["agent", "--dc", dc.as_str(), "--control", &control]
-                .map(str::to_owned)
-                .to_vec();
-            let platform = &manifest.platform;
-            let identity = IdentityDir::of(self.data.path(), dc).file(&SpiffeId::in_dc(
-                platform,
-                dc,
-                Role::Agent,
-            ));
-            args.extend(["--identity".to_owned(), identity.display().to_string()]);
-
-            if manifest.control == ControlPlane::Replicated {
-                let members = manifest.members().into_iter();
-                let members = members.map(|(dc, host)| format!("--member={dc}={host}"));
-                args.extend(members);
-                args.extend(certificate_argument(manifest));
-            }
-
-            if Some(dc) == witness {
-                args.push("--witness".to_owned());
-            }
-
-            let env = BTreeMap::from([(ENV_DC.to_owned(), dc.to_string())]);
-            let mut spec = self.spec(&format!("agent-{dc}"), args, env);
-            spec.log = self
-                .data
-                .path()
-                .join("dc")
-                .join(dc.as_str())
-                .join("log/agent.log");
-
-            if let Some([launcher, launcher_args @ ..]) =
-                manifest.launchers.get(dc).map(Vec::as_slice)
-            {
-                let program = std::mem::replace(&mut spec.program, launcher.into());
-                let agent = std::mem::take(&mut spec.args);
-                spec.args = launcher_args
-                    .iter()
-                    .cloned()
-                    .chain([program.display().to_string()])
-                    .chain(agent)
-                    .collect();
-            }
-
-            self.agents.insert(dc.clone(), Agent::Off(spec));
+            spec.program = launcher.into();
+            spec.args = args;
         }
 
+        self.agents
+            .borrow_mut()
+            .entry(dc.clone())
+            .or_insert(Agent::Off(spec));
         self.reconcile_power();
     }
 
     /// Starts, adopts or kills agents according to the power-off markers.
-    pub(super) fn reconcile_power(&mut self) {
-        let mut agents = std::mem::take(&mut self.agents);
-        for (dc, agent) in &mut agents {
+    pub(super) fn reconcile_power(&self) {
+        for (dc, agent) in self.agents.borrow_mut().iter_mut() {
             let off = self.data.power_off_marker(dc).exists();
             match agent {
                 Agent::Running(_, spec) if off => {
@@ -170,30 +152,29 @@ impl Children {
                 Agent::Running(..) => {}
             }
         }
-
-        self.agents = agents;
     }
 
-    /// Why the control server is not running, if it is not.
-    pub(super) fn control_error(&self) -> Option<String> {
-        exit_reason(self.control.as_ref()?)
-    }
+    /// Describes each child that should be running and is not.
+    pub(super) fn errors(&self) -> Vec<String> {
+        let control = self.control.get().and_then(exit_reason);
+        let mut errors =
+            Vec::from_iter(control.map(|reason| format!("the control server {reason}")));
 
-    /// Describes each agent that should be running and is not.
-    pub(super) fn agent_errors(&self) -> Vec<String> {
-        let errors = self.agents.iter().filter_map(|(dc, agent)| match agent {
-            Agent::Running(process, _) => {
-                exit_reason(process).map(|reason| format!("the agent of {dc} {reason}"))
+        for (dc, agent) in self.agents.borrow().iter() {
+            if let Agent::Running(process, _) = agent {
+                errors.extend(
+                    exit_reason(process).map(|reason| format!("the agent of {dc} {reason}")),
+                );
             }
-            Agent::Off(_) => None,
-        });
-        errors.collect()
+        }
+
+        errors
     }
 
     /// Stops the agents gracefully, then the control server, which must renew leases as long as databases
     /// run.
     pub(super) async fn stop(mut self) {
-        let agents = std::mem::take(&mut self.agents).into_values();
+        let agents = self.agents.take().into_values();
         let stops = agents.filter_map(|agent| match agent {
             Agent::Running(process, _) => Some(process.stop(AGENT_GRACE)),
             Agent::Off(_) => None,
@@ -209,29 +190,24 @@ impl Children {
         }
     }
 
-    fn spec(&self, name: &str, mut args: Vec<String>, mut env: BTreeMap<String, String>) -> Spec {
-        let data = self.data.path();
-        args.extend(["--data".to_owned(), data.display().to_string()]);
-        env.insert(ENV_DATA.to_owned(), data.display().to_string());
-        env.insert(ENV_BUILD.to_owned(), self.build.clone());
+    /// The spec of `dujiang SUBCOMMAND --data DATA`.
+    fn spec(&self, name: &str, subcommand: &str, data: &Path) -> Spec {
+        let path = data.display().to_string();
         Spec {
             name: name.to_owned(),
             program: self.program.clone(),
-            args,
-            env,
-            dir: data.to_owned(),
-            log: data.join("log").join(format!("{name}.log")),
-            record: data.join("run").join(format!("{name}.json")),
+            args: vec![subcommand.to_owned(), "--data".to_owned(), path.clone()],
+            env: BTreeMap::from([
+                (ENV_DATA.to_owned(), path),
+                (ENV_BUILD.to_owned(), self.build.clone()),
+            ]),
+            dir: self.data.path().to_owned(),
+            log: data.join(format!("log/{subcommand}.log")),
+            record: self.data.join(format!("run/{name}.json")),
             ready: None,
             priority: Priority::Critical,
         }
     }
-}
-
-/// The flag that passes the console's TLS certificate, if it has one.
-fn certificate_argument(manifest: &Manifest) -> Option<String> {
-    let certificate = manifest.console_tls.as_ref()?;
-    Some(format!("--console-certificate={}", certificate.display()))
 }
 
 /// Stops the surviving agents of data centers that are not in the manifest any more.
@@ -245,13 +221,7 @@ pub(super) async fn stop_removed_agents(data: &DataDir, manifest: &Manifest) {
             continue;
         };
 
-        let witness = manifest.witness.iter().map(|witness| &witness.name);
-        if !manifest
-            .data_centers
-            .keys()
-            .chain(witness)
-            .any(|known| known.as_str() == dc)
-        {
+        if manifest.hosts().values().all(|host| host.dc.as_str() != dc) {
             tracing::info!(
                 dc,
                 "stopping the agent of a data center that is not in the manifest any more"

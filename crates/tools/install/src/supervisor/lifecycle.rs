@@ -1,34 +1,38 @@
-//! The startup, maintenance and shutdown sequence of a platform.
+//! The startup, maintenance and shutdown sequence of a platform on one machine.
 
-use std::cell::RefCell;
 use std::convert::Infallible;
-use std::fs::File;
-use std::path::PathBuf;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dujiang_api::DcId;
+use dujiang_api::status::Status;
 use dujiang_client::Client;
-use dujiang_service::logging;
+use dujiang_pki::ca_file;
+use dujiang_service::{files, logging};
+use futures_util::future::try_join_all;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::sleep;
 
 use super::children::{self, Children, POWER_POLL_INTERVAL};
-use super::readiness::WaitError;
-use super::{merge, preflight, readiness};
+use super::enrollment::enroll;
+use super::preflight;
 use crate::data_dir::{
-    DataDir, HOST_FILE, Lock, MANIFEST_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION,
+    DataDir, Lock, MANIFEST_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION, host_dirs,
+    is_installed_host, key_dir, operator_file,
 };
 use crate::failure::Failure;
+use crate::host::{self, HostConfig};
 use crate::identities::{Issuer, RENEWAL_INTERVAL};
 use crate::manifest::{Checks, ControlPlane, Manifest};
-use crate::store;
+use crate::readiness::{self, WaitError};
+use crate::reporter::Reporter;
 
 /// The progress message during shutdown.
 pub const STOPPING: &str =
     "stopping gateways and applications, then databases, then the control plane";
-/// Allows for opening the redb file or forming an etcd quorum.
-const CONTROL_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Exceeds the sum of all grace periods.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -41,14 +45,8 @@ pub struct Options {
     pub data: PathBuf,
     /// Replicates the control plane, regardless of the manifest.
     pub ha: bool,
-}
-
-/// Receives messages for the user during startup.
-pub trait Reporter {
-    /// Replaces the transient progress message.
-    fn progress(&self, message: &str);
-    /// Prints a permanent line.
-    fn note(&self, line: &str);
+    /// The file with the secret of an earlier platform, whose backups a new one can then restore.
+    pub secret: Option<PathBuf>,
 }
 
 /// Owns a data directory and the processes that run from it.
@@ -56,194 +54,240 @@ pub trait Reporter {
 pub struct Supervisor {
     /// The locked data directory.
     pub data: DataDir,
-    /// An API client with the supervisor's operator identity.
-    pub client: Client,
     manifest: Manifest,
-    issuer: Issuer,
-    /// Never borrowed across an await.
-    children: RefCell<Children>,
+    secret: Option<PathBuf>,
+    /// The hosts that an earlier start has installed.
+    installed: Vec<HostConfig>,
+    children: Children,
     _lock: Lock,
 }
 
+/// A platform whose hosts have joined.
+#[derive(Debug)]
+pub struct Started {
+    /// An API client with the supervisor's operator identity.
+    pub client: Client,
+    /// The manifest with the specs that are now in effect.
+    pub manifest: Manifest,
+}
+
 impl Supervisor {
-    /// Validates the manifest, then locks the directory, runs the preflight checks and issues certificates.
-    /// Redirects this process's log to the directory. Returns `None` if another supervisor holds the lock.
-    pub async fn new(options: &Options) -> Result<Option<Self>, Failure> {
-        let file = match &options.manifest {
-            Some(file) => file.clone(),
-            None if options.data.join(MANIFEST_FILE).exists() => {
-                DataDir::open(&options.data)?.join(MANIFEST_FILE)
-            }
-            None => {
-                return Err(Failure::usage(format!(
-                    "there is no platform in {} yet",
-                    options.data.display()
-                ))
-                .hint("pass a manifest, for example -f examples/two-regions.yaml"));
-            }
-        };
-
-        let mut manifest = Manifest::read(&file, Checks::Host)?;
-        if !manifest.declared_hosts.is_empty() || options.data.join(HOST_FILE).exists() {
-            return Err(Failure::usage("`up` simulates its own hosts, but this platform is installed on real ones")
-                .hint("use `dujiang init` and `systemctl start dujiang`, or a manifest without `hosts` and another --data DIR"));
-        }
-
-        let data = DataDir::prepare(&options.data)?;
-        preflight::check_postgres(&data.join("dc"))?;
-
+    /// Validates the manifest, then locks the directory and runs the preflight checks. Redirects this process's log to the
+    /// directory. Returns `None` if another supervisor holds the lock.
+    pub fn new(options: &Options) -> Result<Option<Self>, Failure> {
+        let mut manifest = read_manifest(options)?;
+        let data = DataDir::create_local_platform(&options.data)?;
         let Ok(lock) = data.lock()? else {
             return Ok(None);
         };
 
         let log = data.join(SUPERVISOR_LOG);
-        logging::to_file(
-            File::options()
-                .create(true)
-                .append(true)
-                .open(&log)
-                .map_err(Failure::file("open", &log))?,
-        );
+        let opened = File::options().create(true).append(true).open(&log);
+        logging::to_file(opened.map_err(Failure::file("open", &log))?);
         tracing::info!(version = VERSION, platform = %manifest.platform, "the supervisor is starting");
-        store::resume(&data).await?;
-        if options.ha {
+
+        let mut installed: Vec<HostConfig> = Vec::new();
+        for dir in host_dirs(data.path()) {
+            installed.extend(HostConfig::find_in(&dir)?);
+        }
+        if options.ha || installed.iter().any(|host| host.spec.control) {
             manifest.control = ControlPlane::Replicated;
         }
 
-        data.adopt_control_plane(&mut manifest)?;
-        preflight::check_store(&manifest, &data)?;
+        preflight::check_store(&manifest, &installed, &data)?;
         preflight::check_ports(&manifest, data.path())?;
 
-        let issuer = Issuer::prepare(&data, &manifest)?;
-        issuer.renew_operator()?;
-        issuer.renew_agents(&data, &manifest)?;
-
-        let identity = issuer.supervisor_identity()?;
-        let children = RefCell::new(Children::new(&data, &identity)?);
-        let client = Client::new(&manifest.control_urls(None), &identity)?;
         Ok(Some(Self {
+            children: Children::new(&data, &manifest)?,
             data,
-            client,
             manifest,
-            issuer,
-            children,
+            secret: options.secret.clone(),
+            installed,
             _lock: lock,
         }))
     }
 
-    /// Starts the control plane and the agents, and applies the manifest. Returns it with the specs now in effect.
-    pub async fn start(&self, reporter: &impl Reporter) -> Result<Manifest, Failure> {
-        let Self {
-            data,
-            manifest,
-            client,
-            ..
-        } = self;
+    /// Founds the platform unless it exists, applies the manifest, starts the installed hosts, and joins the others.
+    pub async fn start(&self, reporter: &dyn Reporter) -> Result<Started, Failure> {
         let state = RunState {
             version: VERSION.to_owned(),
             program: std::env::current_exe().unwrap_or_default(),
             supervisor: std::process::id(),
-            control: client.endpoints().to_vec(),
-            platform: manifest.platform.to_string(),
+            control: self.manifest.control_urls(None),
+            platform: self.manifest.platform.to_string(),
         };
+        self.data.write(RUN_STATE_FILE, &state)?;
 
-        data.write(RUN_STATE_FILE, &state)?;
-        merge::write_settings(manifest, data)?;
-        self.start_control(reporter).await?;
-        reporter.progress("applying the manifest");
+        self.start_control_plane()?;
+        let issuer = Issuer::open(&DataDir::open(&key_dir(self.data.path()))?)?;
+        let client = Client::new(&state.control, &issuer.supervisor_identity()?)?;
+        let manifest = host::apply(
+            &client,
+            &self.manifest,
+            &self.data,
+            &self.children,
+            reporter,
+        )
+        .await?;
+        self.renew_operator()?;
+        children::stop_removed_agents(&self.data, &self.manifest).await;
 
-        let effective = merge::apply(client, manifest, data, |line| reporter.note(line)).await?;
-        if manifest.control != ControlPlane::Replicated {
-            self.start_agents().await;
+        let hosts = self.manifest.hosts();
+        let mut joins = Vec::new();
+        for (name, spec) in &hosts {
+            if self.is_installed(&spec.dc) {
+                self.children.start_agent(&spec.dc);
+            } else if !self.is_powered_off(&spec.dc) {
+                joins.push(Box::pin(enroll(
+                    &client,
+                    &self.data,
+                    name,
+                    &self.children,
+                    reporter,
+                )));
+            }
+        }
+        try_join_all(joins).await?;
+
+        Ok(Started { client, manifest })
+    }
+
+    /// Starts the installed members of the store, or else runs `init`.
+    fn start_control_plane(&self) -> Result<(), Failure> {
+        let hosts = self.manifest.hosts();
+        let founder = hosts.iter().find(|(_, spec)| spec.control);
+        let dir = founder.map_or_else(
+            || self.data.path().to_owned(),
+            |(_, spec)| self.data.host_dir(&spec.dc),
+        );
+        if let Some(file) = &self.secret {
+            DataDir::import_secret(&dir, file)?;
         }
 
-        Ok(effective)
+        if founder.is_none() || self.installed.is_empty() {
+            let name = founder.map(|(name, _)| name);
+            return host::init(&self.manifest, name, &dir, &self.children).map(drop);
+        }
+
+        for member in self
+            .installed
+            .iter()
+            .filter(|host| host.spec.is_store_member())
+        {
+            self.children.start_agent(&member.spec.dc);
+        }
+        Ok(())
     }
 
-    async fn start_agents(&self) {
-        children::stop_removed_agents(&self.data, &self.manifest).await;
-        self.children.borrow_mut().start_agents(&self.manifest);
+    fn is_installed(&self, dc: &DcId) -> bool {
+        is_installed_host(&self.data.host_dir(dc))
     }
 
-    async fn start_control(&self, reporter: &impl Reporter) -> Result<(), Failure> {
-        let log = if let ControlPlane::Single(listen) = self.manifest.control {
-            self.children
-                .borrow_mut()
-                .start_control(listen, &self.manifest);
-            "log/control.log"
-        } else {
-            // The agents run the control servers.
-            self.start_agents().await;
-            "dc/*/log/{control,etcd}.log"
-        };
-
-        let progress = |message: &str| reporter.progress(message);
-        let elected = readiness::wait(
-            &self.client,
-            CONTROL_START_TIMEOUT,
-            progress,
-            readiness::leader,
-        );
-
-        elected.await.map(drop).map_err(|reason| {
-            let reason = self
-                .children
-                .borrow()
-                .control_error()
-                .unwrap_or_else(|| reason.to_string());
-            Failure::failed(format!("the control plane did not start: {reason}"))
-                .hint(format!("see {}", self.data.join(log).display()))
-        })
+    fn is_powered_off(&self, dc: &DcId) -> bool {
+        self.data.power_off_marker(dc).exists()
     }
 
-    /// Waits until everything in `manifest` serves. On timeout, the error describes what is missing.
+    /// Waits until everything in the manifest serves. On timeout, the error describes what is missing.
     pub async fn wait_until_serving(
         &self,
-        manifest: &Manifest,
-        reporter: &impl Reporter,
+        started: &Started,
+        reporter: &dyn Reporter,
     ) -> Result<(), WaitError> {
         let progress = |message: &str| reporter.progress(message);
-        let serving = readiness::wait(
-            &self.client,
+        let missing = |status: &Status| {
+            let is_off = |dc: &DcId| self.is_powered_off(dc) || !self.is_installed(dc);
+            let mut parts = vec![readiness::missing(&started.manifest, status, is_off)?];
+            parts.extend(self.children.errors());
+            Some(parts.join("; "))
+        };
+
+        readiness::wait(
+            &started.client,
             readiness::SERVING_TIMEOUT,
             progress,
-            |status| {
-                let missing = readiness::missing(manifest, status, |dc| {
-                    self.data.power_off_marker(dc).exists()
-                })?;
-                Some(
-                    [vec![missing], self.children.borrow().agent_errors()]
-                        .concat()
-                        .join("; "),
-                )
-            },
-        );
-
-        serving.await.map(drop)
+            missing,
+        )
+        .await
+        .map(drop)
     }
 
-    /// Applies power-off markers and renews the certificates of the operator and the witness.
+    /// Applies power-off markers, and keeps the local operator's certificate valid. Also runs during [`Self::start`].
     pub async fn maintain(&self) -> Infallible {
         let mut last_renewal = Instant::now();
         loop {
             sleep(POWER_POLL_INTERVAL).await;
-            self.children.borrow_mut().reconcile_power();
+            self.children.reconcile_power();
+
             if last_renewal.elapsed() >= RENEWAL_INTERVAL {
                 last_renewal = Instant::now();
-                let witness = self.issuer.renew_witness(&self.data, &self.manifest);
-                if let Err(error) = self.issuer.renew_operator().and(witness) {
+                if let Err(error) = self.renew_operator() {
                     tracing::error!(%error, "certificate renewal failed");
                 }
             }
         }
     }
 
+    /// With control hosts, this directory has no keys, and gets the certificates that one of their agents maintains.
+    fn renew_operator(&self) -> Result<(), Failure> {
+        let data = self.data.path();
+        if self.manifest.control != ControlPlane::Replicated {
+            return Issuer::open(&self.data)?.renew_operator();
+        }
+
+        let source = key_dir(data);
+        mirror(&ca_file(&source), &ca_file(data), files::MODE_PUBLIC)?;
+        mirror(
+            &operator_file(&source),
+            &operator_file(data),
+            files::MODE_SECRET,
+        )
+    }
+
     /// Stops all processes gracefully and releases the directory.
     pub async fn stop(self) -> Result<(), Failure> {
-        self.children.into_inner().stop().await;
+        self.children.stop().await;
         tracing::info!("the platform has stopped");
         self.data.remove(RUN_STATE_FILE)
     }
+}
+
+fn read_manifest(options: &Options) -> Result<Manifest, Failure> {
+    let on_servers = || {
+        Failure::usage("`up` simulates its own hosts, but this platform is installed on servers")
+            .hint("use `dujiang init`, or a manifest without hosts and another --data DIR")
+    };
+    if is_installed_host(&options.data) {
+        return Err(on_servers());
+    }
+
+    let file = match &options.manifest {
+        Some(file) => file.clone(),
+        None if options.data.join(MANIFEST_FILE).exists() => {
+            DataDir::open(&options.data)?.join(MANIFEST_FILE)
+        }
+        None => {
+            let message = format!("there is no platform in {} yet", options.data.display());
+            return Err(Failure::usage(message)
+                .hint("pass a manifest, for example -f examples/two-regions.yaml"));
+        }
+    };
+
+    let manifest = Manifest::read(&file, Checks::Host)?;
+    if !manifest.is_local() {
+        return Err(on_servers());
+    }
+
+    Ok(manifest)
+}
+
+/// Copies a file unless the copy is current.
+fn mirror(source: &Path, copy: &Path, mode: u32) -> Result<(), Failure> {
+    let content = fs::read(source).map_err(Failure::file("read", source))?;
+    if fs::read(copy).is_ok_and(|current| current == content) {
+        return Ok(());
+    }
+
+    files::write_atomically(copy, &content, mode).map_err(Failure::file("write", copy))
 }
 
 /// Stops the directory's supervisor, or the processes that a killed one has left.

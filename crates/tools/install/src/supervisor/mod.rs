@@ -1,10 +1,8 @@
-//! The supervisor behind `dujiang up` and `dujiang down`: starts, restarts and stops the platform's processes.
+//! The supervisor behind `dujiang up` and `dujiang down`: installs all hosts on this machine, and takes systemd's place.
 
 mod children;
-pub mod first_user;
+mod enrollment;
 mod lifecycle;
-pub(crate) mod merge;
-pub(crate) mod preflight;
-pub mod readiness;
+mod preflight;
 
-pub use lifecycle::{Options, Reporter, STOPPING, Supervisor, shut_down};
+pub use lifecycle::{Options, STOPPING, Started, Supervisor, shut_down};

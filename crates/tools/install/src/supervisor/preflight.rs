@@ -1,71 +1,60 @@
-//! Checks before the platform starts: installed software, the existing control store and free ports.
+//! Checks before the platform starts: the existing control store and free ports.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use dujiang_agent::ETCD;
 use dujiang_api::validation::join;
 use dujiang_service::proc;
 
 use crate::data_dir::{DataDir, REDB_FILE};
 use crate::failure::Failure;
+use crate::host::HostConfig;
 use crate::manifest::{ControlPlane, MEMBERS_MIN, Manifest};
 use crate::processes;
 
-/// Checks that PostgreSQL is installed and that its user can reach the data directory.
-pub(crate) fn check_postgres(data: &Path) -> Result<(), Failure> {
-    let checked =
-        dujiang_postgres::Installation::find().and_then(|postgres| postgres.check_reachable(data));
-    checked.map_err(|error| Failure::because("cannot run PostgreSQL", &error))
-}
+/// A platform cannot change its kind of control store, and its `installed` etcd members must all run.
+pub(super) fn check_store(
+    manifest: &Manifest,
+    installed: &[HostConfig],
+    data: &DataDir,
+) -> Result<(), Failure> {
+    let mut members = manifest.hosts();
+    members.retain(|_, host| host.is_store_member());
 
-/// A platform cannot change its kind of control store or its etcd members.
-pub(super) fn check_store(manifest: &Manifest, data: &DataDir) -> Result<(), Failure> {
     if manifest.control != ControlPlane::Replicated {
-        let Some(witness) = &manifest.witness else {
+        let Some(witness) = manifest.declared_hosts.keys().next() else {
             return Ok(());
         };
         return Err(
-            Failure::usage(format!("the witness {} requires etcd", witness.name))
-                .hint("set `control: { store: etcd }`, or start with --ha"),
+            Failure::usage(format!("the witness {witness} requires etcd")).hint("start with --ha"),
         );
     }
 
     let path = data.path().display();
-    let existing = data.etcd_members();
-    let defined = manifest.members().into_keys().collect();
+    if data.join(REDB_FILE).exists() {
+        let message = format!("the platform in {path} uses redb and cannot switch to etcd");
+        return Err(Failure::usage(message).hint("start a new platform with --data DIR"));
+    }
 
-    // After an interrupted first start, some members have no data yet.
-    if !existing.is_subset(&defined) {
-        let existing = join(&existing);
-        let defined = join(&defined);
-        return Err(Failure::usage(format!(
-            "{path} has etcd members in {existing}; the manifest defines {defined}"
-        ))
-        .hint(
+    let existing = installed
+        .iter()
+        .filter(|host| host.spec.is_store_member())
+        .map(|host| &host.name);
+    if existing.clone().any(|name| !members.contains_key(name)) {
+        let existing = join(existing);
+        let defined = join(members.keys());
+        let message =
+            format!("{path} has etcd members in {existing}; the manifest defines {defined}");
+        return Err(Failure::usage(message).hint(
             "members cannot change; revert the manifest, or start a new platform with --data DIR",
         ));
     }
 
-    if data.join(REDB_FILE).exists() {
-        return Err(Failure::usage(format!(
-            "the platform in {path} uses redb and cannot switch to etcd"
-        ))
-        .hint("start a new platform with --data DIR"));
-    }
-
-    if manifest.witness.is_none() && manifest.data_centers.len() < MEMBERS_MIN {
+    if members.len() < MEMBERS_MIN {
         return Err(Failure::usage(format!(
             "--ha needs {MEMBERS_MIN} data centers, or two regions and a witness"
         )));
-    }
-
-    if !Path::new(ETCD).exists() {
-        return Err(
-            Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
-                .hint("install it with `apt-get install etcd-server`"),
-        );
     }
 
     Ok(())

@@ -8,12 +8,9 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use dujiang_install::data_dir::{DataDir, MANIFEST_FILE, SUPERVISOR_LOG};
-use dujiang_install::manifest::Manifest;
-use dujiang_install::supervisor::{
-    Options, Reporter as _, STOPPING, Supervisor, first_user, readiness,
-};
-use dujiang_install::{Failure, RunState, VERSION};
+use dujiang_install::data_dir::{MANIFEST_FILE, SUPERVISOR_LOG};
+use dujiang_install::supervisor::{Options, STOPPING, Started, Supervisor};
+use dujiang_install::{DataDir, Failure, Reporter as _, RunState, VERSION, first_user, readiness};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::report::{Message, Output, Summary};
@@ -25,6 +22,7 @@ use crate::progress::Progress;
 /// Start a complete platform on this machine
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
+Runs `init`, and `join` for one host per data center.
 Waits until every unit serves, runs the applications' smoke tests, prints the URLs and shows a live
 status. Ctrl-C stops the platform gracefully. The next `up` resumes with the same data, also after a
 crash.
@@ -62,14 +60,11 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    if let Some(file) = &args.secret {
-        DataDir::import_secret(context.data(), file)?;
-    }
-
     let options = Options {
         manifest: args.manifest.clone(),
         data: context.data().to_owned(),
         ha: args.ha,
+        secret: args.secret.clone(),
     };
     if args.supervise {
         // Leave the terminal's session. This fails only for a process group leader, which a new child is not.
@@ -109,7 +104,7 @@ async fn supervise(
     let shutdown = shutdown_signal()?;
     let mut hangup = signal(SignalKind::hangup())
         .map_err(|error| Failure::because("cannot handle SIGHUP", &error))?;
-    let Some(supervisor) = Supervisor::new(options).await? else {
+    let Some(supervisor) = Supervisor::new(options)? else {
         return Ok(false);
     };
 
@@ -118,6 +113,7 @@ async fn supervise(
             tracing::error!(%failure, "startup failed");
             Err(failure)
         }
+        never = supervisor.maintain() => match never {},
         () = shutdown => Ok(()),
         _ = hangup.recv() => Ok(()),
     };
@@ -132,15 +128,15 @@ async fn serve(
     started: Instant,
     output: &Output,
 ) -> Result<Infallible, Failure> {
-    let manifest = supervisor.start(output).await?;
+    let platform = supervisor.start(output).await?;
     let report = async {
         output.send(
-            &match supervisor.wait_until_serving(&manifest, output).await {
+            &match supervisor.wait_until_serving(&platform, output).await {
                 Ok(()) => {
-                    let summary = summarize(supervisor, &manifest, started).await;
+                    let summary = summarize(&platform, &supervisor.data, started).await;
                     for project in projects {
                         output.send(&Message::Note(
-                            match super::app::install(&supervisor.client, project).await {
+                            match super::app::install(&platform.client, project).await {
                                 Ok(urls) => format!(
                                     "{} is starting at {}",
                                     project.display(),
@@ -158,20 +154,19 @@ async fn serve(
                 Err(error) => Message::NotReady(error.to_string()),
             },
         );
-        output.show_status(&supervisor.client).await
+        output.show_status(&platform.client).await
     };
 
     tokio::select! {
         never = report => Ok(never),
-        never = supervisor.maintain() => Ok(never),
-        never = dujiang_drill::run_requested(&supervisor.client, supervisor.data.path()) => Ok(never),
+        never = dujiang_drill::run_requested(&platform.client, supervisor.data.path()) => Ok(never),
     }
 }
 
 /// Runs the smoke tests and creates the first user.
 async fn summarize(
-    Supervisor { client, data, .. }: &Supervisor,
-    manifest: &Manifest,
+    Started { client, manifest }: &Started,
+    data: &DataDir,
     started: Instant,
 ) -> Summary {
     let elapsed_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -217,6 +212,9 @@ fn detach(options: &Options, projects: &[PathBuf], terminal: &Output) -> Result<
             .args(options.ha.then_some("--ha"));
         if let Some(manifest) = &options.manifest {
             command.arg("-f").arg(std::path::absolute(manifest)?);
+        }
+        if let Some(secret) = &options.secret {
+            command.arg("--secret").arg(std::path::absolute(secret)?);
         }
         for project in projects {
             command.arg("--deploy").arg(std::path::absolute(project)?);

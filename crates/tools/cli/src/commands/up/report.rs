@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use dujiang_api::status::Status;
 use dujiang_client::Client;
-use dujiang_install::Failure;
-use dujiang_install::supervisor::Reporter;
-use dujiang_install::supervisor::first_user::{FirstUser, PASSWORD_HINT};
+use dujiang_install::first_user::{FirstUser, PASSWORD_HINT};
+use dujiang_install::{Failure, Reporter};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::manifest::Manifest;
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Allows for creating, cloning or recovering the databases. Startup continues after it expires.
 pub const SERVING_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -26,7 +26,7 @@ pub enum WaitError {
 }
 
 /// Describes the parts of the manifest that do not serve yet, ignoring powered-off data centers.
-pub(super) fn missing(
+pub(crate) fn missing(
     manifest: &Manifest,
     status: &Status,
     is_off: impl Fn(&DcId) -> bool,

@@ -1,0 +1,30 @@
+//! Runs one task for each server of a client whose endpoints change.
+
+use std::collections::BTreeMap;
+
+use tokio::task::JoinSet;
+
+use crate::client::Client;
+
+/// The tasks by base URL. Dropping it aborts them.
+#[derive(Debug, Default)]
+pub struct EndpointTasks(BTreeMap<String, JoinSet<()>>);
+
+impl EndpointTasks {
+    /// Aborts the tasks of servers that `client` no longer has, and spawns `task` with a client of each new one.
+    pub fn update<F>(&mut self, client: &Client, task: impl Fn(Client) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut previous = std::mem::take(&mut self.0);
+        for server in client.per_endpoint() {
+            let url = server.endpoint();
+            let mut running = previous.remove(&url).unwrap_or_default();
+            if running.is_empty() {
+                running.spawn(task(server));
+            }
+
+            self.0.insert(url, running);
+        }
+    }
+}

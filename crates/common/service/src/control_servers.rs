@@ -1,0 +1,43 @@
+//! A host's list of control servers. Its agent writes what the control store says, and all its processes follow the file.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_api::host::HostSpec;
+
+use crate::files;
+
+/// How often a running process reads the list.
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+const FILE: &str = "control-servers.json";
+
+/// The base URLs in a host's data directory, nearest first; none before the host is installed.
+pub fn load(data: &Path) -> io::Result<Vec<String>> {
+    Ok(files::read_json(&data.join(FILE))?.unwrap_or_default())
+}
+
+/// Replaces the list durably.
+pub fn save(data: &Path, urls: &[String]) -> io::Result<()> {
+    files::write_json(&data.join(FILE), &urls)
+}
+
+/// The base URLs of the control hosts among `hosts`, starting with the one in `dc`.
+pub fn nearest_first<'a>(hosts: impl IntoIterator<Item = &'a HostSpec>, dc: &DcId) -> Vec<String> {
+    let mut hosts: Vec<&HostSpec> = hosts.into_iter().filter(|host| host.control).collect();
+    hosts.sort_by_key(|host| host.dc != *dc);
+
+    hosts
+        .into_iter()
+        .map(|host| format!("https://{}", host.control_address()))
+        .collect()
+}
+
+/// Whether `listed`, which one of the `known` servers has sent, may replace them.
+///
+/// A list without its own sender would strand the host. Such a list comes from a server on the embedded store, which runs
+/// on no host, or from a restored store that is older than all control hosts.
+pub fn supersedes(listed: &[String], known: &[String]) -> bool {
+    listed.iter().any(|url| known.contains(url))
+}

@@ -1,0 +1,18 @@
+//! Where the data directories of hosts are when `dujiang up` runs several on one machine.
+
+use std::path::Path;
+
+/// Identifies a data directory.
+pub const MARKER_FILE: &str = "dujiang.json";
+/// Holds the data directory of each data center's host, within that of `dujiang up`.
+pub const HOSTS_DIR: &str = "dc";
+
+/// The directory with all files of the platform on this machine: that of `dujiang up` if `data` belongs to one of its
+/// hosts, and otherwise `data` itself.
+pub fn root(data: &Path) -> &Path {
+    data.parent()
+        .filter(|parent| parent.ends_with(HOSTS_DIR))
+        .and_then(Path::parent)
+        .filter(|root| root.join(MARKER_FILE).exists())
+        .unwrap_or(data)
+}

@@ -1,0 +1,125 @@
+//! Learns the control servers from the assignment, and persists them for the host's other processes and its next start.
+
+use std::path::PathBuf;
+
+use dujiang_api::DcId;
+use dujiang_client::Client;
+use dujiang_service::control_servers::{self, RELOAD_INTERVAL};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use crate::cache::ResourceCache;
+use crate::shared::Shared;
+
+/// Keeps the list in a data directory, and a client's endpoints, current.
+pub(crate) struct Discovery {
+    data: PathBuf,
+    dc: DcId,
+    control: Client,
+    /// The list that was saved last. It is not saved twice, so that an address from `dujiang join` stays until it is used.
+    saved: Vec<String>,
+}
+
+impl Discovery {
+    pub(crate) fn new(shared: &Shared) -> Self {
+        Self {
+            data: shared.options.data.clone(),
+            dc: shared.options.dc.clone(),
+            control: shared.control.clone(),
+            saved: Vec::new(),
+        }
+    }
+
+    /// Runs until cancelled.
+    pub(crate) async fn run(mut self, resources: watch::Receiver<ResourceCache>) {
+        loop {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+
+            let current = resources.borrow().clone();
+            self.update(&current).await;
+        }
+    }
+
+    async fn update(&mut self, resources: &ResourceCache) {
+        let hosts = resources.hosts.values().map(|host| &host.spec);
+        let listed = control_servers::nearest_first(hosts, &self.dc);
+
+        if resources.synced
+            && listed != self.saved
+            && control_servers::supersedes(&listed, &self.control.endpoints())
+        {
+            let data = self.data.clone();
+            let save =
+                spawn_blocking(move || control_servers::save(&data, &listed).map(|()| listed));
+            match save.await.unwrap_or_else(|error| Err(error.into())) {
+                Ok(saved) => self.saved = saved,
+                Err(error) => tracing::error!(%error, "cannot save the list of control servers"),
+            }
+        }
+
+        self.control.reload_endpoints(&self.data);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_pki::testing::TestCa;
+
+    use super::*;
+    use crate::fixtures::{host, shared};
+
+    fn urls(numbers: &[u8]) -> Vec<String> {
+        let url = |number| format!("https://10.0.0.{number}:7000");
+        numbers.iter().map(url).collect()
+    }
+
+    /// An assignment whose control hosts in the data centers a, b and c have these last octets.
+    fn assignment(numbers: &[u8]) -> ResourceCache {
+        let hosts = ["a", "b", "c"]
+            .into_iter()
+            .zip(numbers)
+            .map(|(dc, number)| {
+                let mut control = host(dc);
+                control.spec.control = true;
+                control.spec.address = [10, 0, 0, *number].into();
+                control
+            });
+
+        ResourceCache {
+            synced: true,
+            ..ResourceCache::from_resources(vec![], hosts.collect(), vec![], vec![])
+        }
+    }
+
+    #[tokio::test]
+    async fn follows_replacement_of_every_control_host() {
+        let dir = tempfile::tempdir().unwrap();
+        let shared = shared(&TestCa::default(), "b", dir.path(), urls(&[1]));
+        let mut discovery = Discovery::new(&shared);
+        let reported_to =
+            || -> Vec<String> { shared.servers().iter().map(|server| server.url()).collect() };
+
+        for numbers in [[1, 2, 3], [4, 2, 3], [4, 5, 3], [4, 5, 6]] {
+            discovery.update(&assignment(&numbers)).await;
+        }
+        assert_eq!(reported_to(), urls(&[5, 4, 6]));
+        assert_eq!(control_servers::load(dir.path()).unwrap(), reported_to());
+
+        let cached = ResourceCache {
+            synced: false,
+            ..assignment(&[4, 2, 3])
+        };
+        for stranding in [assignment(&[]), assignment(&[1, 2, 3]), cached] {
+            discovery.update(&stranding).await;
+            assert_eq!(reported_to(), urls(&[5, 4, 6]));
+        }
+
+        control_servers::save(dir.path(), &urls(&[7, 5])).unwrap();
+        discovery.update(&assignment(&[4, 5, 6])).await;
+        assert_eq!(
+            reported_to(),
+            urls(&[7, 5]),
+            "an outdated assignment removes no address"
+        );
+    }
+}

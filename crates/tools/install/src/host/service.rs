@@ -1,0 +1,127 @@
+//! What keeps an installed host running, and what its machine must provide.
+
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Command;
+
+use dujiang_agent::ETCD;
+
+use super::config::HostConfig;
+use crate::data_dir::DataDir;
+use crate::failure::Failure;
+
+/// The data directory in the packaged systemd unit.
+const SERVICE_DATA: &str = "/var/lib/dujiang";
+
+/// Runs what `init` and `join` have installed: systemd on a server, or the supervisor of `dujiang up`.
+pub trait ServiceManager {
+    /// Checks that it can run an agent from this data directory, which need not exist yet.
+    fn check_directory(&self, data: &Path) -> Result<(), Failure>;
+
+    /// Checks that the agent will have the host's address.
+    fn check_address(&self, host: &HostConfig) -> Result<(), Failure>;
+
+    /// Starts the service of a data directory, unless it is running.
+    fn start(&self, data: &DataDir) -> Result<(), Failure>;
+
+    /// Tells the user where to find out why that service is not ready.
+    fn hint(&self, data: &DataDir) -> String;
+}
+
+/// Who starts the agent of a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    /// The packaged systemd unit.
+    Systemd,
+    /// The user, with `dujiang agent`.
+    External,
+}
+
+impl ServiceManager for Service {
+    fn check_directory(&self, data: &Path) -> Result<(), Failure> {
+        if *self == Self::External || data == Path::new(SERVICE_DATA) {
+            return Ok(());
+        }
+
+        let message = format!(
+            "the systemd unit uses {SERVICE_DATA}, not {}",
+            data.display()
+        );
+        Err(Failure::usage(message).hint(
+            "run this as root without --data, or pass --no-start and run `dujiang agent` yourself",
+        ))
+    }
+
+    fn check_address(&self, host: &HostConfig) -> Result<(), Failure> {
+        let HostConfig { name, spec, .. } = host;
+        TcpListener::bind(spec.socket(0))
+            .map(drop)
+            .map_err(|error| {
+                Failure::because(
+                    format!("this machine cannot listen on {}", spec.address),
+                    &error,
+                )
+                .hint(format!(
+                    "run this on {name}, or configure that address here"
+                ))
+            })
+    }
+
+    fn start(&self, _: &DataDir) -> Result<(), Failure> {
+        if *self == Self::External {
+            return Ok(());
+        }
+
+        let hint =
+            "install the dujiang package, or pass --no-start and run `dujiang agent` yourself";
+        let output = Command::new("systemctl")
+            .args(["enable", "--now", "dujiang.service"])
+            .output()
+            .map_err(|error| Failure::because("cannot run systemctl", &error).hint(hint))?;
+        if output.status.success() {
+            return Ok(());
+        }
+
+        let reason = String::from_utf8_lossy(&output.stderr);
+        Err(Failure::failed(format!("cannot start dujiang.service: {}", reason.trim())).hint(hint))
+    }
+
+    fn hint(&self, data: &DataDir) -> String {
+        let agent_log = match self {
+            Self::Systemd => "`journalctl -u dujiang`",
+            Self::External => "the output of `dujiang agent`",
+        };
+        format!("see {agent_log} and {}", data.join("log").display())
+    }
+}
+
+/// Opens or creates the data directory of a service, and checks that PostgreSQL is installed and can reach it.
+pub(super) fn create_directory(
+    path: &Path,
+    service: &dyn ServiceManager,
+) -> Result<DataDir, Failure> {
+    service.check_directory(path)?;
+    let data = DataDir::create(path)?;
+
+    dujiang_postgres::Installation::find()
+        .and_then(|postgres| postgres.check_reachable(&data.join("units")))
+        .map_err(|error| Failure::because("cannot run PostgreSQL", &error))?;
+    Ok(data)
+}
+
+/// Checks that this machine has the host's address and, for a member of the store, etcd.
+pub(super) fn check_machine(
+    host: &HostConfig,
+    service: &dyn ServiceManager,
+) -> Result<(), Failure> {
+    service.check_address(host)?;
+
+    if host.spec.is_store_member() && !Path::new(ETCD).exists() {
+        return Err(
+            Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
+                .hint("install it with `apt-get install etcd-server`"),
+        );
+    }
+
+    Ok(())
+}

@@ -1,0 +1,32 @@
+//! Requests a join token, whose private key never leaves this machine.
+
+use std::time::Duration;
+
+use dujiang_api::HostId;
+use dujiang_api::join::{JoinTokenRequest, JoinTokenResponse};
+use dujiang_client::Client;
+use dujiang_pki::{Bundle, JoinToken, SigningRequest};
+
+use crate::failure::Failure;
+
+/// Returns a token that admits `host` once within `ttl`, and the server's record of it.
+pub async fn create_token(
+    client: &Client,
+    host: &HostId,
+    ttl: Duration,
+) -> Result<(JoinToken, JoinTokenResponse), Failure> {
+    let failed = |error: dujiang_pki::Error| Failure::because("cannot create the token", &error);
+    let key = SigningRequest::new().map_err(failed)?;
+    let request = JoinTokenRequest {
+        host: host.clone(),
+        ttl_s: u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX),
+        request: key.pem().to_owned(),
+    };
+    let reply: JoinTokenResponse = client.post("/v1/tokens", &request).await?;
+
+    let issued = reply.certificate.clone();
+    let token = Bundle::from_response(&key, issued.certificate, issued.ca_certificate)
+        .and_then(JoinToken::new)
+        .map_err(failed)?;
+    Ok((token, reply))
+}
