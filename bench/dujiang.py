@@ -160,11 +160,11 @@ class Dujiang:
     def processes(self):
         """All processes but PostgreSQL's: pairs of kind and process id."""
         found = []
-        wanted = f"DUJIANG_DATA={self.data}".encode()
+        wanted = {f"DUJIANG_DATA={data}".encode() for data in [self.data, *self.data.glob("dc/*")]}
         for process in pathlib.Path("/proc").glob("[0-9]*"):
             try:
                 words = (process / "cmdline").read_bytes().split(b"\0")
-                ours = wanted in (process / "environ").read_bytes().split(b"\0") or str(self.data).encode() in words
+                ours = wanted.intersection((process / "environ").read_bytes().split(b"\0")) or str(self.data).encode() in words
                 name = (process / "comm").read_text().strip()
             except OSError:
                 continue  # the process exited

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use dujiang_api::{DcId, UnitId};
+use dujiang_install::host::HostConfig;
 use dujiang_service::{lock, proc};
 use jiff::Timestamp;
 
@@ -166,12 +167,12 @@ fn scan(dirs: &[PathBuf]) -> Replicas {
     };
     let mut replicas = Replicas::new();
 
-    for dc_dir in dirs
-        .iter()
-        .flat_map(|data| subdirs(&data.join("dc")).unwrap_or_default())
-    {
-        for replica in subdirs(&dc_dir.join("units")).unwrap_or_default() {
-            if let (Ok(dc), Ok(unit)) = (DcId::new(name(&dc_dir)), UnitId::new(name(&replica))) {
+    for host_dir in dirs.iter().flat_map(|data| hosts_in(data)) {
+        let config = HostConfig::find_in(&host_dir).ok().flatten();
+        let dc = config.map_or_else(|| name(&host_dir), |config| config.spec.dc.to_string());
+
+        for replica in subdirs(&host_dir.join("units")).unwrap_or_default() {
+            if let (Ok(dc), Ok(unit)) = (DcId::new(dc.as_str()), UnitId::new(name(&replica))) {
                 replicas
                     .entry(unit)
                     .or_default()
@@ -181,6 +182,13 @@ fn scan(dirs: &[PathBuf]) -> Replicas {
     }
 
     replicas
+}
+
+/// The directories that can hold replicas: those of the hosts of `up`, and that of an installed host itself.
+fn hosts_in(data: &Path) -> Vec<PathBuf> {
+    let mut dirs = subdirs(&data.join("dc")).unwrap_or_default();
+    dirs.push(data.to_owned());
+    dirs
 }
 
 fn is_primary(pgdata: &Path) -> bool {

@@ -37,6 +37,7 @@ export const messages = {
     drain: 'Drain',
     undrain: 'Undrain',
     'cordon-host': 'Cordon',
+    'certify-operator': 'Issue operator certificate to',
     'drain-host': 'Drain',
     'uncordon-host': 'Uncordon',
     'allow-failover': 'Reset flap protection',

@@ -37,6 +37,7 @@ export const messages = {
     drain: '摘除流量',
     undrain: '恢复流量',
     'cordon-host': '停止调度',
+    'certify-operator': '签发运维证书',
     'drain-host': '排空',
     'uncordon-host': '恢复调度',
     'allow-failover': '重置防抖动保护',

@@ -537,6 +537,25 @@ params! {
         /// The token's id.
         pub token: String,
     }
+    /// Issues an operator certificate to its requester, as `status.result`. Requires approval by another operator.
+    CertifyOperator = "certify-operator", |params| Target::new("users", &params.operator), {
+        /// The requester's name.
+        pub operator: String,
+        /// Validity in days from the approval, at most 90.
+        pub days: u16,
+        /// A PEM certificate signing request for a key that only the requester has.
+        pub request: String,
+    }
+}
+
+impl CertifyOperator {
+    /// Bounds the use of a stolen certificate.
+    pub const DAYS_MAX: u16 = 90;
+
+    /// The lifetime of a certificate that is valid for `days`.
+    pub fn lifetime(days: u16) -> std::time::Duration {
+        std::time::Duration::from_secs(u64::from(days) * 24 * 60 * 60)
+    }
 }
 
 /// The `status.result` of a drain or undrain.

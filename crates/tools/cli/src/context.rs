@@ -80,10 +80,15 @@ impl Context {
         &self.data
     }
 
+    /// Whether `--control` or a login selects the platform, so that the data directory says nothing about it.
+    pub(crate) fn is_remote(&self) -> Result<bool, Failure> {
+        Ok(!self.globals.control.is_empty() || self.selected()?.login.is_some())
+    }
+
     /// The directory for the lock, journals and evidence of drills: the data directory of `dujiang up`, or else the
     /// user's state directory, which is created.
     pub fn drill_dir(&self) -> Result<PathBuf, Failure> {
-        if self.globals.control.is_empty() && !is_installed_host(&self.data) {
+        if !self.is_remote()? && !is_installed_host(&self.data) {
             return Ok(self.data.clone());
         }
 

@@ -7,6 +7,7 @@ use dujiang_api::operation::{Apply, ChangeUser, Delete, Join, Operation};
 use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
 
+use super::certify_operator::CertifyOperatorWorkflow;
 use super::submission::{Submitted, check_shown, outdated, show_changes, submit};
 use super::workflow::{Admission, Context, Execution, Workflow, Workflows};
 use crate::admission::{self, AdmissionRequest};
@@ -21,6 +22,7 @@ use crate::{join_tokens, user_changes};
 pub(crate) fn built_in() -> Workflows {
     let mut workflows = Workflows::default();
     workflows.register::<ChangeUserWorkflow>();
+    workflows.register::<CertifyOperatorWorkflow>();
     workflows.register::<ApplyWorkflow>();
     workflows.register::<DeleteWorkflow>();
     workflows.register::<JoinWorkflow>();

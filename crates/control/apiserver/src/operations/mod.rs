@@ -1,6 +1,7 @@
 //! Runs workflows in the API server: their registry, admission, four-eyes approval, execution and retention.
 
 mod administration;
+mod certify_operator;
 mod controller;
 mod handlers;
 mod references;

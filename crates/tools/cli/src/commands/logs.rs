@@ -1,4 +1,4 @@
-//! `dujiang logs`: prints and follows the log files in the data directory.
+//! `dujiang logs`: prints and follows logs, from the data directory or through the API.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dujiang_api::DcId;
 use dujiang_install::Failure;
+use dujiang_install::data_dir::is_installed_host;
 use serde::Serialize;
 
 use super::log_search::{self, Search};
@@ -24,8 +25,8 @@ const CHUNK_BYTES: u64 = 1 << 20;
 NAME is a process: supervisor, control, agent, gateway, an instance such as shop-0, or a unit's database such as
 unit-1; a substring also matches. Without NAME, all logs are shown.
 
-Without a scope or a search option, the files in --data are read. Otherwise the API searches the
-logs of all data centers; NAME is then a process type: agent, gateway, shop, postgres.
+With --control, a login, a scope or a search option, the API searches the logs of all hosts; NAME is
+then a process type: agent, gateway, shop, postgres. Otherwise the files in --data are read.
 
 QUERY consists of terms, \"quoted phrases\", fields (status=503) and exclusions (-term).
 
@@ -62,7 +63,7 @@ const SHARED_PROCESSES: [&str; 4] = ["agent", "control", "gateway", "postgres"];
 /// A log file and the read position in it.
 #[derive(Debug)]
 struct LogFile {
-    /// `None` for the supervisor and a single control server.
+    /// `None` for the logs of the data directory itself.
     dc: Option<String>,
     process: String,
     path: PathBuf,
@@ -83,7 +84,9 @@ struct Entry<'a> {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let scope = context.selected()?.scope;
     let mut filters = args.search.filters(&scope)?;
-    if !scope.is_platform() || filters.iter().any(|(_, value)| value.is_some()) {
+    let is_elsewhere =
+        context.is_remote()? || args.dc.is_some() && is_installed_host(context.data());
+    if is_elsewhere || !scope.is_platform() || filters.iter().any(|(_, value)| value.is_some()) {
         let process = match args.name.as_deref() {
             Some(application) if !SHARED_PROCESSES.contains(&application) => {
                 Some(scopes::id_of(&scope, application)?)

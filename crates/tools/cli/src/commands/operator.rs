@@ -1,18 +1,21 @@
-//! `dujiang operator create`: issues an operator certificate from the local CA.
+//! `dujiang operator create`: obtains an operator certificate from a control host's keys, or through the API.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dujiang_api::operation::{CertifyOperator, Operation, OperationSpec};
+use dujiang_api::protocol::Certificate;
+use dujiang_client::Client;
 use dujiang_install::Failure;
-use dujiang_pki::{CaDirectory, Error, SpiffeId};
+use dujiang_install::data_dir::key_dir;
+use dujiang_pki::{Bundle, Error, KeyStore, SigningRequest, SpiffeId};
 use serde_json::json;
 
 use crate::context::Context;
+use crate::operations;
 use crate::output::{self, Format};
 
-/// Operator certificates are neither renewed nor revoked, so their lifetime is limited.
-const DAYS_MAX: u16 = 90;
-const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
+const APPROVAL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Issue operator certificates
 #[derive(Debug, clap::Args)]
@@ -27,10 +30,11 @@ enum Command {
     Create(Create),
 }
 
-/// Issue an operator certificate; requires access to the platform CA's key
+/// Issue an operator certificate
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The API does not issue these certificates, because a second identity would defeat four-eyes approval.
+On a control host, its keys sign for any name. With --control or a login, an administrator requests a
+certificate in their own name, and the command waits until another operator approves it.
 Use the file with --identity FILE or DUJIANG_IDENTITY.
 
 Examples:
@@ -44,7 +48,7 @@ struct Create {
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     /// Validity in days
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(DAYS_MAX)))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(CertifyOperator::DAYS_MAX)))]
     days: u16,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
@@ -61,10 +65,19 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         );
     }
 
-    let name = create(args, context).map_err(|error| {
-        Failure::because("cannot issue the certificate", &error)
-            .hint("run this on the host with the data directory, as the user who runs the platform")
-    })?;
+    let bundle = if context.is_remote()? {
+        context.block_on(request(args, &context.client()?.unscoped()))?
+    } else {
+        issue(args, context).map_err(|error| {
+            Failure::because("cannot issue the certificate", &error)
+                .hint("run this on a control host, as the user who runs the platform, or after `dujiang login`")
+        })?
+    };
+    let name = bundle
+        .write(&args.out)
+        .and_then(|()| bundle.name())
+        .map_err(Failure::file("write", &args.out))?;
+
     match args.output {
         Format::Json => output::json(&json!({"identity": name.to_string(), "file": args.out})),
         Format::Table => output::line(format_args!(
@@ -75,10 +88,44 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
 }
 
-fn create(args: &Create, context: &Context) -> Result<SpiffeId, Error> {
-    let ca = CaDirectory::of(context.data()).platform()?;
+/// Needs no control plane, so that operators can get certificates for its recovery.
+fn issue(args: &Create, context: &Context) -> Result<Bundle, Error> {
+    let ca = KeyStore::open(&key_dir(context.data()))?.platform_ca();
     let name = SpiffeId::operator(ca.platform(), &args.name)?;
-    let lifetime = Duration::from_secs(u64::from(args.days) * SECONDS_PER_DAY);
-    ca.issue_for(&name, &[], lifetime)?.write(&args.out)?;
-    Ok(name)
+
+    ca.issue_for(&name, &[], CertifyOperator::lifetime(args.days))
+}
+
+/// Waits until the request is approved, rejected or expired. The private key exists only in this process until then.
+async fn request(args: &Create, client: &Client) -> Result<Bundle, Failure> {
+    let failed = |error: Error| Failure::because("cannot create the certificate", &error);
+    let key = SigningRequest::new().map_err(failed)?;
+    let params = CertifyOperator {
+        operator: args.name.clone(),
+        days: args.days,
+        request: key.pem().to_owned(),
+    };
+
+    let mut operation: Operation = client
+        .post("/v1/operations", &OperationSpec::new(&params))
+        .await?;
+    let path = format!("/v1/operations/{}", operation.name());
+    eprintln!(
+        "waiting until another operator runs: dujiang approve {}",
+        operation.name()
+    );
+
+    while !operation.status.state.is_finished() {
+        tokio::time::sleep(APPROVAL_POLL_INTERVAL).await;
+        match client.get(&path).await.map_err(Failure::from) {
+            Err(failure) if failure.is_unreachable() => {}
+            response => operation = response?,
+        }
+    }
+    operations::outcome(&operation)?;
+
+    let issued: Certificate =
+        serde_json::from_value(operation.status.result.unwrap_or_default())
+            .map_err(|error| Failure::because("cannot decode the operation's result", &error))?;
+    Bundle::from_response(&key, issued.certificate, issued.ca_certificate).map_err(failed)
 }

@@ -7,6 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use dujiang_api::PlatformId;
 use dujiang_pki::{Bundle, CaDirectory, IssuancePolicy};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::time::timeout;
+
+use crate::support::{DEADLINE, TestServer, dujiang};
 
 fn create(data: &Path, name: &str, out: &Path) -> Option<i32> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dujiang"));
@@ -60,4 +64,55 @@ fn issues_operator_certificate() {
         Some(2),
         "an existing file is not overwritten"
     );
+}
+
+#[tokio::test]
+async fn api_certifies_only_its_requester_after_approval() {
+    let server = TestServer::start().await;
+    server
+        .expect(
+            "operator create li --out li.pem",
+            1,
+            "must request their own",
+        )
+        .await;
+
+    let mut request = server
+        .command(&["operator", "create", "zhang", "--out", "renewed.pem"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(request.stderr.take().unwrap()).lines();
+    let line = timeout(DEADLINE, lines.next_line())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
+    let (_, operation) = line.split_once("dujiang approve ").expect(&line);
+
+    let succeeds_as = async |identity: &str, args: &[&str]| {
+        let mut command = dujiang();
+        command
+            .args(args)
+            .args(["--control", &server.control, "--identity"])
+            .arg(server.path(identity));
+        command.output().await.unwrap().status.success()
+    };
+    assert!(!succeeds_as("zhang.pem", &["approve", operation]).await);
+    assert!(!server.path("renewed.pem").exists());
+
+    assert_eq!(
+        create(server.dir.path(), "li", &server.path("li.pem")),
+        Some(0)
+    );
+    assert!(succeeds_as("li.pem", &["approve", operation]).await);
+    assert!(
+        timeout(DEADLINE, request.wait())
+            .await
+            .unwrap()
+            .unwrap()
+            .success()
+    );
+    assert!(succeeds_as("renewed.pem", &["token", "list"]).await);
 }

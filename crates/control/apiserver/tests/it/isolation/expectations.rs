@@ -78,6 +78,8 @@ pub(super) fn parameter(name: &str) -> Value {
         "release" => json!(format!("{NAME}-1")),
         "plan" => json!({"application": NAME, "revision": 1, "lock_timeout_ms": 1}),
         "job" => json!({"migrate": parameter("plan")}),
+        "operator" | "request" => json!("li"),
+        "days" => json!(30),
         "command" => json!(["a"]),
         "kind" => json!("units"),
         "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason" | "stage"

@@ -6,6 +6,7 @@ use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::{LastFailover, UnitSpec};
 use dujiang_api::{Epoch, HostId};
 use dujiang_iaas::kinds::EnvironmentSpec;
+use dujiang_pki::SigningRequest;
 use dujiang_store::Txn;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -16,6 +17,8 @@ use crate::server::{TestServer, data_center, host};
 use crate::tenants::{id, make_cloud};
 
 const UNIT_KEY: &str = "units/unit-1";
+/// The effect of a workflow that changes nothing but its own `status.result`.
+const RESULT: (&str, &str) = ("", "");
 
 cases! { setup:
     move_unit => "move",
@@ -34,6 +37,7 @@ cases! { setup:
     undelete => "undelete",
     change_user => "change-user",
     join => "join",
+    certify_operator => "certify-operator",
 }
 
 struct PlatformCase {
@@ -166,6 +170,13 @@ impl PlatformCase {
                     ),
                 )
             }
+            "certify-operator" => {
+                let key = SigningRequest::new().unwrap();
+                (
+                    json!({"operator": "test", "days": 1, "request": key.pem()}),
+                    RESULT,
+                )
+            }
             "change-user" => {
                 server
                     .put("/v1/users/li", &json!({"roles": ["member"]}))
@@ -222,6 +233,13 @@ impl Case for PlatformCase {
     }
 
     async fn effect(&self) -> Option<Value> {
+        if self.effect == RESULT {
+            let all = operations(&self.server).await;
+            return all
+                .into_iter()
+                .find_map(|operation| operation.status.result);
+        }
+
         let (key, pointer) = self.effect;
         stored(&self.server, key, pointer).await
     }

@@ -184,7 +184,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let progress = |message: &str| spinner.update(message);
     let drill = |scenario: Scenario, duration: &Option<Duration>, common: &CommonArgs| {
         let report = context.block_on(run_exclusive(data, async |cancel| {
-            let client = context.local_client()?;
+            let client = context.client()?.unscoped();
             let application = common
                 .application
                 .as_deref()
@@ -257,7 +257,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Plan { file, check: true } => print::plan(&Plan::read(file)?, args.output),
         Command::Plan { file, check: false } => {
             let plan = Plan::read(file)?;
-            let client = context.local_client()?;
+            let client = context.client()?.unscoped();
             let results = context.block_on(run_exclusive(data, async |cancel| {
                 Ok(plan.run(&client, data, cancel, &progress).await)
             }));
@@ -278,7 +278,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 skip_test_promotion: *skip_test_promotion,
             };
             let report = context.block_on(readiness::run(
-                &context.local_client()?,
+                &context.client()?.unscoped(),
                 data,
                 &scope,
                 &progress,
@@ -296,7 +296,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Execute { operation } => {
             let report = context.block_on(run_exclusive(data, async |cancel| {
                 dujiang_drill::execute(
-                    &context.local_client()?,
+                    &context.client()?.unscoped(),
                     data,
                     operation.as_str(),
                     cancel,

@@ -1,0 +1,94 @@
+//! The `certify-operator` workflow, with which an administrator obtains or renews an operator certificate remotely.
+//!
+//! The certificate always has the requester's name, because a second identity would defeat four-eyes approval. It permits
+//! more than any role does, so its approver must have one too.
+
+use dujiang_access::Action;
+use dujiang_api::Code;
+use dujiang_api::operation::{CertifyOperator, Operation};
+use dujiang_api::protocol::Certificate;
+use dujiang_pki::SpiffeId;
+use dujiang_workflow::{Progress, Step};
+
+use super::workflow::{Admission, Context, Execution, Workflow};
+use crate::approval::APPROVAL_TTL;
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+pub(super) struct CertifyOperatorWorkflow;
+
+impl Workflow for CertifyOperatorWorkflow {
+    type Params = CertifyOperator;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "sign").point_of_no_return()];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::UsersWrite);
+    const EVIDENCE: bool = false;
+
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &CertifyOperator,
+    ) -> ApiResult<Admission> {
+        let CertifyOperator { operator, days, .. } = params;
+        if ctx.is_approval && !caller.has_certificate() {
+            let detail = "approve this with an operator certificate; every control host has one";
+            return Err(ApiError::new(Code::Forbidden, detail));
+        }
+        if !ctx.is_approval && *operator != caller.name {
+            let detail = format!(
+                "you are {}; {operator} must request their own certificate",
+                caller.name
+            );
+            return Err(ApiError::new(Code::Forbidden, detail));
+        }
+
+        // Nobody is asked to approve a request that cannot be signed.
+        sign(&ctx.app, params)?;
+
+        let summary = format!("issue {operator} an operator certificate for {days} d");
+        Ok(Admission::new(summary).approval(APPROVAL_TTL))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &CertifyOperator,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let certificate = sign(&ctx.app, params)?;
+        operation.status.result =
+            Some(serde_json::to_value(certificate).map_err(ApiError::internal)?);
+
+        Ok(Progress::Done)
+    }
+}
+
+fn sign(app: &App, params: &CertifyOperator) -> ApiResult<Certificate> {
+    let days_max = CertifyOperator::DAYS_MAX;
+    if !(1..=days_max).contains(&params.days) {
+        return Err(ApiError::invalid(format!(
+            "params.days: must be between 1 and {days_max}"
+        )));
+    }
+
+    let ca = app.trust.ca();
+    let name = SpiffeId::operator(ca.platform(), &params.operator)
+        .map_err(|error| ApiError::invalid(format!("params.operator: {error}")))?;
+    let certificate = ca
+        .sign_for(
+            &params.request,
+            &name,
+            &[],
+            CertifyOperator::lifetime(params.days),
+        )
+        .map_err(|error| ApiError::invalid(format!("params.request: {error}")))?;
+
+    Ok(Certificate {
+        certificate,
+        ca_certificate: ca.certificate().to_owned(),
+        revocation_list: String::new(),
+    })
+}
