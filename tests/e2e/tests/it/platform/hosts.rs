@@ -54,17 +54,10 @@ fn address(cluster: &Cluster, host: &str) -> String {
 }
 
 /// Runs `init` or `join`, and starts the agent when systemd would.
-async fn install(machine: &Cluster, args: &[&str]) -> Child {
+pub(super) async fn install(machine: &Cluster, args: &[&str]) -> Child {
     let start_agent = async {
-        let is_complete = |config: Value| {
-            config["spec"]["control"] != true || !config["initial_members"].is_null()
-        };
-        let read =
-            || serde_json::from_slice(&std::fs::read(machine.data().join("host.json")).ok()?).ok();
-        wait_until("the host is configured", async || {
-            read().is_some_and(is_complete)
-        })
-        .await;
+        let config = machine.data().join("host.json");
+        wait_until("the host is configured", async || config.exists()).await;
 
         let log = std::fs::File::create(machine.data().with_file_name("agent.log")).unwrap();
         Ok(machine
@@ -145,7 +138,7 @@ impl Installation {
     }
 
     fn control_urls(&self) -> Vec<String> {
-        self.first.control().unwrap().endpoints().to_vec()
+        self.first.control().unwrap().endpoints()
     }
 
     async fn run(&self, args: &[&str]) -> String {
@@ -296,8 +289,7 @@ async fn hosts_join_drain_fail_and_are_replaced() {
     let worker = platform.others["chengdu-1b"].dir.data().to_owned();
     assert!(!worker.join("secret").exists() && !worker.join("ca").exists());
     let keys: HostKeys =
-        serde_json::from_slice(&std::fs::read(worker.join("dc/chengdu-1/keyring.json")).unwrap())
-            .unwrap();
+        serde_json::from_slice(&std::fs::read(worker.join("keyring.json")).unwrap()).unwrap();
     assert_eq!(keys.passwords.into_keys().collect::<Vec<_>>(), [unit(2)]);
 
     let scopes = "customers:write,accounts:open,accounts:read,cash:write";
@@ -372,7 +364,7 @@ async fn hosts_join_drain_fail_and_are_replaced() {
             .success()
     );
     assert_eq!(failures.load(Ordering::Relaxed), 0);
-    let revoked = Identity::from_file(&worker.join("dc/chengdu-1/identity/agent.pem")).unwrap();
+    let revoked = Identity::from_file(&worker.join("identity/agent.pem")).unwrap();
     let denied = Client::new(&platform.control_urls(), &revoked)
         .unwrap()
         .get::<serde_json::Value>("/v1/agents/chengdu-1b/status")

@@ -4,6 +4,7 @@ mod alerts;
 mod authentication;
 mod backups;
 mod console;
+mod control_addresses;
 mod control_outage;
 mod dns;
 mod drift;
