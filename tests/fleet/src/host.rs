@@ -12,7 +12,9 @@ use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::readiness::Findings;
 use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
 use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
-use dujiang_assignment::{Assignment, AssignmentPatch, SNAPSHOT_EVENT, StorageReport, Work};
+use dujiang_assignment::{
+    Assignment, AssignmentPatch, AssignmentReceiver, SNAPSHOT_EVENT, StorageReport, Work,
+};
 use dujiang_client::{Client, Error, Event, Method};
 use dujiang_database::report::DatabaseReport;
 use dujiang_release::build::{BuildProgress, BuildRequest, Repository};
@@ -64,6 +66,7 @@ struct HostState {
     session: String,
     /// `None` before the first snapshot.
     assignment: watch::Sender<Option<Arc<Assignment>>>,
+    receiver: Mutex<AssignmentReceiver>,
     /// The version of the gateway's routing table.
     table: watch::Sender<Revision>,
     /// Keeps the gateway's reports in order, which have no sequence number.
@@ -91,6 +94,7 @@ impl FakeHost {
             options,
             session: uuid::Uuid::new_v4().to_string(),
             assignment: watch::Sender::default(),
+            receiver: Mutex::default(),
             table: watch::Sender::default(),
             gateway_lock: tokio::sync::Mutex::default(),
             memory: Mutex::default(),
@@ -177,8 +181,8 @@ impl HostState {
         }
 
         self.assignment.send_modify(|assignment| {
-            assignment.take_if(|_| event.name == SNAPSHOT_EVENT);
-            Arc::make_mut(assignment.get_or_insert_default()).apply(patch);
+            let assignment = Arc::make_mut(assignment.get_or_insert_default());
+            lock(&self.receiver).apply(assignment, patch, event.name == SNAPSHOT_EVENT);
         });
         Ok(())
     }

@@ -151,7 +151,7 @@ impl Request {
             .await
             .map_err(|source| client.unreachable(source))?;
 
-        Ok(serde_json::from_slice(if body.is_empty() {
+        Ok(dujiang_api::tolerant::from_slice(if body.is_empty() {
             b"null"
         } else {
             &body[..]

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
+use dujiang_api::tolerant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -65,7 +66,7 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
             io::ErrorKind::InvalidData,
             "the file is larger than 16 MiB",
         )),
-        Some(_) => Ok(Some(serde_json::from_slice(&fs::read(path)?)?)),
+        Some(_) => Ok(Some(tolerant::from_slice(&fs::read(path)?)?)),
         None => Ok(None),
     }
 }

@@ -1,6 +1,7 @@
 //! Building blocks of the platform's long-running processes: HTTP serving, atomic files, process supervision,
 //! sandboxes, logging and metrics.
 
+pub mod build;
 pub mod clock;
 pub mod control_servers;
 pub mod files;

@@ -13,6 +13,7 @@ pub mod model;
 mod redb_store;
 pub mod resources;
 pub mod store;
+pub mod versioned;
 pub mod watch;
 
 use std::path::Path;

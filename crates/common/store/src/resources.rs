@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dujiang_api::tolerant;
 use dujiang_api::{Kind, Object, Resource, Revision};
 use serde::Serialize;
 
@@ -96,7 +97,7 @@ pub fn decode<K: Kind>(entry: &Entry) -> Result<Object<K>> {
         detail,
     };
     let resource: Object<K> =
-        serde_json::from_slice(&entry.value).map_err(|error| corrupt(error.to_string()))?;
+        tolerant::from_slice(&entry.value).map_err(|error| corrupt(error.to_string()))?;
 
     if resource.kind != K::KIND || resource.key() != entry.key {
         return Err(corrupt(format!(

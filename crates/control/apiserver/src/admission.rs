@@ -9,6 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::diff::{Diff, FieldChange};
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
@@ -476,6 +477,35 @@ impl AdmissionStep for Validation {
             request.marked = Some(marked);
         }
 
-        Ok(())
+        require_readable(app, request)
     }
+}
+
+/// Refuses a write whose validation may have overlooked an unreadable resource: a conflicting one, or for a deletion a dependent.
+fn require_readable(app: &App, request: &AdmissionRequest<'_>) -> ApiResult<()> {
+    let cache = app.cache();
+    let kind = request.kind;
+    let plural = kind.info.plural.as_str();
+
+    // Repairs and emergency operations must remain possible.
+    if plural == OperationSpec::PLURAL || cache.unreadable.contains_key(&kind.key(request.name)) {
+        return Ok(());
+    }
+
+    let is_affected = if request.new.is_some() {
+        cache
+            .unreadable_of(&[plural])
+            .chain(cache.unreadable_of(kind.related))
+            .count()
+            > 0
+    } else {
+        cache.is_incomplete()
+    };
+    if is_affected {
+        // The record may be another tenant's, so it is not named.
+        let detail = "this cannot be validated while a stored record is unreadable; an operator finds it with `dujiang status`";
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+
+    Ok(())
 }

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use dujiang_api::Registry;
+use dujiang_api::unknown_fields::{KnownPart, known_part};
 use dujiang_cluster::controller::{Controller, Settings};
+use dujiang_store::versioned::RecordTypes;
 use futures_util::future::BoxFuture;
 
 use crate::admission::AdmissionStep;
+use crate::authn::{factors, users};
 use crate::deletion::GarbageCollector;
 use crate::flow_control::FlowControl;
 use crate::operations::{self, Workflows};
@@ -45,6 +48,7 @@ impl Default for Extensions {
             state: axum::http::Extensions::new(),
         };
         operations::routes(&mut extensions.routes);
+        extensions.state(record_types());
         extensions.state(FlowControl::default());
         extensions.state(handlers::DiscoveryCache::default());
         extensions.state(handlers::ReportCache::default());
@@ -67,6 +71,17 @@ impl Default for Extensions {
 
         extensions
     }
+}
+
+/// The records besides resources that keep unknown fields, and whose format can change.
+fn record_types() -> RecordTypes {
+    let types: [(&str, KnownPart); 2] = [
+        (factors::PREFIX, known_part::<factors::Factor>),
+        (users::PREFIX, known_part::<users::User>),
+    ];
+    let by_segment = types.map(|(prefix, known)| (prefix.trim_end_matches('/').to_owned(), known));
+
+    RecordTypes(by_segment.into())
 }
 
 impl Extensions {

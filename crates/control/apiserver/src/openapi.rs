@@ -36,7 +36,7 @@ impl OpenApiDocument {
         document["info"] = json!({
             "title": "Dujiang control plane",
             "description": "Resources, operations, watches and status. Errors are RFC 9457 problem details.",
-            "version": env!("CARGO_PKG_VERSION"),
+            "version": dujiang_service::build::current().version,
         });
         add_kinds(&mut document["components"]["schemas"], kinds);
 

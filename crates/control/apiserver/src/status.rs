@@ -58,6 +58,7 @@ pub(crate) fn status(app: &App) -> Status {
         leader: app.leader.name(),
         revision: cache.revision,
         routing: app.routing_version(),
+        version: cache.platform_version.clone(),
         units: units.collect(),
         hosts: hosts(app, &cache),
         agents: agents(app, &cache),
@@ -129,6 +130,7 @@ fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
             HostView {
                 dc: host.spec.dc.clone(),
                 phase: host.status.phase,
+                version: observed.version_of(name),
                 member: MemberReport::of(&host.spec, member.filter(|_| reporting)),
                 reporting,
                 age_ms,

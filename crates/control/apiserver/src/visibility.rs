@@ -85,6 +85,7 @@ impl Visibility {
             leader: status.leader,
             revision: status.revision,
             routing: status.routing,
+            version: None,
             operations: status.operations,
             units: status.units,
             agents: agents.collect(),

@@ -13,6 +13,8 @@ pub struct Record {
     /// The key, value and revision as stored.
     pub entry: Entry,
     pub(crate) index_keys: Vec<String>,
+    /// Why a resource cannot be decoded.
+    pub(crate) error: Option<String>,
     /// Filled on first use: a document is several times larger than its JSON, and many are never read.
     decoded: OnceLock<Option<Decoded>>,
 }
@@ -20,16 +22,24 @@ pub struct Record {
 impl Record {
     pub(crate) fn new(kinds: &Registry, entry: Entry) -> Arc<Self> {
         let mut index_keys = Vec::new();
-        if let Some(kind) = kinds.get(split_key(&entry.key).0)
-            && let Some(document) = parse(&entry)
-        {
-            let terms = index::terms(kinds, kind, &document);
-            index_keys.extend(terms.into_iter().map(|term| term + &entry.key));
+        let mut error = None;
+        if let Some(kind) = kinds.get(split_key(&entry.key).0) {
+            let checked = parse(&entry).and_then(|document| {
+                let terms = index::terms(kinds, kind, &document);
+                index_keys.extend(terms.into_iter().map(|term| term + &entry.key));
+
+                if document.kind != kind.info.kind {
+                    return Err(serde::de::Error::custom("it has another kind"));
+                }
+                (kind.check_readable)(&document)
+            });
+            error = checked.err().map(|error| error.to_string());
         }
 
         Arc::new(Self {
             entry,
             index_keys,
+            error,
             decoded: OnceLock::new(),
         })
     }
@@ -37,7 +47,7 @@ impl Record {
     /// The resource in both forms; `None` if the entry is corrupt or not a resource.
     pub fn decoded(&self) -> Option<&Decoded> {
         self.decoded
-            .get_or_init(|| parse(&self.entry).map(Decoded::new))
+            .get_or_init(|| parse(&self.entry).ok().map(Decoded::new))
             .as_ref()
     }
 
@@ -88,7 +98,7 @@ pub(crate) fn split_key(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or((key, ""))
 }
 
-fn parse(entry: &Entry) -> Option<Document> {
-    let document: Document = serde_json::from_slice(&entry.value).ok()?;
-    Some(document.with_revision(entry.revision))
+fn parse(entry: &Entry) -> serde_json::Result<Document> {
+    let document: Document = serde_json::from_slice(&entry.value)?;
+    Ok(document.with_revision(entry.revision))
 }

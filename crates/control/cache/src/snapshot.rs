@@ -15,6 +15,8 @@ use dujiang_api::platform::{
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::upgrade::{HostStage, UpgradeProgress};
+use dujiang_api::version::{PLATFORM_VERSION_KEY, PlatformVersion};
 use dujiang_api::{
     AppId, DcId, Document, HostId, Kind, Object, OperationId, Registry, Revision, Scope, UnitId,
 };
@@ -24,7 +26,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::index;
-use crate::record::{Change, Record};
+use crate::record::{Change, Record, split_key};
 use crate::shared_map::SharedMap;
 
 /// Key of the [`Restored`] record. It is outside `control/`, so that backups include it.
@@ -44,6 +46,7 @@ pub(crate) const BARRIER_KEY: &str = "control/barrier";
 /// Key prefixes of the cached records that are not resources.
 const RECORD_PREFIXES: &[&str] = &[
     APPLIED_MIGRATIONS_PREFIX,
+    PLATFORM_VERSION_KEY,
     RESTORE_KEY,
     REVOKED_HOSTS,
     SEEDED_STANDARDS_KEY,
@@ -93,8 +96,10 @@ pub struct ResourceCache {
     pub backends: SharedMap<String, BackendRoute>,
     /// Unfinished operations.
     pub operations: SharedMap<OperationId, Operation>,
-    /// Decoding errors by key. These records are absent above, so that no controller acts on them.
+    /// Decoding errors by key. These records are missing above and from all queries; see [`Self::is_incomplete`].
     pub unreadable: BTreeMap<String, String>,
+    /// The versions that hosts may run; `None` until the first leader has stored them.
+    pub platform_version: Option<PlatformVersion>,
     /// The last restore of the store.
     pub restored: Option<Restored>,
     /// Names of disabled users.
@@ -111,6 +116,27 @@ impl ResourceCache {
         let mut cache = Self::default();
         cache.replace_all(kinds, listing);
         cache
+    }
+
+    /// Whether a record is unreadable. What a query does not find may then still exist, so nothing may be removed for its absence.
+    pub fn is_incomplete(&self) -> bool {
+        !self.unreadable.is_empty()
+    }
+
+    /// The keys of the unreadable resources of some kinds.
+    pub fn unreadable_of<'a>(&'a self, plurals: &'a [&str]) -> impl Iterator<Item = &'a String> {
+        self.unreadable
+            .keys()
+            .filter(move |key| plurals.contains(&split_key(key).0))
+    }
+
+    /// The host whose gateway an upgrade or a rollback is about to restart.
+    pub fn restarting_host(&self) -> Option<HostId> {
+        let host = self
+            .operations
+            .values()
+            .find_map(|operation| UpgradeProgress::of(operation)?.host)?;
+        (host.stage <= HostStage::Switch).then_some(host.name)
     }
 
     /// The record with a store key, even if it is corrupt.
@@ -340,9 +366,16 @@ impl ResourceCache {
         }
 
         self.unreadable.remove(key);
-        if let (Err(error), Some(_)) = (self.update_views(key, entry), entry) {
-            tracing::error!(key, %error, "ignoring a corrupt record");
-            self.unreadable.insert(key.to_owned(), error.to_string());
+        let view_error = self
+            .update_views(key, entry)
+            .err()
+            .map(|error| error.to_string());
+        if let Some(error) = self
+            .record(key)
+            .and_then(|record| record.error.clone().or(view_error))
+        {
+            tracing::error!(key, error, "a record is unreadable");
+            self.unreadable.insert(key.to_owned(), error);
         }
     }
 
@@ -418,6 +451,9 @@ impl ResourceCache {
                 } else {
                     self.disabled_users.remove(name);
                 }
+            }
+            None if key == PLATFORM_VERSION_KEY => {
+                self.platform_version = entry.map(parse).transpose()?;
             }
             None if key == RESTORE_KEY => {
                 self.restored = entry.map(parse).transpose()?;

@@ -1,5 +1,6 @@
 //! JSON encoding of store records.
 
+use dujiang_api::tolerant;
 use dujiang_api::{Document, Revision};
 use dujiang_store::{Entry, Error, Result, Store};
 use serde::Serialize;
@@ -21,7 +22,7 @@ pub async fn read<T: DeserializeOwned>(store: &dyn Store, key: &str) -> Result<O
 
 /// Decodes a record.
 pub fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<Stored<T>> {
-    match serde_json::from_slice(&entry.value) {
+    match tolerant::from_slice(&entry.value) {
         Ok(value) => Ok(Stored {
             value,
             revision: entry.revision,

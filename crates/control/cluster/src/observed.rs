@@ -6,6 +6,7 @@ use std::time::Instant;
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::report::GatewayReport;
 use dujiang_api::validation::join;
+use dujiang_api::version::COMPONENT;
 use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_cache::ResourceCache;
 use dujiang_unit::rpo::LagTracker;
@@ -131,6 +132,16 @@ impl Observed {
                 now_ms,
             );
         }
+    }
+
+    /// The version of Dujiang that a host's agent has last reported.
+    pub fn version_of(&self, host: &HostId) -> Option<String> {
+        self.agents
+            .get(host)?
+            .report
+            .versions
+            .get(COMPONENT)
+            .cloned()
     }
 
     /// The distinct reported software versions, keyed by `COMPONENT@DC`.

@@ -3,17 +3,31 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dujiang_api::backend::EXTERNAL_SYSTEMS;
 use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
-use dujiang_api::host::{Host, instance_addresses, serving_addresses};
-use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec};
+use dujiang_api::host::{Host, HostSpec, instance_addresses, serving_addresses};
+use dujiang_api::platform::{ANY_HOST, Application, ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::{AppId, HostId, Kind as _, UnitId};
 use dujiang_cache::ResourceCache;
 use dujiang_routing::table::{ApplicationRoute, CanaryRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
+
+/// The kinds that the table is derived from.
+const ROUTED_KINDS: &[&str] = &[
+    ApiSpec::PLURAL,
+    ApplicationSpec::PLURAL,
+    DataCenterSpec::PLURAL,
+    DurableCacheSpec::PLURAL,
+    "environments",
+    EXTERNAL_SYSTEMS,
+    HostSpec::PLURAL,
+    SubscriptionSpec::PLURAL,
+    UnitSpec::PLURAL,
+];
 
 /// Builds the table, with the cache's revision as its version. [`Outdated::between`] must cover all that it reads.
 pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
@@ -44,6 +58,7 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
         revoked: cache.revoked_hosts.clone(),
         backends: cache.backends.values().cloned().collect(),
         dns: dns_table(cache),
+        is_incomplete: cache.unreadable_of(ROUTED_KINDS).next().is_some(),
     }
 }
 
@@ -225,6 +240,7 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
         .values()
         .find(|application| application.spec.dns.is_some())?;
     let spec = application.spec.dns.clone()?;
+    let restarting = cache.restarting_host();
     let endpoint = |(name, host): (&HostId, &Host)| {
         let dc = cache.datacenters.get(&host.spec.dc)?;
         let endpoint = DnsEndpoint {
@@ -232,7 +248,9 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
             region: dc.spec.region.clone(),
             address: host.spec.address,
             health: host.spec.gateway_admin_address(),
-            drained: dc.status.drained.is_some() || !host.status.phase.accepts_clients(),
+            drained: dc.status.drained.is_some()
+                || !host.status.phase.accepts_clients()
+                || restarting.as_ref() == Some(name),
         };
 
         Some((name.clone(), endpoint))
@@ -261,7 +279,9 @@ impl Outdated {
             && new.apis.is_same(&old.apis)
             && new.subscriptions.is_same(&old.subscriptions)
             && new.backends.is_same(&old.backends)
-            && new.revoked_hosts == old.revoked_hosts;
+            && new.revoked_hosts == old.revoked_hosts
+            && new.unreadable == old.unreadable
+            && new.restarting_host() == old.restarting_host();
         if !keeps_shared_inputs {
             return None;
         }

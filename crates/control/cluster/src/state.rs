@@ -7,11 +7,13 @@ use std::time::Instant;
 use axum::http::Extensions;
 use dujiang_api::ids::check_name;
 use dujiang_api::report::GatewayReport;
+use dujiang_api::version::Build;
 use dujiang_api::{Code, Document, DynKind, HostId, Kind, Object, Registry, Revision, UnitId};
 use dujiang_cache::{Cache, ResourceCache, TransactionalStore};
 use dujiang_routing::RoutingTable;
-use dujiang_service::lock;
+use dujiang_service::{build, lock};
 use dujiang_store::fenced::Fenced;
+use dujiang_store::versioned::{RecordTypes, VersionedStore};
 use dujiang_store::{Entry, Resources, Store, Txn, TxnOutcome, resources};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::ControllerState;
@@ -36,6 +38,8 @@ type Layer<'a> = &'a (dyn Fn(Arc<dyn Store>) -> Arc<dyn Store> + Sync);
 pub struct Cluster {
     /// Typed access to the store. Writes are fenced by the leader's term, and audited within a request.
     pub resources: Resources,
+    /// The lowest layer of that store, which converts between formats.
+    pub versioned: Arc<VersionedStore>,
     /// The registered kinds.
     pub kinds: Registry,
     /// Wakes controllers.
@@ -57,6 +61,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Fills the cache. `name` identifies this server in the election, and a [`Clock`] among `extensions` replaces the system's.
+    /// Likewise, a `Build` replaces that of the process, and `RecordTypes` are versioned along with the resources.
     pub async fn load(
         store: Arc<dyn Store>,
         election_store: Arc<dyn Store>,
@@ -71,10 +76,16 @@ impl Cluster {
             "an election needs the system clock"
         );
 
+        let build = *extensions.get::<Build>().unwrap_or(build::current());
+        let record_types = extensions.get::<RecordTypes>().cloned().unwrap_or_default();
+        let versioned = Arc::new(VersionedStore::open(store, build, &kinds, record_types).await?);
+
         let started = clock.instant();
         let leader = Leader::new(election_store, name, started);
         let election = Arc::clone(&leader);
-        let fenced: Arc<dyn Store> = Arc::new(Fenced::new(store, move || election.fencing_token()));
+        let fenced: Arc<dyn Store> = Arc::new(Fenced::new(versioned.clone(), move || {
+            election.fencing_token()
+        }));
 
         let election = Arc::clone(&leader);
         let term = Box::new(move || election.term());
@@ -88,6 +99,7 @@ impl Cluster {
             metrics: Metrics::default(),
             observed: Mutex::default(),
             units: Mutex::default(),
+            versioned,
             kinds,
             clock,
             cache,

@@ -32,6 +32,7 @@ pub(crate) const CUTOVER_STEP: &str = "cutover";
 
 /// No unit waits for another unit or for the cache: a decision on a stale record fails its revision check.
 pub(crate) const SETTINGS: Settings = Settings::new("units")
+    .tolerating_unreadable()
     .concurrency(usize::MAX)
     .tolerating_stale_cache()
     .backoff_max(TICK);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::bucket::BucketSpec;
-use dujiang_api::cache::DurableCacheSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::{self, Host, HostSpec};
 use dujiang_api::instances::ApplicationStatus;
@@ -84,6 +83,7 @@ impl Catalog {
         };
 
         self.platform = Arc::new(PlatformSummary {
+            is_incomplete: cache.is_incomplete(),
             dns_names: cache.dns_names(false),
             dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),
@@ -164,12 +164,10 @@ impl Catalog {
                 .cache
                 .referring::<UnitSpec>(&HostSpec::key(host.as_str()));
             units.extend(local.filter_map(|unit| UnitId::new(unit.id()).ok()));
+            units.extend(assignment.units.keys().cloned());
             applications.extend(self.cache.applications.keys().cloned());
+            applications.extend(assignment.applications.keys().cloned());
         }
-
-        // Unreadable is not absent: the host keeps the last version, instead of stopping what it runs.
-        units.retain(|id| !self.is_corrupt::<UnitSpec>(id.as_str()));
-        applications.retain(|id| !self.is_corrupt::<ApplicationSpec>(id.as_str()));
 
         // Each part depends on the ones before it.
         let mut change = assignment.apply(self.replicas(host, &units));
@@ -182,10 +180,6 @@ impl Catalog {
         }
 
         change
-    }
-
-    fn is_corrupt<K: Kind>(&self, id: &str) -> bool {
-        self.cache.unreadable.contains_key(&K::key(id))
     }
 
     fn replicas(&self, host: &HostId, units: &BTreeSet<UnitId>) -> AssignmentPatch {
@@ -229,25 +223,19 @@ impl Catalog {
                 id.clone(),
                 record.map(|record| Arc::new(share_of(record, Some(host)))),
             );
-            if !(runs && self.is_corrupt::<ConfigSpec>(id.as_str())) {
-                patch.configs.insert(
-                    id.clone(),
-                    config.map(|config| Arc::new(config.spec.clone())),
-                );
-            }
-            if !(runs && self.is_corrupt::<DurableCacheSpec>(id.as_str())) {
-                let durable = self.cache.caches.get(id).filter(|_| runs);
-                patch.caches.insert(
-                    id.clone(),
-                    durable.map(|durable| Arc::new(durable.status.clone())),
-                );
-            }
-            if !(runs && self.is_corrupt::<SecretSpec>(id.as_str())) {
-                patch.secrets.insert(
-                    id.clone(),
-                    secret.map(|secret| Arc::new(secret.spec.clone())),
-                );
-            }
+            patch.configs.insert(
+                id.clone(),
+                config.map(|config| Arc::new(config.spec.clone())),
+            );
+            let durable = self.cache.caches.get(id).filter(|_| runs);
+            patch.caches.insert(
+                id.clone(),
+                durable.map(|durable| Arc::new(durable.status.clone())),
+            );
+            patch.secrets.insert(
+                id.clone(),
+                secret.map(|secret| Arc::new(secret.spec.clone())),
+            );
             patch
                 .scrape_jobs
                 .insert(id.clone(), scrape_job.map(Arc::new));
@@ -388,9 +376,6 @@ impl Catalog {
             }
         }
         patch.s3_gateways = replacement(&assignment.s3_gateways, gateways);
-        patch
-            .s3_gateways
-            .retain(|id, _| !self.is_corrupt::<BucketSpec>(id.as_str()));
 
         patch
     }

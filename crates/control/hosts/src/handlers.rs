@@ -9,6 +9,7 @@ use dujiang_access::Action;
 use dujiang_api::HostId;
 use dujiang_api::member::MemberReport;
 use dujiang_api::status::HostView;
+use dujiang_api::tolerant;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
@@ -70,7 +71,7 @@ async fn report_work(
 
     // Decoding a large outcome must not delay a failover.
     let json = body::read_up_to(content, WorkReport::BYTES_MAX).await?;
-    let decoded = tokio::task::spawn_blocking(move || serde_json::from_slice(&json))
+    let decoded = tokio::task::spawn_blocking(move || tolerant::from_slice(&json))
         .await
         .map_err(ApiError::internal)?;
     let report =
@@ -100,6 +101,7 @@ async fn get_agent_status(
     Ok(Json(HostView {
         dc: record.spec.dc.clone(),
         phase: record.status.phase,
+        version: observed.version_of(&host),
         member: MemberReport::of(&record.spec, member.filter(|_| reporting)),
         reporting,
         age_ms: seen.map(|seen| app.age_ms(seen.at)),

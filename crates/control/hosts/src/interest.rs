@@ -40,6 +40,14 @@ impl Interest {
             interest.add(catalog, old, change);
         }
 
+        // Hosts learn that their assignments are incomplete in the same patch as the gaps, and likewise for a repair.
+        if old.unreadable != catalog.cache.unreadable {
+            interest.is_global = true;
+            for host in catalog.cache.hosts.keys() {
+                interest.host(host).everything = true;
+            }
+        }
+
         if interest.is_global {
             let before = catalog.collectors.clone();
             catalog.load_platform();
@@ -59,17 +67,6 @@ impl Interest {
     }
 
     fn add(&mut self, catalog: &mut Catalog, old: &ResourceCache, change: &Change) -> Option<()> {
-        // The hosts of a record that was corrupt are unknown, and still have its last readable version.
-        if old.unreadable.contains_key(&change.key) {
-            for host in catalog.cache.hosts.keys() {
-                let outdated = self.host(host);
-                outdated.units.extend(change.id().parse::<UnitId>().ok());
-                outdated
-                    .applications
-                    .extend(change.id().parse::<AppId>().ok());
-            }
-        }
-
         let id = change.id();
         if [ApplicationSpec::PLURAL, BucketSpec::PLURAL].contains(&change.plural()) {
             self.is_global |=

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dujiang_api::HostId;
+use dujiang_api::tolerant;
 use dujiang_apiserver::UnfencedStore;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_assignment::{Task, Work};
@@ -49,7 +50,7 @@ pub(crate) fn operation_key(operation: &str) -> String {
 
 /// `None` for a corrupt record, which the collector removes.
 pub(crate) fn decode(record: &Record) -> Option<Task> {
-    serde_json::from_slice(&record.entry.value).ok()
+    tolerant::from_slice(&record.entry.value).ok()
 }
 
 /// How long a task without an operation is kept.

@@ -19,6 +19,7 @@ use crate::error::Problem;
 use crate::ids::{DcId, check_name};
 use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
 use crate::scope::{Scope, ScopeLevel};
+use crate::tolerant;
 use crate::validation::{FieldError, FieldErrors};
 
 /// A resource of kind `K`.
@@ -237,11 +238,10 @@ impl<K: Kind> Resource<K, K::Status> {
 }
 
 impl Document {
-    /// Decodes the spec and status as kind `K`.
+    /// Decodes the spec and status as kind `K`, skipping unknown fields. Admission has rejected those of a client.
     pub fn typed<K: Kind>(&self) -> serde_json::Result<Object<K>> {
-        let spec: K = serde_path_to_error::deserialize(&self.spec)
-            .map_err(serde_path_to_error::Error::into_inner)?;
-        let status = serde::Deserialize::deserialize(&self.status)?;
+        let spec: K = tolerant::from_value(&self.spec)?;
+        let status = tolerant::from_value(&self.status)?;
         Ok(Resource {
             metadata: self.metadata.clone(),
             ..Resource::new("", spec, status)

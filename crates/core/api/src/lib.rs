@@ -62,10 +62,14 @@ mod signature_algorithm;
 pub mod status;
 pub mod storage_ports;
 pub mod telemetry;
+pub mod tolerant;
 pub mod unit;
 pub mod units_file;
+pub mod unknown_fields;
+pub mod upgrade;
 pub mod validation;
 pub mod variables;
+pub mod version;
 pub mod workload;
 
 pub use access_class::AccessClass;

@@ -119,7 +119,8 @@ impl OperationSpec {
 
     /// The parameters, or `None` for another workflow.
     pub fn parse<P: Params>(&self) -> Option<P> {
-        self.is::<P>().then(|| P::deserialize(&self.params).ok())?
+        self.is::<P>()
+            .then(|| crate::tolerant::from_value(&self.params).ok())?
     }
 
     /// The `unit` parameter, if the workflow has one.
@@ -335,7 +336,7 @@ pub struct Approval {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct OperationResponse {
     /// The operation.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "crate::tolerant::deserialize")]
     pub operation: Operation,
     /// One share of a user's one-time password. Requester and approver each get one, so neither can sign in as the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]

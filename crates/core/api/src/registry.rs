@@ -17,6 +17,7 @@ use crate::kind::{
 };
 use crate::resource::{API_VERSION, Document, ObjectMeta, OwnerReference, Resource};
 use crate::scope::{Scope, ScopeLevel, name_of};
+use crate::unknown_fields::{KnownPart, known_part};
 use crate::validation::{FieldError, FieldErrors, decode, join, suggestion};
 
 /// Maximum number of labels, of owners and of finalizers.
@@ -65,6 +66,10 @@ pub struct DynKind {
     pub attributes: fn(&Document) -> AuthzAttributes,
     /// See [`Kind::lookup_keys`]. A corrupt resource has none.
     pub lookup_keys: fn(&Document) -> Vec<String>,
+    /// A stored resource without the fields that this build does not know.
+    pub known_part: KnownPart,
+    /// Fails if the spec or the status of a stored resource cannot be decoded.
+    pub check_readable: fn(&Document) -> serde_json::Result<()>,
     create: fn(&Value, &Scope, Timestamp) -> Result<Document, FieldError>,
     validate:
         fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
@@ -114,6 +119,8 @@ impl DynKind {
                     .map(|resource| K::lookup_keys(&resource))
                     .unwrap_or_default()
             },
+            known_part: known_part::<Object<K>>,
+            check_readable: |document| document.typed::<K>().map(drop),
             create: |spec, scope, now| {
                 let mut spec: K = decode("spec", spec)?;
                 spec.set_defaults();

@@ -13,6 +13,7 @@ use crate::platform::Drained;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{CurrentRpo, HostStats, ReplicationLag};
 use crate::unit::Unit;
+use crate::version::PlatformVersion;
 use crate::{DcId, HostId, Revision, UnitId};
 
 /// The state of the whole platform.
@@ -27,6 +28,9 @@ pub struct Status {
     pub revision: Revision,
     /// Version of the routing table.
     pub routing: Revision,
+    /// The versions of Dujiang that hosts may run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<PlatformVersion>,
     /// Units by name.
     pub units: BTreeMap<UnitId, UnitView>,
     /// Hosts by name.
@@ -47,7 +51,7 @@ pub struct Status {
     /// The last restore of the control store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
-    /// Decoding errors by store key. Controllers ignore these records.
+    /// Decoding errors by store key. While there are any, nothing is removed, and most controllers are suspended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unreadable: BTreeMap<String, String>,
 }
@@ -106,6 +110,9 @@ pub struct HostView {
     pub dc: DcId,
     /// Its maintenance phase.
     pub phase: HostPhase,
+    /// The version of Dujiang that its agent has last reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// The etcd member of a control host or a witness.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberReport>,

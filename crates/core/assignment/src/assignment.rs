@@ -31,6 +31,8 @@ pub type SectionPatch<K, V> = BTreeMap<K, Option<Arc<V>>>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlatformSummary {
+    /// Whether the control plane cannot read a record, so that the assignment may lack entries.
+    pub is_incomplete: bool,
     /// The hostnames under which clients reach any gateway.
     pub dns_names: BTreeSet<String>,
     /// Those under which they reach any DMZ gateway.
@@ -68,6 +70,14 @@ macro_rules! sections {
         }
 
         impl Assignment {
+            /// The patch that empties it.
+            pub(crate) fn removal(&self) -> AssignmentPatch {
+                AssignmentPatch {
+                    platform: Some(Arc::default()),
+                    $($name: replacement(&self.$name, Section::new()),)*
+                }
+            }
+
             /// Applies a patch, and returns the part of it that has changed something.
             pub fn apply(&mut self, mut patch: AssignmentPatch) -> AssignmentPatch {
                 patch.platform.take_if(|platform| *platform == self.platform);
@@ -81,6 +91,14 @@ macro_rules! sections {
         }
 
         impl AssignmentPatch {
+            /// Moves its removals into a patch of their own.
+            pub(crate) fn take_removals(&mut self) -> Self {
+                Self {
+                    platform: None,
+                    $($name: take_removals(&mut self.$name),)*
+                }
+            }
+
             /// Whether it changes nothing.
             pub fn is_empty(&self) -> bool {
                 self.platform.is_none() $(&& self.$name.is_empty())*
@@ -138,6 +156,18 @@ fn apply_section<K: Ord + Clone, V: PartialEq>(
             old.is_none_or(|old| !Arc::ptr_eq(&old, new) && old != *new)
         }
     });
+}
+
+fn take_removals<K: Ord + Clone, V>(patch: &mut SectionPatch<K, V>) -> SectionPatch<K, V> {
+    let mut removals = SectionPatch::new();
+    patch.retain(|key, value| {
+        if value.is_none() {
+            removals.insert(key.clone(), None);
+        }
+        value.is_some()
+    });
+
+    removals
 }
 
 /// The patch that replaces all entries of a section.

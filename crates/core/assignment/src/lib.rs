@@ -7,6 +7,7 @@ mod assignment;
 pub mod cache_failover;
 mod derived;
 pub mod placement;
+mod receiver;
 mod storage;
 mod task;
 
@@ -15,5 +16,6 @@ pub use assignment::{
     SectionPatch, replacement,
 };
 pub use derived::{PodQuota, ScrapeJob, ScrapeTarget, UnitSummary};
+pub use receiver::AssignmentReceiver;
 pub use storage::{AssignedBucket, BucketReport, StorageAssignment, StorageReport};
 pub use task::{Task, TaskState, Work, WorkReport};

@@ -82,6 +82,7 @@ pub enum Command {
     /// Applies a migration on the primary, unless it was applied before.
     Migrate {
         /// The schema change to apply.
+        #[serde(deserialize_with = "dujiang_api::tolerant::deserialize")]
         migration: Migration,
         /// How long one attempt may wait for a lock, in milliseconds.
         lock_timeout_ms: u32,

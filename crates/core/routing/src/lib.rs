@@ -4,6 +4,7 @@ pub mod authorization;
 pub mod canary;
 pub mod decision;
 mod dmz;
+mod incomplete;
 pub mod key;
 pub mod table;
 

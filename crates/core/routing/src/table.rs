@@ -36,6 +36,9 @@ pub struct RoutingTable {
     /// The DNS zone, if configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<DnsTable>,
+    /// Whether a record that routes come from is unreadable. Gateways then keep the routes that they have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
 }
 
 /// How to route to one unit.
@@ -168,6 +171,7 @@ impl RoutingTable {
             revoked,
             backends,
             dns,
+            is_incomplete,
         } = next;
 
         let has_same_shape = (
@@ -178,6 +182,7 @@ impl RoutingTable {
             revoked,
             backends,
             dns,
+            is_incomplete,
         ) == (
             self.units.len(),
             &self.mesh,
@@ -186,6 +191,7 @@ impl RoutingTable {
             &self.revoked,
             &self.backends,
             &self.dns,
+            &self.is_incomplete,
         );
 
         let changed = units

@@ -304,7 +304,8 @@ impl Agent {
 
         let mut settings = self.settings(name, unit, address, keyring.clone());
         let status = &unit.status;
-        let pending = exchange::pending(&settings.dir, status).filter(|_| resources.synced);
+        let pending =
+            exchange::pending(&settings.dir, status).filter(|_| resources.is_current(name));
         let mut installed = Ok(());
         if let Some(pending) = pending {
             if self.tasks.contains_key(&pending.peer)

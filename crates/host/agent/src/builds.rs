@@ -11,13 +11,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use dujiang_api::error::chain;
+use dujiang_api::tolerant;
 use dujiang_api::{AppId, Code, OperationId, Problem};
 use dujiang_release::build::BuildRequest;
 use dujiang_runner::Builds;
 use dujiang_service::files;
 use dujiang_service::http::problem_response;
 use dujiang_tasks::{TaskError, TaskHandle};
-use serde_json::{Value, from_value, to_value};
+use serde_json::{Value, to_value};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::io::ReaderStream;
@@ -57,7 +58,7 @@ pub(crate) async fn resolve(
     pipeline: &AppId,
     task: &TaskHandle,
 ) -> Result<Value, TaskError> {
-    let repository = from_value(input(shared, task).await?)?;
+    let repository = tolerant::from_value(&input(shared, task).await?)?;
     let builds = Arc::clone(&shared.builds);
     let pipeline = pipeline.clone();
 
@@ -72,7 +73,7 @@ pub(crate) async fn build(
     run: &OperationId,
     task: &TaskHandle,
 ) -> Result<Value, TaskError> {
-    let request: BuildRequest = from_value(input(shared, task).await?)?;
+    let request: BuildRequest = tolerant::from_value(&input(shared, task).await?)?;
     if request.repository.is_some() {
         return supervise(shared, pipeline, run, task, request, None).await;
     }

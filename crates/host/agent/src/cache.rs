@@ -3,8 +3,10 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use dujiang_api::HostId;
-use dujiang_assignment::{Assignment, AssignmentPatch, PATCH_EVENT, SNAPSHOT_EVENT};
+use dujiang_api::{HostId, UnitId};
+use dujiang_assignment::{
+    Assignment, AssignmentPatch, AssignmentReceiver, PATCH_EVENT, SNAPSHOT_EVENT,
+};
 use dujiang_client::{Client, Error, Event};
 use tokio::sync::watch;
 
@@ -16,6 +18,7 @@ pub(crate) struct ResourceCache {
     /// Whether the host's deletion was seen. Absence alone can also mean that it is not created yet.
     pub(crate) is_removed: bool,
     pub(crate) assignment: Arc<Assignment>,
+    pub(crate) receiver: AssignmentReceiver,
 }
 
 impl Deref for ResourceCache {
@@ -38,13 +41,17 @@ impl From<Assignment> for ResourceCache {
 
 impl ResourceCache {
     fn apply(&mut self, host: &HostId, patch: AssignmentPatch, is_snapshot: bool) {
-        if is_snapshot {
-            self.synced = true;
-            self.assignment = Arc::default();
-        }
+        let removes_host = matches!(patch.hosts.get(host), Some(None));
+        self.receiver
+            .apply(Arc::make_mut(&mut self.assignment), patch, is_snapshot);
 
-        self.is_removed |= matches!(patch.hosts.get(host), Some(None));
-        Arc::make_mut(&mut self.assignment).apply(patch);
+        self.synced |= is_snapshot;
+        self.is_removed |= removes_host && !self.assignment.platform.is_incomplete;
+    }
+
+    /// Whether the record of a unit, or its absence, is up to date. Otherwise it serves only for promises.
+    pub(crate) fn is_current(&self, unit: &UnitId) -> bool {
+        self.synced && !self.receiver.retains(unit)
     }
 }
 

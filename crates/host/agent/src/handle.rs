@@ -245,7 +245,7 @@ impl ReplicaHandle {
             .or(self.persisted_epoch);
 
         // A unit from the cache file may be stale, so it is used only if the replica's last epoch is known.
-        let min_epoch = observed.or(resources.synced.then_some(Epoch(0)));
+        let min_epoch = observed.or(resources.is_current(&self.unit).then_some(Epoch(0)));
         let unit = min_epoch.and_then(|min_epoch| {
             resources
                 .unit_on(&self.unit, &self.host)

@@ -296,7 +296,11 @@ impl Reporter {
                     "the control plane does not accept reports"
                 );
             }
-        } else if self.leader_seen_at.is_some() {
+        }
+
+        // The leader grants no lease for a unit whose record it cannot read.
+        let has_leader = !leaderless && self.leader_seen_at.is_some();
+        if has_leader && !self.resources.borrow().platform.is_incomplete {
             return;
         }
 
@@ -308,6 +312,7 @@ impl Reporter {
                 join_all(
                     handles
                         .values()
+                        .filter(|handle| !has_leader || resources.receiver.retains(&handle.unit))
                         .map(|handle| extend_lease(&shared, handle, &resources)),
                 )
                 .await;

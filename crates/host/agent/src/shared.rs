@@ -83,7 +83,7 @@ impl Shared {
             leader_seen_ms: AtomicU64::new(boottime_ms()),
             versions: BTreeMap::from([(
                 "dujiang".to_owned(),
-                env!("CARGO_PKG_VERSION").to_owned(),
+                dujiang_service::build::current().version.to_owned(),
             )]),
             session: uuid::Uuid::new_v4().to_string(),
             builds: Arc::new(Builds::new(

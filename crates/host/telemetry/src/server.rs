@@ -182,7 +182,13 @@ fn build_info() -> MetricFamily {
         "dujiang_telemetry_build_info",
         "Always 1; labeled with the version",
     );
-    version.add(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1.0);
+    version.add(
+        vec![(
+            "version",
+            dujiang_service::build::current().version.to_owned(),
+        )],
+        1.0,
+    );
     version
 }
 

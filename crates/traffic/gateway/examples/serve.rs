@@ -56,6 +56,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         applications: BTreeMap::from([(application.clone(), route)]),
         data_centers: BTreeMap::new(),
         dns: None,
+        is_incomplete: false,
         revoked: [].into(),
         backends: Vec::new(),
     };

@@ -7,7 +7,7 @@ use dujiang_api::dns::DnsTable;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::GatewayReportRequest;
 use dujiang_api::report::GatewayReport;
-use dujiang_api::{HostId, Revision};
+use dujiang_api::{HostId, Revision, tolerant};
 use dujiang_client::{Client, EndpointTasks, Error, Event, Method};
 use dujiang_routing::{CompiledTable, Destination, RoutingTable};
 use dujiang_service::{control_servers, lock};
@@ -34,6 +34,8 @@ pub(crate) struct ControlLink {
     /// Client for readiness probes.
     pub(crate) probe: reqwest::Client,
     pub(crate) table: watch::Sender<Option<Arc<CompiledTable>>>,
+    /// What `table` was compiled from.
+    pub(crate) in_use: Mutex<RoutingTable>,
     /// `None` while DNS is not configured.
     pub(crate) dns_table: watch::Sender<Option<Arc<DnsTable>>>,
     pub(crate) counts: Arc<Counts>,
@@ -49,6 +51,7 @@ impl ControlLink {
         {
             tracing::info!(version = %table.version, "using the cached routing table");
             self.publish(&table);
+            *lock(&self.in_use) = table;
         }
     }
 
@@ -75,12 +78,10 @@ impl ControlLink {
             let url = format!("https://{admin}/v1/dmz?version={}", version.0);
             let request = self.gateways.get(url).timeout(2 * LONG_POLL_MAX);
             let response = async {
-                request
-                    .send()
-                    .await?
-                    .error_for_status()?
-                    .json::<RoutingTable>()
-                    .await
+                let body = request.send().await?.error_for_status()?.bytes().await?;
+                Ok::<RoutingTable, Box<dyn std::error::Error + Send + Sync>>(tolerant::from_slice(
+                    &body,
+                )?)
             };
 
             match response.await {
@@ -92,7 +93,7 @@ impl ControlLink {
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
                         tracing::warn!(
-                            error = chain(&error),
+                            error = chain(&*error),
                             "cannot read the routes from the host's gateway"
                         );
                     }
@@ -114,11 +115,25 @@ impl ControlLink {
             _ => return Ok(()),
         };
         lock(received).clone_from(&table);
+
+        let table = self.complete(table);
         if self.publish(&table) {
+            lock(&self.in_use).clone_from(&table);
             self.write_cache(table).await;
         }
 
         Ok(())
+    }
+
+    /// Fills the gaps of an incomplete table from the one in use.
+    fn complete(&self, table: RoutingTable) -> RoutingTable {
+        if !table.is_incomplete {
+            return table;
+        }
+
+        let mut completed = lock(&self.in_use).clone();
+        completed.advance(table);
+        completed
     }
 
     /// Publishes the table to all workers if it is newer than theirs, and returns whether it was.

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 
 use dujiang_api::Revision;
@@ -115,6 +115,7 @@ impl Gateway {
             control: Client::new(&options.control, &options.identity)?,
             probe: http_client(&options.identity, expect_instances(&options.identity))?,
             table,
+            in_use: Mutex::default(),
             dns_table,
             counts: gateway.counts.clone(),
             health: health.clone(),

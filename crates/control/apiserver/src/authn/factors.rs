@@ -12,13 +12,13 @@ use super::passwords;
 use super::sessions::digest;
 
 /// Key prefix.
-const PREFIX: &str = "factors/";
+pub(crate) const PREFIX: &str = "factors/";
 /// Number of single-use recovery codes.
 const RECOVERY_CODES: usize = 10;
 
 /// A user's second factor as stored.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Factor {
+pub(crate) struct Factor {
     secret: Secret,
     /// Time step of the last accepted code, which prevents replay.
     last: u64,

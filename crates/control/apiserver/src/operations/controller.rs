@@ -36,6 +36,7 @@ pub(crate) struct Runner {
 impl Runner {
     /// An operation may be holding client requests, so it waits for no other, and is retried soon.
     pub(crate) const SETTINGS: Settings = Settings::new(CONTROLLER)
+        .tolerating_unreadable()
         .concurrency(usize::MAX)
         .backoff_max(RECHECK_INTERVAL);
 

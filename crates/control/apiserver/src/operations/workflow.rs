@@ -14,7 +14,7 @@ use dujiang_api::operation::{
 };
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{UnitId, validation};
+use dujiang_api::{UnitId, tolerant, validation};
 use dujiang_cluster::cell::WriteGuard;
 use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
@@ -221,6 +221,11 @@ fn decode<W: Workflow>(params: &Value) -> ApiResult<W::Params> {
     validation::decode("params", params).map_err(|error| ApiError::from(vec![error]))
 }
 
+/// Decodes parameters that have been admitted, perhaps by another version.
+fn admitted<W: Workflow>(params: &Value) -> ApiResult<W::Params> {
+    tolerant::from_value(params).map_err(|error| ApiError::invalid(format!("params: {error}")))
+}
+
 #[async_trait]
 impl<W: Workflow> DynWorkflow for PhantomData<W> {
     fn decode(&self, params: &Value) -> ApiResult<OperationSpec> {
@@ -244,7 +249,7 @@ impl<W: Workflow> DynWorkflow for PhantomData<W> {
     ) -> ApiResult<Progress> {
         W::run(
             ctx,
-            &decode::<W>(&operation.spec.params)?,
+            &admitted::<W>(&operation.spec.params)?,
             W::STEPS[step].id,
             operation,
         )
@@ -252,7 +257,7 @@ impl<W: Workflow> DynWorkflow for PhantomData<W> {
     }
 
     async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()> {
-        W::undo(ctx, &decode::<W>(params)?, W::STEPS[step].id).await
+        W::undo(ctx, &admitted::<W>(params)?, W::STEPS[step].id).await
     }
 }
 

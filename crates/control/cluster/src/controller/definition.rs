@@ -51,6 +51,7 @@ pub struct Settings {
     pub(super) name: &'static str,
     pub(super) needs_leadership: bool,
     pub(super) waits_for_cache: bool,
+    pub(super) needs_all_records: bool,
     pub(super) concurrency: usize,
     pub(super) backoff_max: Duration,
 }
@@ -58,11 +59,14 @@ pub struct Settings {
 impl Settings {
     /// A controller that runs on the leader, for eight keys at a time, and backs off for up to a minute. Before each
     /// reconciliation, the cache catches up with the writes of this leader and its predecessors.
+    ///
+    /// It is suspended while any record is unreadable, because it would take that for a deleted one.
     pub const fn new(name: &'static str) -> Self {
         Self {
             name,
             needs_leadership: true,
             waits_for_cache: true,
+            needs_all_records: true,
             concurrency: DEFAULT_CONCURRENCY,
             backoff_max: DEFAULT_BACKOFF_MAX,
         }
@@ -71,7 +75,17 @@ impl Settings {
     /// Also runs it on followers, and while the store is unreachable.
     pub const fn on_every_server(mut self) -> Self {
         self.needs_leadership = false;
-        self.tolerating_stale_cache()
+        self.tolerating_stale_cache().tolerating_unreadable()
+    }
+
+    /// Also runs it while a record is unreadable. It must remove nothing because a resource is missing from the cache.
+    pub const fn tolerating_unreadable(mut self) -> Self {
+        self.needs_all_records = false;
+        self
+    }
+
+    pub(super) fn is_suspended(self, cluster: &Cluster) -> bool {
+        self.needs_all_records && cluster.cache().is_incomplete()
     }
 
     /// Reconciles without waiting for the cache.

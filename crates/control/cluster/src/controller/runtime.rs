@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dujiang_api::controller::Reconciliation;
 use dujiang_api::{Code, Revision};
@@ -98,7 +98,11 @@ impl Runtime {
                 }
             }
 
-            let queues = self.instances.iter().map(|instance| &instance.queue);
+            let queues = self
+                .instances
+                .iter()
+                .filter(|instance| !instance.settings.is_suspended(&cluster))
+                .map(|instance| &instance.queue);
             let next_due = queues.filter_map(Queue::next_due).min();
             tokio::select! {
                 next = subscription.next() => changes = next,
@@ -193,6 +197,10 @@ impl Runtime {
     fn start_due(&mut self) {
         let started = self.cluster.clock.instant();
         for instance in &mut self.instances {
+            if instance.settings.is_suspended(&self.cluster) {
+                continue;
+            }
+
             let controller = &instance.controller;
             let partition_of = |key: &str| {
                 catch_unwind(AssertUnwindSafe(|| {
@@ -276,6 +284,9 @@ async fn reconcile(
     loop {
         if settings.waits_for_cache {
             cluster.cache.current().await?;
+        }
+        if settings.is_suspended(&cluster) {
+            return Ok(Action::RequeueAfter(Duration::ZERO));
         }
 
         match controller.reconcile(&cluster, &key).await {

@@ -50,7 +50,7 @@ pub(super) async fn append(cluster: &Cluster, mut report: Report) -> ApiResult<E
     report.versions.extend(cluster.observed().versions());
     report.versions.insert(
         "dujiang@control".to_owned(),
-        env!("CARGO_PKG_VERSION").to_owned(),
+        dujiang_service::build::current().version.to_owned(),
     );
 
     let key = format!("{PREFIX}{}", report.id);

@@ -22,7 +22,7 @@ const SETTLE_DELAY: Duration = Duration::from_secs(4);
 
 const NAME: &str = "evidence";
 /// Reports form one hash chain, so concurrent ones would only conflict.
-pub(crate) const SETTINGS: Settings = Settings::new(NAME).concurrency(1);
+pub(crate) const SETTINGS: Settings = Settings::new(NAME).tolerating_unreadable().concurrency(1);
 
 pub(crate) struct Recorder {
     /// Operations that finish after this revision cause an event.

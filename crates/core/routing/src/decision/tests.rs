@@ -72,6 +72,7 @@ fn table() -> RoutingTable {
         mesh: BTreeMap::from([(host("b"), "127.0.0.2:7200".parse().unwrap())]),
         data_centers: [].into(),
         dns: None,
+        is_incomplete: false,
         revoked: [].into(),
         backends: vec![BackendRoute {
             legacy_of: None,

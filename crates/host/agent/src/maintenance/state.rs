@@ -70,7 +70,8 @@ impl Maintenance {
     pub(super) fn unit(&self, resources: &ResourceCache) -> Option<Arc<Unit>> {
         let host = HostId::from(&self.replica.settings().member);
         let is_current = |unit: &&Arc<Unit>| {
-            resources.synced && !unit.status.supersedes(self.replica.state().epoch_seen)
+            resources.is_current(self.name())
+                && !unit.status.supersedes(self.replica.state().epoch_seen)
         };
         resources
             .unit_on(self.name(), &host)

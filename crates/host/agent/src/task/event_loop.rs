@@ -68,7 +68,7 @@ async fn open(
         let resources = context.resources.borrow();
         resources
             .unit_on(&settings.unit, host)
-            .filter(|_| resources.synced)
+            .filter(|_| resources.is_current(&settings.unit))
             .cloned()
     };
 

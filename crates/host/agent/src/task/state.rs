@@ -186,8 +186,10 @@ impl ReplicaTask {
     /// The unit, once the cache is synced and unless it has replaced the replica's data. The cache file may be older than what the replica has acted on.
     pub(super) fn unit(&self) -> Option<Arc<Unit>> {
         let resources = self.context.resources.borrow();
-        let is_current =
-            |unit: &&Arc<Unit>| resources.synced && !unit.status.supersedes(self.local.epoch_seen);
+        let is_current = |unit: &&Arc<Unit>| {
+            resources.is_current(&self.handle.unit)
+                && !unit.status.supersedes(self.local.epoch_seen)
+        };
         resources
             .unit_on(&self.handle.unit, &self.handle.host)
             .filter(is_current)
@@ -204,7 +206,7 @@ impl ReplicaTask {
         };
 
         let status = match resources.unit_on(&self.handle.unit, &self.handle.host) {
-            _ if !resources.synced => return None,
+            _ if !resources.is_current(&self.handle.unit) => return None,
             None if resources.units.values().any(takes_over) => return Some(EXCHANGE),
             None => {
                 return Some((

@@ -102,6 +102,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         mesh: BTreeMap::new(),
         data_centers: BTreeMap::new(),
         dns: None,
+        is_incomplete: false,
         revoked: [].into(),
         backends: Vec::new(),
         applications: BTreeMap::from([(

@@ -1,0 +1,17 @@
+//! The version and the store formats of this process.
+
+use std::sync::OnceLock;
+
+use dujiang_api::version::Build;
+
+static CURRENT: OnceLock<Build> = OnceLock::new();
+
+/// [`Build::RELEASE`], unless the executable has declared another build.
+pub fn current() -> &'static Build {
+    CURRENT.get_or_init(|| Build::RELEASE)
+}
+
+/// Declares the build of an executable that stands for another release. Panics unless `main` calls it first.
+pub fn declare(build: Build) {
+    assert!(CURRENT.set(build).is_ok(), "the build is already in use");
+}

@@ -1,0 +1,127 @@
+//! Parameters and progress of the workflows that upgrade Dujiang itself.
+//!
+//! The leader changes its version while they run, so adjacent versions must agree on these types and on the steps.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::ids::{HostId, UnitId};
+use crate::operation::{Operation, Params, Target};
+use crate::tolerant;
+use crate::version::COMPONENT;
+
+/// The entry among a replica's pending restarts while its guard runs another version than its agent.
+pub const PENDING_GUARD: &str = "guard";
+
+/// Switches all hosts to another version of Dujiang, one at a time. It can be rolled back until it is finalized.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct UpgradePlatform {
+    /// A version whose package is installed on every host. A check defaults to the newest one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// Only runs the preflight checks.
+    pub check: bool,
+}
+
+/// Returns all hosts to the version before an upgrade that is not finalized.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RollBackPlatform {
+    /// The version to return to.
+    pub version: String,
+}
+
+/// Makes an upgrade of Dujiang permanent, and migrates the stored records to its format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FinalizePlatform {
+    /// The version that all hosts run.
+    pub version: String,
+}
+
+/// The target of all three workflows.
+pub fn target() -> Target {
+    Target::new("platform", COMPONENT)
+}
+
+impl Params for UpgradePlatform {
+    const TYPE: &'static str = "upgrade-platform";
+
+    fn target(&self) -> Target {
+        target()
+    }
+}
+
+impl Params for RollBackPlatform {
+    const TYPE: &'static str = "roll-back-platform";
+
+    fn target(&self) -> Target {
+        target()
+    }
+}
+
+impl Params for FinalizePlatform {
+    const TYPE: &'static str = "finalize-platform";
+
+    fn target(&self) -> Target {
+        target()
+    }
+}
+
+/// The result of an upgrade or a rollback.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeProgress {
+    /// The version that the hosts switch to.
+    pub version: String,
+    /// The hosts that are complete.
+    pub done: BTreeSet<HostId>,
+    /// The host in progress.
+    pub host: Option<HostProgress>,
+    /// What the operation waits for.
+    pub waiting: Option<String>,
+}
+
+impl UpgradeProgress {
+    /// `None` for another workflow, and before the first step has completed.
+    pub fn of(operation: &Operation) -> Option<Self> {
+        if !operation.spec.is::<UpgradePlatform>() && !operation.spec.is::<RollBackPlatform>() {
+            return None;
+        }
+        tolerant::from_value(operation.status.result.as_ref()?).ok()
+    }
+}
+
+/// The progress of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostProgress {
+    /// The host.
+    pub name: HostId,
+    /// What is being done to it.
+    pub stage: HostStage,
+    /// When that began.
+    pub since: Timestamp,
+    /// The units whose primaries have left it, and return afterwards.
+    pub moved: BTreeSet<UnitId>,
+    /// The number of moves that this stage has started.
+    pub moves: usize,
+    /// The instances that were not ready beforehand, and are not waited for.
+    pub unready: BTreeSet<String>,
+}
+
+/// The stages of one host, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostStage {
+    /// Its gateway leaves DNS, and its primaries move to other data centers.
+    Evacuate,
+    /// Its agent and the agent's processes restart. PostgreSQL and etcd keep running.
+    Switch,
+    /// Its gateway is in DNS again, and its standbys restart under new guards.
+    RestartStandbys,
+    /// Its primaries return.
+    MoveBack,
+}

@@ -1,0 +1,54 @@
+//! A host's end of the watch of its assignment, which removes nothing while the control plane cannot read a record.
+
+use std::sync::Arc;
+
+use dujiang_api::UnitId;
+
+use crate::assignment::{Assignment, AssignmentPatch};
+
+/// Applies the events of a watch. An entry that an incomplete assignment lacks is unknown rather than absent, so its removal
+/// is deferred until the assignment is complete.
+#[derive(Debug, Clone, Default)]
+pub struct AssignmentReceiver {
+    deferred: Arc<AssignmentPatch>,
+}
+
+impl AssignmentReceiver {
+    /// Applies a snapshot or a patch.
+    pub fn apply(
+        &mut self,
+        assignment: &mut Assignment,
+        event: AssignmentPatch,
+        is_snapshot: bool,
+    ) {
+        let mut patch = Arc::unwrap_or_clone(std::mem::take(&mut self.deferred));
+        if is_snapshot {
+            patch = assignment.removal();
+        }
+        patch.extend(event);
+
+        if patch
+            .platform
+            .as_ref()
+            .unwrap_or(&assignment.platform)
+            .is_incomplete
+        {
+            let mut deferred = patch.take_removals();
+
+            // Tasks are still acknowledged and withdrawn.
+            patch.tasks.append(&mut deferred.tasks);
+            // An object store's entry lists its buckets, so a change of it can be a removal too.
+            if !assignment.object_stores.is_empty() {
+                deferred.object_stores.append(&mut patch.object_stores);
+            }
+            self.deferred = Arc::new(deferred);
+        }
+
+        assignment.apply(patch);
+    }
+
+    /// Whether the assignment has only the last known record of a unit, which may be outdated.
+    pub fn retains(&self, unit: &UnitId) -> bool {
+        self.deferred.units.contains_key(unit)
+    }
+}
