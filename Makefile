@@ -88,7 +88,7 @@ ifneq ($(ARGS),build)
 	@$(MAKE) --no-print-directory release
 	@scripts/install-deps bench
 	@scripts/install-deps storage
-	$(RELEASE) --example serve --example upstream --example rate --bin fleet
+	$(RELEASE) --example serve --example upstream --example rate --example dujiang-next --bin fleet
 endif
 	bench/run $(ARGS)
 

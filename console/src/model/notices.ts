@@ -17,6 +17,7 @@ export interface Notice {
     | { name: 'approval'; operation: string; requester: string }
     | { name: 'noLeader' }
     | { name: 'store' }
+    | { name: 'upgrade'; version: string }
     | { name: 'unreadable'; key: string };
   detail: string;
 }
@@ -65,6 +66,7 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
   for (const { metadata, spec, status: state } of operations) {
     if (state.state === 'awaiting') add('warning', { name: 'approval', operation: metadata.name, requester: spec.requested_by ?? '' });
   }
+  if (status.version?.target) add('warning', { name: 'upgrade', version: status.version.target });
   if (status.store?.alarm) add('critical', { name: 'store' }, status.store.alarm);
   for (const [key, reason] of Object.entries(status.unreadable ?? {})) add('critical', { name: 'unreadable', key }, reason);
   return notices.sort((a, b) => Number(a.tone === 'warning') - Number(b.tone === 'warning'));

@@ -176,6 +176,13 @@ impl Cluster {
         Self::prepare()?.with_fast_failover()?.up_ha().await
     }
 
+    /// Uses the executables in another directory.
+    #[must_use]
+    pub fn with_binaries(mut self, dir: PathBuf) -> Self {
+        self.bin_dir = dir;
+        self
+    }
+
     /// Runs `up --ha` and waits until the platform is healthy.
     pub async fn up_ha(self) -> Result<Self, Failure> {
         let cluster = self;
@@ -481,7 +488,7 @@ fn claim_networks() -> Result<Networks, Failure> {
 const BUILT_ENV: &str = "DUJIANG_BUILT";
 
 /// The directory of up-to-date binaries, built on first use.
-fn binaries() -> Result<PathBuf, Failure> {
+pub fn binaries() -> Result<PathBuf, Failure> {
     static BUILT: OnceLock<Result<PathBuf, BuildError>> = OnceLock::new();
     if let Some(dir) = std::env::var_os(BUILT_ENV) {
         return Ok(dir.into());

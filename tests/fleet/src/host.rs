@@ -11,6 +11,7 @@ use dujiang_api::instances::FIRST_WORKER;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::readiness::Findings;
 use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
+use dujiang_api::version::COMPONENT;
 use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
 use dujiang_assignment::{
     Assignment, AssignmentPatch, AssignmentReceiver, SNAPSHOT_EVENT, StorageReport, Work,
@@ -287,7 +288,7 @@ impl HostState {
             caches: cache_reports(&assignment, &self.options.name, &world),
             replica_stats: BTreeMap::new(),
             host: None,
-            versions: BTreeMap::new(),
+            versions: [(COMPONENT.to_owned(), world.version_of(&self.options.name))].into(),
         })
     }
 
@@ -373,6 +374,22 @@ impl HostState {
                 exit_code: Some((command.template.command == CRASHING_COMMAND).into()),
             })?),
             Work::Fault(_) => Ok(Value::Null),
+            Work::ListBuilds => Ok(serde_json::to_value(world.state().builds_on(name))?),
+            Work::SwitchVersion { version, .. } => {
+                let mut world = world.state();
+                if world
+                    .builds_on(name)
+                    .iter()
+                    .all(|build| build.version != *version)
+                {
+                    return Err(format!("{version} is not installed").into());
+                }
+
+                world
+                    .selected_versions
+                    .insert(name.clone(), version.clone());
+                Ok(Value::Null)
+            }
             Work::ResolveBranch { .. } => {
                 agent.get::<Repository>(&input).await?;
                 Ok(json!(world.state().commit))

@@ -6,10 +6,12 @@ mod cache;
 pub mod conformance;
 mod database;
 mod host;
+mod next_build;
 mod replica;
 mod storage;
 mod world;
 
 pub use host::{FakeHost, HostOptions};
+pub use next_build::NEXT_BUILD;
 pub use replica::replica_report;
 pub use world::{Database, SESSION_PID, VERSIONS, World, WorldState};

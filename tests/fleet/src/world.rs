@@ -5,12 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use dujiang_api::canary::CanarySample;
 use dujiang_api::unit::Unit;
+use dujiang_api::version::{Build, BuildInfo};
 use dujiang_api::{AppId, HostId, UnitId};
 use dujiang_assignment::Work;
 use dujiang_database::report::DatabaseCopy;
 use dujiang_database::schema::SchemaState;
 use dujiang_database::series::BackupSet;
 use dujiang_service::lock;
+
+use crate::next_build::NEXT_BUILD;
 
 /// The installed releases of PostgreSQL. The first is the default.
 pub const VERSIONS: [&str; 3] = ["17.1", "17.2", "18.1"];
@@ -33,6 +36,10 @@ impl World {
 pub struct WorldState {
     /// The hosts that send no reports, and whose replicas do not stream.
     pub down: BTreeSet<HostId>,
+    /// The hosts on which the package of the next release is installed.
+    pub with_next_build: BTreeSet<HostId>,
+    /// The version of Dujiang that each host has switched to.
+    pub selected_versions: BTreeMap<HostId, String>,
     /// The newest record of each unit that any host has received.
     pub units: BTreeMap<UnitId, Arc<Unit>>,
     /// The content of each unit's database.
@@ -48,6 +55,23 @@ pub struct WorldState {
 }
 
 impl WorldState {
+    /// The version of Dujiang that a host runs.
+    pub fn version_of(&self, host: &HostId) -> String {
+        self.selected_versions
+            .get(host)
+            .map_or(Build::RELEASE.version, String::as_str)
+            .to_owned()
+    }
+
+    /// The versions that are installed on a host.
+    pub(crate) fn builds_on(&self, host: &HostId) -> Vec<BuildInfo> {
+        let next = self
+            .with_next_build
+            .contains(host)
+            .then(|| NEXT_BUILD.info());
+        next.into_iter().chain([Build::RELEASE.info()]).collect()
+    }
+
     /// Records a unit that a host has received, and carries out an exchange that is new in it.
     pub(crate) fn receive(&mut self, id: &UnitId, unit: &Arc<Unit>) {
         let known = self.units.get(id);

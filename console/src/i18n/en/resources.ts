@@ -49,8 +49,10 @@ function notice(subject: Notice['subject']): string {
       return 'The control plane has no leader; failover is unavailable';
     case 'store':
       return 'The control store is low on space';
+    case 'upgrade':
+      return `The upgrade to Dujiang ${subject.version} is not finalized`;
     case 'unreadable':
-      return `The resource ${subject.key} is corrupt`;
+      return `The resource ${subject.key} is unreadable, which suspends most controllers`;
   }
 }
 

@@ -49,8 +49,10 @@ function notice(subject: Notice['subject']): string {
       return '控制平面没有主节点，无法执行故障切换';
     case 'store':
       return '控制平面存储空间不足';
+    case 'upgrade':
+      return `平台升级至 ${subject.version} 尚未确认，仍可回滚`;
     case 'unreadable':
-      return `资源 ${subject.key} 已损坏`;
+      return `资源 ${subject.key} 无法读取，多数控制器已暂停`;
   }
 }
 

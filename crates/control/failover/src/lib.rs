@@ -8,6 +8,7 @@ mod faults;
 mod placement;
 mod readiness;
 pub mod restore;
+mod upgrade;
 mod workflows;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ pub fn extensions(signing: Signing) -> Extensions {
     dujiang_hosts::register(&mut extensions);
 
     workflows::register(&mut extensions.workflows);
+    upgrade::register(&mut extensions);
     faults::routes(&mut extensions.routes);
     readiness::routes(&mut extensions.routes);
     evidence::handlers::routes(&mut extensions.routes);

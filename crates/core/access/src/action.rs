@@ -97,6 +97,8 @@ actions! {
     DataCentersDrain = "datacenters.drain", Change;
     /// Cordon, uncordon or drain a host.
     HostsDrain = "hosts.drain", Change;
+    /// Upgrade Dujiang, and roll back or finalize that.
+    PlatformUpgrade = "platform.upgrade", Change;
     /// Run a command in a machine.
     MachinesExec = "machines.exec", Start;
     /// Restore a snapshot, or cancel a deletion.

@@ -272,6 +272,7 @@ permit (
         Action::"releases.emergency",
         Action::"datacenters.drain",
         Action::"hosts.drain",
+        Action::"platform.upgrade",
         Action::"alerts.silence",
         Action::"preflight-checks.create",
         Action::"evidence.create",

@@ -52,6 +52,15 @@ pub enum Work {
     Preflight(PreflightCheck),
     /// Injects a drill's fault.
     Fault(HostFault),
+    /// Returns the `BuildInfo` of each installed version of Dujiang that can run on the host.
+    ListBuilds,
+    /// Makes the host run an installed version of Dujiang. It succeeds once the restarted processes are ready.
+    SwitchVersion {
+        /// The version.
+        version: String,
+        /// The instances that need not become ready.
+        unready: BTreeSet<String>,
+    },
     /// Returns the commit at the head of a pipeline's branch. The task's input is the `Repository`.
     ResolveBranch {
         /// The pipeline.
@@ -76,7 +85,10 @@ impl Work {
             Self::Database { command, .. } => !matches!(command, Command::CancelSession { .. }),
             Self::Command(_) | Self::Preflight(_) | Self::Fault(_) => false,
             // The runner recognizes a run that it has started before.
-            Self::ResolveBranch { .. } | Self::Build { .. } => true,
+            Self::ResolveBranch { .. }
+            | Self::Build { .. }
+            | Self::ListBuilds
+            | Self::SwitchVersion { .. } => true,
         }
     }
 }

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::cache::ResourceCache;
 use crate::runtime::sandboxed;
 use crate::shared::Shared;
-use crate::{builds, commands, faults, preflight};
+use crate::{builds, commands, faults, preflight, upgrade};
 
 /// How often a command looks for its replica while that is not open.
 const REPLICA_POLL: Duration = Duration::from_millis(100);
@@ -97,6 +97,14 @@ impl Executor for HostExecutor {
                 ));
                 Ok(to_value(findings.await)?)
             }),
+            Work::ListBuilds => Box::pin(upgrade::list(&self.shared.options)),
+            Work::SwitchVersion { version, unready } => Box::pin(upgrade::switch(
+                &self.shared,
+                &self.resources,
+                version,
+                unready,
+                task,
+            )),
             Work::Fault(fault) => Box::pin(async move {
                 let shared = Arc::clone(&self.shared);
                 let fault = fault.clone();

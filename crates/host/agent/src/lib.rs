@@ -39,6 +39,8 @@ mod storage;
 mod supervised;
 mod task;
 mod units_file;
+mod upgrade;
+mod versions;
 
 pub use agent::{run, witness};
 pub use error::AgentError;
@@ -46,3 +48,4 @@ pub use join::{JoinError, join};
 pub use losses::loss_manifests;
 pub use member::{ETCD, client_url, peer_url};
 pub use options::{IdentityDir, Options};
+pub use versions::run_selected_version;

@@ -1,10 +1,13 @@
 //! Queries for database administrators: version and pending restarts, sessions, recent activity and the application's check.
 
+use std::path::Path;
 use std::time::Duration;
 
 use dujiang_api::unit::Unit;
+use dujiang_api::upgrade::PENDING_GUARD;
 use dujiang_database::discard::{Activity, ActivityRecord, RecordKind};
 use dujiang_database::report::{DatabaseReport, DatabaseSession};
+use dujiang_service::proc;
 use jiff::Timestamp;
 
 use crate::error::PostgresError;
@@ -71,6 +74,9 @@ impl Replica {
             );
             let rows = session.rows("list pending restarts", &sql).await?;
             report.pending_restart = rows.iter().filter_map(|row| field(row, 0)).collect();
+            if self.has_outdated_guard() {
+                report.pending_restart.push(PENDING_GUARD.to_owned());
+            }
         }
 
         // Without a specified version, a package update on the host is what awaits the restart.
@@ -80,6 +86,17 @@ impl Replica {
         }
 
         Ok(report)
+    }
+
+    /// Whether the running guard was started by an agent of another version.
+    fn has_outdated_guard(&self) -> bool {
+        let command = self
+            .current_run()
+            .map(|run| proc::cmdline(run.process.pid()))
+            .unwrap_or_default();
+        command
+            .first()
+            .is_some_and(|program| Path::new(program) != self.settings.guard)
     }
 
     /// The sessions of applications and users, oldest transaction first.

@@ -502,6 +502,23 @@ tests:
               summary: "Tenant over has used 110% of its monthly budget"
               runbook_url: docs/runbooks/BudgetExceeded.md
 
+  - name: a record that one server cannot read
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_records_unreadable{dc="a"}', values: "0 0 0 1x5" }
+      - { series: 'dujiang_control_records_unreadable{dc="b"}', values: "0x8" }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RecordUnreadable
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: RecordUnreadable
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "A record of the control store is unreadable, which suspends most controllers"
+              runbook_url: docs/runbooks/RecordUnreadable.md
+
   - name: heartbeat without any series
     interval: 1m
     input_series: []

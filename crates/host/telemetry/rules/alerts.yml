@@ -190,6 +190,13 @@ groups:
         annotations:
           summary: "The control store in {{ $labels.dc }} has used {{ $value | humanizePercentage }} of its quota"
           runbook_url: docs/runbooks/StoreAlmostFull.md
+      - alert: RecordUnreadable
+        expr: max(dujiang_control_records_unreadable) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A record of the control store is unreadable, which suspends most controllers"
+          runbook_url: docs/runbooks/RecordUnreadable.md
       - alert: ReconciliationFailing
         expr: max by (controller) (dujiang_control_reconcile_failing) > 0
         for: 15m

@@ -76,6 +76,7 @@ register! {
         Join => join,
         Host => host,
         Token => token,
+        Platform => platform,
     }
     "Resources" {
         Get => get,
@@ -162,7 +163,7 @@ register! {
 
 /// Dujiang: a private cloud platform that runs applications active-active across data centers
 #[derive(Debug, clap::Parser)]
-#[command(name = "dujiang", version, after_help = AFTER_HELP, max_term_width = 100)]
+#[command(name = "dujiang", version = dujiang_service::build::current().version, after_help = AFTER_HELP, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
+use dujiang_api::upgrade::UpgradeProgress;
 use dujiang_client::{Client, Method};
 use dujiang_install::Failure;
 use dujiang_release::operation::rollout_of;
@@ -137,9 +138,23 @@ pub(crate) async fn run_inline<T: DeserializeOwned>(
 /// Prints events until the operation finishes, or a rollout pauses. Fails if the operation does.
 pub(crate) async fn follow(
     client: &Client,
-    mut operation: Operation,
+    operation: Operation,
     options: &FollowOptions,
 ) -> Result<(), Failure> {
+    let operation = wait(client, operation, options).await?;
+    if options.output == Format::Json {
+        output::json(&operation)?;
+    }
+
+    outcome(&operation)
+}
+
+/// Like [`follow`], but returns the operation, whatever its outcome.
+pub(crate) async fn wait(
+    client: &Client,
+    mut operation: Operation,
+    options: &FollowOptions,
+) -> Result<Operation, Failure> {
     let name = operation.name().to_owned();
     let progress = Progress::new();
     let started = Instant::now();
@@ -183,12 +198,14 @@ pub(crate) async fn follow(
             .await;
 
         // An operation survives a restart of the control plane, so keep polling.
-        match client
-            .get(&format!("/v1/operations/{name}"))
-            .await
-            .map_err(Failure::from)
-        {
-            Err(failure) if failure.is_unreachable() => is_reachable = false,
+        let response = client
+            .get::<Operation>(&format!("/v1/operations/{name}"))
+            .await;
+        let is_unavailable = response
+            .as_ref()
+            .is_err_and(|error| error.status() == Some(503));
+        match response.map_err(Failure::from) {
+            Err(failure) if is_unavailable || failure.is_unreachable() => is_reachable = false,
             response => {
                 operation = response?;
                 is_reachable = true;
@@ -197,11 +214,7 @@ pub(crate) async fn follow(
     }
 
     progress.clear();
-    if options.output == Format::Json {
-        output::json(&operation)?;
-    }
-
-    outcome(&operation)
+    Ok(operation)
 }
 
 /// Fails with the reason if the operation has finished without success.
@@ -221,11 +234,15 @@ pub(crate) fn outcome(operation: &Operation) -> Result<(), Failure> {
     )))
 }
 
-fn progress_message(operation: &Operation, is_reachable: bool) -> String {
-    if is_reachable {
-        format!("{} is {}", operation.name(), state(operation))
-    } else {
-        state_unknown(operation.name())
+pub(crate) fn progress_message(operation: &Operation, is_reachable: bool) -> String {
+    if !is_reachable {
+        return state_unknown(operation.name());
+    }
+
+    let summary = format!("{} is {}", operation.name(), state(operation));
+    match UpgradeProgress::of(operation).and_then(|progress| progress.host.zip(progress.waiting)) {
+        Some((host, reason)) => format!("{summary} at {}: {reason}", host.name),
+        None => summary,
     }
 }
 

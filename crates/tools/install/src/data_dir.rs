@@ -35,7 +35,8 @@ pub(crate) const RUN_STATE_FILE: &str = "run/platform.json";
 const POWER_OFF_DIR: &str = "run/power-off";
 /// Exists while the directory is being purged.
 const PURGING: &str = "purging";
-/// Version of the layout and of all formats stored in it. A build starts only its own format.
+/// Version of the directory's layout. The preflight checks of an upgrade refuse a version that does not accept it, so a release
+/// that changes the layout must still open the previous one. Store records have formats of their own.
 const FORMAT: u32 = 6;
 /// The PostgreSQL user must be able to traverse the directory; secret files have their own modes.
 const MODE_DIR: u32 = 0o755;

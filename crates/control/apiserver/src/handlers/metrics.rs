@@ -48,8 +48,17 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     );
     gauge(
         "records_unreadable",
-        "Corrupt store records",
+        "Store records that this server cannot decode",
         status.unreadable.len() as u64,
+    );
+    gauge(
+        "upgrade_unfinalized",
+        "1 while an upgrade of Dujiang is neither finalized nor rolled back",
+        status
+            .version
+            .as_ref()
+            .is_some_and(|version| version.target.is_some())
+            .into(),
     );
     gauge(
         "datacenters",

@@ -45,6 +45,7 @@ mod protection;
 mod races;
 mod readiness;
 mod recording_store;
+mod records;
 mod releases;
 mod resources;
 mod server;

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use crate::controller::CUTOVER_STEP;
 
 /// Long enough to find an approver, short enough that the request still describes the situation.
-pub(super) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
+pub(crate) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CutoverStep {
@@ -31,7 +31,7 @@ pub(super) const START: Step<CutoverStep> = Step::new(CutoverStep::Start, "start
 pub(super) const CUTOVER: Step<CutoverStep> =
     Step::new(CutoverStep::Cutover, CUTOVER_STEP).point_of_no_return();
 
-pub(super) fn rejected(reason: impl std::fmt::Display) -> ApiError {
+pub(crate) fn rejected(reason: impl std::fmt::Display) -> ApiError {
     ApiError::new(Code::Rejected, format!("{reason}"))
 }
 

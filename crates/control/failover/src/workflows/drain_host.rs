@@ -29,7 +29,7 @@ const EVENTS_MAX: usize = 5_000;
 
 /// What keeps a replica on its host.
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
+pub(crate) enum Obstacle {
     #[error(
         "its other replicas could not acknowledge commits; first add a replica in another data center"
     )]
@@ -319,7 +319,7 @@ fn is_replaced(app: &App, unit: &Unit, dc: &DcId) -> bool {
 }
 
 /// A data center to which the unit may move now, preferably in the same region, or the rule that prevents it.
-fn move_target(app: &App, unit: &Unit) -> Result<DcId, Obstacle> {
+pub(crate) fn move_target(app: &App, unit: &Unit) -> Result<DcId, Obstacle> {
     let observed = ObservedState::of(app, unit);
     let status = &unit.status;
     let region = |dc: &DcId| status.placement.get(dc).map(|placement| &placement.region);

@@ -12,6 +12,9 @@ mod move_unit;
 mod rebuild;
 mod suspend_sync;
 
+pub(crate) use cutover::{APPROVAL_TTL, rejected};
+pub(crate) use drain_host::move_target;
+
 pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows) {
     workflows.register::<allow_failover::AllowFailoverWorkflow>();
     workflows.register::<drain::DrainWorkflow>();

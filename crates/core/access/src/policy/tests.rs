@@ -95,6 +95,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::DatabasesMaintain
         | Action::DataCentersDrain
         | Action::HostsDrain
+        | Action::PlatformUpgrade
         | Action::AlertsSilence
         | Action::PreflightChecksCreate
         | Action::EvidenceCreate

@@ -1,5 +1,6 @@
 //! `dujiang agent`: entry point of the host agent.
 
+use dujiang_install::data_dir::is_installed_host;
 use dujiang_install::{Failure, host};
 use dujiang_service::logging;
 
@@ -22,6 +23,13 @@ pub struct Args {}
 pub fn run(_: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
     logging::abort_on_panic();
+
+    if is_installed_host(context.data()) {
+        dujiang_agent::run_selected_version(context.data()).map_err(|error| {
+            Failure::because("cannot run the version that this host has selected", &error)
+.hint("install the package of the version to which the link `current` in the data directory points")
+        })?;
+    }
 
     context.block_on_threads(THREADS, async {
         host::run_agent(context.data(), shutdown_signal()?).await

@@ -44,6 +44,7 @@ pub mod move_unit;
 pub mod operation;
 pub mod operator;
 pub mod pipeline;
+pub mod platform;
 pub mod pool;
 pub mod query;
 pub mod reject;

@@ -424,15 +424,46 @@ fn notes(status: &Status) -> Vec<Cell> {
         );
     }
 
-    for warning in isolation_warnings(status) {
+    for warning in isolation_warnings(status)
+        .into_iter()
+        .chain(version_warnings(status))
+    {
         add(Tone::Warning, warning);
     }
 
     for (key, error) in &status.unreadable {
-        add(Tone::Bad, format!("unreadable record {key}: {error}"));
+        add(
+            Tone::Bad,
+            format!("unreadable record {key}, which suspends most controllers: {error}"),
+        );
     }
 
     notes
+}
+
+/// An upgrade that is not concluded, and the hosts that violate the version skew rule.
+fn version_warnings(status: &Status) -> Vec<String> {
+    let Some(platform) = &status.version else {
+        return Vec::new();
+    };
+
+    let mut warnings = Vec::new();
+    if let Some(target) = &platform.target {
+        warnings.push(format!(
+            "the upgrade to dujiang {target} is not finalized; see `dujiang platform status`"
+        ));
+    }
+    for (name, host) in &status.hosts {
+        if let Some(version) = host
+            .version
+            .as_ref()
+            .filter(|version| !platform.allows(version))
+        {
+            warnings.push(format!("{name} runs dujiang {version} instead of {}; run `dujiang platform upgrade --to VERSION`", platform.current));
+        }
+    }
+
+    warnings
 }
 
 /// One line for each reason why instances are not isolated.

@@ -18,6 +18,7 @@ mod lists;
 mod malformed_input;
 mod migrations;
 mod moves;
+mod platform_upgrade;
 mod ports;
 mod readiness;
 mod rebuild;

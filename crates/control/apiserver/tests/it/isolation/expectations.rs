@@ -81,6 +81,7 @@ pub(super) fn parameter(name: &str) -> Value {
         "operator" | "request" => json!("li"),
         "days" => json!(30),
         "command" => json!(["a"]),
+        "check" => json!(false),
         "kind" => json!("units"),
         "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason" | "stage"
         | "to" | "uid" | "version" => json!("a"),

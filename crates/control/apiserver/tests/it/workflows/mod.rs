@@ -7,6 +7,7 @@ mod delivery;
 pub(crate) mod harness;
 mod lifecycle;
 mod platform;
+mod upgrade;
 mod waves;
 
 use dujiang_api::operation::WorkflowInfo;
@@ -21,6 +22,7 @@ const COVERED: &[&[&str]] = &[
     databases::KINDS,
     delivery::KINDS,
     platform::KINDS,
+    upgrade::KINDS,
     waves::KINDS,
 ];
 

@@ -1,0 +1,112 @@
+//! The `finalize-platform` workflow: gives up the rollback of an upgrade, and migrates the records to the new format.
+
+use dujiang_access::Action;
+use dujiang_api::operation::Operation;
+use dujiang_api::upgrade::FinalizePlatform;
+use dujiang_api::version::PlatformVersion;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_workflow::{Progress, Step};
+
+use super::record;
+use crate::workflows::rejected;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum FinalizeStep {
+    Commit,
+    Migrate,
+}
+
+pub(super) struct FinalizeWorkflow;
+
+impl Workflow for FinalizeWorkflow {
+    type Params = FinalizePlatform;
+    type Step = FinalizeStep;
+
+    const STEPS: &'static [Step<FinalizeStep>] = &[
+        Step::new(FinalizeStep::Commit, "commit").timeout_s(60),
+        Step::new(FinalizeStep::Migrate, "migrate")
+            .timeout_s(3600)
+            .point_of_no_return(),
+    ];
+    // The format is raised in the transaction that has checked the hosts.
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::PlatformUpgrade);
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        FinalizePlatform { version }: &FinalizePlatform,
+    ) -> ApiResult<Admission> {
+        record::check_exclusive(ctx)?;
+
+        let platform = record::read(&ctx.app).await?.value;
+        if platform.target.as_ref() != Some(version) || platform.upgraded_at.is_none() {
+            return Err(rejected(
+                "no upgrade to this version is complete; see `dujiang platform status`",
+            ));
+        }
+        check_servers(&ctx.app, version)?;
+
+        Ok(Admission::new(format!(
+            "finalize the upgrade of Dujiang to {version}; it can then not return to {}",
+            platform.current
+        )))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        FinalizePlatform { version }: &FinalizePlatform,
+        step: FinalizeStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut platform = record::read(&ctx.app).await?;
+        match step {
+            FinalizeStep::Commit => {
+                platform.value = PlatformVersion::of(ctx.app.versioned.build());
+                ctx.txn = record::write(&platform)?;
+            }
+            FinalizeStep::Migrate => {
+                if ctx.app.versioned.migrate().await? > 0 {
+                    return Ok(Progress::Waiting);
+                }
+
+                let outcome = format!(
+                    "{version} is final, and all records have format {}",
+                    platform.value.format
+                );
+                operation.status.log("finalized", outcome, ctx.app.now());
+            }
+        }
+
+        Ok(Progress::Done)
+    }
+}
+
+/// A host that is down, or has joined since the upgrade, might run a version that cannot read the new format.
+fn check_servers(app: &App, version: &str) -> ApiResult<()> {
+    let cache = app.cache();
+    if cache.is_incomplete() {
+        return Err(rejected("a record is unreadable; see `dujiang status`"));
+    }
+
+    let own = app.versioned.build().version;
+    if own != version {
+        return Err(rejected(format!(
+            "the leader runs {own}; run `dujiang platform upgrade` again"
+        )));
+    }
+
+    for host in cache.hosts.keys() {
+        let reported = app.observed().version_of(host);
+        if !app.is_reporting(host) || reported.as_deref() != Some(version) {
+            return Err(rejected(format!(
+                "{host} does not report version {version}; start or remove it, or run `dujiang platform upgrade` again"
+            )));
+        }
+    }
+
+    Ok(())
+}

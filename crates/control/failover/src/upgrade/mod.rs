@@ -1,0 +1,23 @@
+//! Upgrades Dujiang itself: host by host, with a rollback until the upgrade is finalized (ADR 0092).
+
+mod finalize;
+mod hosts;
+mod preflight;
+mod record;
+mod workflows;
+
+use dujiang_apiserver::Extensions;
+use dujiang_cluster::controller::Settings;
+
+pub(crate) fn register(extensions: &mut Extensions) {
+    extensions
+        .workflows
+        .register::<workflows::UpgradeWorkflow>();
+    extensions
+        .workflows
+        .register::<workflows::RollbackWorkflow>();
+    extensions
+        .workflows
+        .register::<finalize::FinalizeWorkflow>();
+    extensions.controller(Settings::new("platform-version"), |_| record::Initializer);
+}

@@ -1,0 +1,201 @@
+//! The checks before an upgrade: the platform is healthy, and every host can run the new version.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::unit::Phase;
+use dujiang_api::validation::join;
+use dujiang_api::version::{self, BuildInfo, PlatformVersion};
+use dujiang_api::{HostId, tolerant};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::state::App;
+use dujiang_assignment::{TaskState, Work};
+use dujiang_cluster::unit_state::ObservedState;
+use dujiang_hosts::tasks;
+use jiff::SignedDuration;
+
+use super::hosts::is_streaming;
+use super::record;
+use crate::workflows::rejected;
+
+/// An obstacle must last this long, because a new leader has no reports yet.
+const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(20);
+/// The findings that one message lists.
+const FINDINGS_MAX: usize = 20;
+
+type InstalledBuilds = BTreeMap<HostId, Vec<BuildInfo>>;
+
+/// Returns the version to upgrade to once all checks have passed, or fails with the findings.
+pub(super) async fn run(
+    app: &App,
+    requested: Option<&str>,
+    operation: &mut Operation,
+) -> ApiResult<Option<String>> {
+    let obstacles = obstacles(app, operation);
+    if !obstacles.is_empty() {
+        let step = operation.status.step.as_ref();
+        if step.is_some_and(|step| app.now() < step.since + SETTLE_TIME) {
+            return Ok(None);
+        }
+        return Err(rejected(format!(
+            "{}; see `dujiang status`",
+            summary(&obstacles)
+        )));
+    }
+
+    let Some(installed) = installed_builds(app, operation).await? else {
+        return Ok(None);
+    };
+    let platform = record::read(app).await?.value;
+    let version = select(&platform, requested, &installed)?;
+
+    let warnings = warnings(app);
+    if !warnings.is_empty() {
+        operation
+            .status
+            .log("warning", summary(&warnings), app.now());
+    }
+    let outcome = format!("all {} hosts can run {version}", installed.len());
+    operation.status.log("checked", outcome, app.now());
+
+    Ok(Some(version))
+}
+
+fn summary(findings: &[String]) -> String {
+    match findings.split_at_checked(FINDINGS_MAX) {
+        Some((shown, rest)) if !rest.is_empty() => {
+            format!("{}; and {} more", shown.join("; "), rest.len())
+        }
+        _ => findings.join("; "),
+    }
+}
+
+fn obstacles(app: &App, own: &Operation) -> Vec<String> {
+    let cache = app.cache();
+    let mut found = Vec::new();
+    for key in cache.unreadable.keys() {
+        found.push(format!("the record {key} is unreadable"));
+    }
+    for host in cache.hosts.keys().filter(|host| !app.is_reporting(host)) {
+        found.push(format!(
+            "{host} does not report, and must be started or removed"
+        ));
+    }
+
+    for unit in cache.units.values() {
+        let status = &unit.status;
+        let mut standbys = status.placement.keys().filter(|dc| **dc != status.home);
+        let is_healthy =
+            status.phase == Phase::Serving && standbys.all(|dc| is_streaming(app, unit, dc));
+
+        if !is_healthy && status.phase != Phase::Initializing {
+            found.push(format!(
+                "{} is not serving with all its standbys",
+                unit.path()
+            ));
+        }
+    }
+
+    // Such as a key rotation or a drain, which also restart and move things.
+    for other in cache.operations.values() {
+        let is_running = other.status.state == OperationState::Running && !record::is_check(other);
+        if is_running && other.scope().is_platform() && other.id() != own.id() {
+            found.push(format!("{} is in progress", other.name()));
+        }
+    }
+
+    found
+}
+
+/// What the upgrade cannot hide from clients.
+fn warnings(app: &App) -> Vec<String> {
+    let cache = app.cache();
+    let mut found = Vec::new();
+    for unit in cache.units.values() {
+        let observed = ObservedState::of(app, unit);
+        let primary = observed.fresh_report(&unit.status.home);
+
+        if unit.status.placement.len() == 1 {
+            found.push(format!(
+                "{} has no standby, so it is unreachable while its gateway restarts",
+                unit.path()
+            ));
+        } else if primary.is_some_and(|report| !report.unlogged_tables.is_empty()) {
+            found.push(format!(
+                "moving {} empties its unlogged tables",
+                unit.path()
+            ));
+        }
+    }
+
+    for application in cache.applications.values() {
+        if application.status.placement.len() == 1 {
+            found.push(format!(
+                "{} runs on one host, so it is down while it restarts",
+                application.path()
+            ));
+        }
+    }
+
+    found
+}
+
+/// `None` until every host has answered.
+async fn installed_builds(app: &App, operation: &Operation) -> ApiResult<Option<InstalledBuilds>> {
+    let cache = app.cache();
+    let hosts = cache.hosts.keys().cloned().collect();
+    let Some(task) = tasks::assign(app, operation, "preflight", hosts, Work::ListBuilds).await?
+    else {
+        return Ok(None);
+    };
+
+    let mut installed = InstalledBuilds::new();
+    for host in cache.hosts.keys() {
+        let builds = match tasks::state(app, host, &task) {
+            TaskState::Succeeded(builds) => {
+                tolerant::from_value(&builds).map_err(ApiError::internal)?
+            }
+            TaskState::Failed(cause) => return Err(rejected(format!("{host}: {cause}"))),
+            TaskState::Blocked(_) | TaskState::Running(_) => return Ok(None),
+        };
+        installed.insert(host.clone(), builds);
+    }
+
+    Ok(Some(installed))
+}
+
+/// The requested version, or else that of an unfinished upgrade, or else the newest one on any host.
+fn select(
+    platform: &PlatformVersion,
+    requested: Option<&str>,
+    installed: &InstalledBuilds,
+) -> ApiResult<String> {
+    let builds = || installed.values().flatten();
+    let newest = builds()
+        .map(|build| build.version.as_str())
+        .max_by_key(|name| (version::parse(name).ok(), *name != platform.current));
+    let target = requested
+        .or(platform.target.as_deref())
+        .or(newest)
+        .unwrap_or(&platform.current);
+
+    // A rollback needs the current one.
+    for needed in [target, platform.current.as_str()] {
+        let lacking = installed
+            .iter()
+            .filter(|(_, builds)| builds.iter().all(|build| build.version != needed))
+            .map(|(host, _)| host);
+        let lacking = join(lacking);
+
+        if !lacking.is_empty() {
+            return Err(rejected(format!(
+                "dujiang {needed} is missing or does not start on {lacking}; install its package there, or see the agent's log"
+            )));
+        }
+    }
+
+    for build in builds().filter(|build| build.version == target) {
+        platform.check_build(build).map_err(rejected)?;
+    }
+    Ok(target.to_owned())
+}

@@ -1,0 +1,80 @@
+//! The stored [`PlatformVersion`], which one operation at a time may change.
+
+use async_trait::async_trait;
+use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::upgrade::{self, UpgradePlatform};
+use dujiang_api::version::{PLATFORM_VERSION_KEY, PlatformVersion};
+use dujiang_api::{Code, Revision};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::Context;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::codec::{self, Stored};
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
+use dujiang_store::Txn;
+
+use crate::workflows::rejected;
+
+/// Records the version of a platform's first leader. A newer server that joins later then keeps to its format.
+pub(super) struct Initializer;
+
+#[async_trait]
+impl Controller for Initializer {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add(SINGLETON);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
+        if cluster.cache().record(PLATFORM_VERSION_KEY).is_none() {
+            let first = Stored {
+                value: PlatformVersion::of(cluster.versioned.build()),
+                revision: Revision(0),
+            };
+            cluster.commit(write(&first)?).await?;
+        }
+
+        Ok(Action::Done)
+    }
+}
+
+pub(super) async fn read(cluster: &Cluster) -> ApiResult<Stored<PlatformVersion>> {
+    let stored = codec::read(&**cluster.store(), PLATFORM_VERSION_KEY).await?;
+    stored.ok_or_else(|| {
+        ApiError::new(
+            Code::Overloaded,
+            "the platform is still starting; try again",
+        )
+    })
+}
+
+/// The transaction that replaces the version that was read.
+pub(super) fn write(stored: &Stored<PlatformVersion>) -> ApiResult<Txn> {
+    Ok(Txn::new()
+        .check(PLATFORM_VERSION_KEY, stored.revision)
+        .put(PLATFORM_VERSION_KEY, codec::encode(&stored.value)?))
+}
+
+/// Whether an operation only runs the preflight checks.
+pub(super) fn is_check(operation: &Operation) -> bool {
+    operation
+        .spec
+        .parse::<UpgradePlatform>()
+        .is_some_and(|params| params.check)
+}
+
+/// Fails while an upgrade, a rollback or a finalization runs. One that awaits approval is admitted again then.
+pub(super) fn check_exclusive(ctx: &Context) -> ApiResult<()> {
+    let others = ctx.active(|other| {
+        other.spec.target == upgrade::target()
+            && other.status.state != OperationState::Awaiting
+            && !is_check(other)
+    });
+
+    match others.first().map(Operation::name) {
+        Some(name) => Err(rejected(format!(
+            "{name} is in progress; wait for it, or run `dujiang operation cancel {name}`"
+        ))),
+        None => Ok(()),
+    }
+}

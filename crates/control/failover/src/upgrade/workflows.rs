@@ -1,0 +1,189 @@
+//! The `upgrade-platform` and `roll-back-platform` workflows.
+//!
+//! Neither has an undo. A failure or a cancellation leaves each host on one of two versions that work together, and either
+//! workflow continues from there.
+
+use dujiang_access::Action;
+use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::upgrade::{RollBackPlatform, UpgradePlatform};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_workflow::{Progress, Step};
+
+use super::{hosts, preflight, record};
+use crate::workflows::{APPROVAL_TTL, rejected};
+
+/// Both workflows move units, so they need approval wherever a move does.
+fn admission(ctx: &Context, summary: String) -> Admission {
+    let approves_moves = ctx.app.cache().settings().approve_moves;
+    Admission::new(summary).approval(approves_moves.then_some(APPROVAL_TTL))
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum UpgradeStep {
+    Preflight,
+    Begin,
+    Hosts,
+}
+
+pub(super) struct UpgradeWorkflow;
+
+impl Workflow for UpgradeWorkflow {
+    type Params = UpgradePlatform;
+    type Step = UpgradeStep;
+
+    const STEPS: &'static [Step<UpgradeStep>] = &[
+        Step::new(UpgradeStep::Preflight, "preflight").timeout_s(120),
+        Step::new(UpgradeStep::Begin, "begin").timeout_s(3600),
+        Step::new(UpgradeStep::Hosts, "hosts").while_paused(),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::PlatformUpgrade);
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        params: &UpgradePlatform,
+    ) -> ApiResult<Admission> {
+        record::check_exclusive(ctx)?;
+        if ctx.app.cache().control_hosts().next().is_none() {
+            return Err(rejected(
+                "no agent runs this platform's control server; run `dujiang down`, and `dujiang up` with the new version",
+            ));
+        }
+
+        let platform = record::read(&ctx.app).await?.value;
+        if let Some(version) = &params.version {
+            platform.check_upgrade(version).map_err(rejected)?;
+        }
+
+        match &params.version {
+            _ if params.check => Ok(Admission::harmless("check whether Dujiang can be upgraded")),
+            Some(version) => Ok(admission(
+                ctx,
+                format!("upgrade Dujiang from {} to {version}", platform.current),
+            )),
+            None => Err(ApiError::invalid(
+                "params.version: is required, except for a check",
+            )),
+        }
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &UpgradePlatform,
+        step: UpgradeStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut platform = record::read(&ctx.app).await?;
+        match step {
+            UpgradeStep::Preflight => {
+                let checks = preflight::run(&ctx.app, params.version.as_deref(), operation);
+                let Some(version) = Box::pin(checks).await? else {
+                    return Ok(Progress::Waiting);
+                };
+
+                hosts::begin(operation, version)?;
+                if params.check {
+                    operation.status.set_state(OperationState::Succeeded);
+                }
+                return Ok(Progress::Done);
+            }
+            UpgradeStep::Begin => {
+                // An interrupted finalization leaves records in a format that the next version may have dropped.
+                if ctx.app.versioned.migrate().await? > 0 {
+                    return Ok(Progress::Waiting);
+                }
+
+                // An upgrade to the current version only switches the hosts that were installed with another.
+                let version = hosts::progress_of(operation)?.version;
+                platform.value.target = (version != platform.value.current).then_some(version);
+                platform.value.upgraded_at = None;
+            }
+            UpgradeStep::Hosts => {
+                if Box::pin(hosts::advance(ctx, operation)).await? == Progress::Waiting {
+                    return Ok(Progress::Waiting);
+                }
+
+                if platform.value.target.is_some() {
+                    let next = "conclude with `dujiang platform finalize`, or return with `dujiang platform rollback`";
+                    operation.status.log("upgraded", next, ctx.app.now());
+                    platform.value.upgraded_at = Some(ctx.app.now());
+                }
+            }
+        }
+
+        ctx.txn = record::write(&platform)?;
+        Ok(Progress::Done)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum RollbackStep {
+    Begin,
+    Hosts,
+}
+
+/// It has no preflight checks, because it is needed when the platform is not healthy.
+pub(super) struct RollbackWorkflow;
+
+impl Workflow for RollbackWorkflow {
+    type Params = RollBackPlatform;
+    type Step = RollbackStep;
+
+    const STEPS: &'static [Step<RollbackStep>] = &[
+        Step::new(RollbackStep::Begin, "begin").timeout_s(60),
+        Step::new(RollbackStep::Hosts, "hosts").while_paused(),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::PlatformUpgrade);
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        params: &RollBackPlatform,
+    ) -> ApiResult<Admission> {
+        record::check_exclusive(ctx)?;
+
+        let platform = record::read(&ctx.app).await?.value;
+        let current = &platform.current;
+        let Some(target) = &platform.target else {
+            return Err(rejected(format!(
+                "there is no upgrade to roll back: {current} is final"
+            )));
+        };
+        if params.version != *current {
+            return Err(rejected(format!("a rollback can return only to {current}")));
+        }
+
+        Ok(admission(
+            ctx,
+            format!("roll Dujiang back from {target} to {current}"),
+        ))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RollBackPlatform,
+        step: RollbackStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut platform = record::read(&ctx.app).await?;
+        match step {
+            RollbackStep::Begin => {
+                hosts::begin(operation, params.version.clone())?;
+                platform.value.upgraded_at = None;
+            }
+            RollbackStep::Hosts => {
+                if Box::pin(hosts::advance(ctx, operation)).await? == Progress::Waiting {
+                    return Ok(Progress::Waiting);
+                }
+                platform.value.target = None;
+            }
+        }
+
+        ctx.txn = record::write(&platform)?;
+        Ok(Progress::Done)
+    }
+}
