@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dujiang_api::command::CommandOutput;
 use dujiang_api::instances::FIRST_WORKER;
+use dujiang_api::keys::KeyReport;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::readiness::Findings;
 use dujiang_api::report::{GatewayReport, InstanceReport, ReplicaState};
@@ -287,6 +288,10 @@ impl HostState {
             renew,
             caches: cache_reports(&assignment, &self.options.name, &world),
             replica_stats: BTreeMap::new(),
+            keys: KeyReport {
+                loaded: assignment.platform.key_stamps.clone(),
+                ..KeyReport::default()
+            },
             host: None,
             versions: [(COMPONENT.to_owned(), world.version_of(&self.options.name))].into(),
         })

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::keys::KeyReport;
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
 use dujiang_api::unit::Unit;
 use dujiang_api::{Epoch, Revision};
@@ -242,6 +243,7 @@ impl World {
             renew,
             caches: BTreeMap::new(),
             replica_stats: BTreeMap::new(),
+            keys: KeyReport::default(),
             host: None,
             versions: BTreeMap::new(),
         };

@@ -12,9 +12,11 @@ use tokio_rustls::server::TlsStream;
 use crate::allowed_peers::AllowedPeers;
 use crate::bundle::CertificateInfo;
 use crate::ca::renew_at;
+use crate::crypto::Fingerprint;
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::spiffe::SpiffeId;
+use crate::tls::{self, HostKeyCheck};
 
 /// Keeps a stalled handshake from occupying a connection slot.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,6 +30,9 @@ pub struct Peer {
     pub not_after: SystemTime,
     /// When the certificate is due for renewal: halfway through its lifetime.
     pub renew_at: SystemTime,
+    /// The fingerprint of the certificate's public key.
+    pub key: Fingerprint,
+    pub(crate) issuer: Fingerprint,
 }
 
 impl Peer {
@@ -44,12 +49,16 @@ impl Peer {
             name,
             not_before,
             not_after,
+            key,
+            issuer,
             ..
         } = CertificateInfo::parse(certificate).map_err(io::Error::other)?;
 
         Ok(Self {
             name,
             not_after,
+            key,
+            issuer,
             renew_at: renew_at(not_before, not_after),
         })
     }
@@ -64,7 +73,10 @@ impl Peer {
 
 /// Accepts mutual TLS connections from allowed peers.
 #[derive(Clone)]
-pub struct Acceptor(TlsAcceptor);
+pub struct Acceptor {
+    tls: TlsAcceptor,
+    pub(crate) identity: Identity,
+}
 
 impl std::fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -75,9 +87,19 @@ impl std::fmt::Debug for Acceptor {
 impl Acceptor {
     /// Presents `identity` and requires a client certificate that matches `allowed`.
     pub fn new(identity: &Identity, allowed: AllowedPeers) -> Result<Self, Error> {
-        Ok(Self(TlsAcceptor::from(Arc::new(crate::tls::server(
-            identity, allowed,
-        )?))))
+        Self::with_host_keys(identity, allowed, None)
+    }
+
+    /// Like [`Self::new`], and also accepts the self-signed certificates of pinned host keys.
+    pub fn with_host_keys(
+        identity: &Identity,
+        allowed: AllowedPeers,
+        host_keys: Option<Arc<dyn HostKeyCheck>>,
+    ) -> Result<Self, Error> {
+        Ok(Self {
+            tls: TlsAcceptor::from(Arc::new(tls::server(identity, allowed, host_keys)?)),
+            identity: identity.clone(),
+        })
     }
 
     /// Performs the handshake, with a timeout of five seconds.
@@ -85,7 +107,7 @@ impl Acceptor {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.0.accept(stream)).await??;
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.tls.accept(stream)).await??;
         let peer = Peer::from_chain(stream.get_ref().1.peer_certificates())?;
         Ok((stream, peer))
     }

@@ -14,12 +14,12 @@ pub struct AllowedPeers {
 }
 
 impl AllowedPeers {
-    /// Every role except join tokens, database users and DMZ gateways.
+    /// Every role except join tokens, host keys, database users and DMZ gateways.
     pub fn any() -> Self {
         let all = Role::ALL.iter().copied().filter(|role| {
             !matches!(
                 role,
-                Role::Joiner | Role::ReadOnly | Role::Dba | Role::DmzGateway
+                Role::Joiner | Role::HostKey | Role::ReadOnly | Role::Dba | Role::DmzGateway
             )
         });
         Self {

@@ -11,17 +11,18 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
 
+use crate::crypto::{Fingerprint, stamp};
 use crate::error::Error;
+use crate::pem::{self, CERTIFICATE, CROSS_CERTIFICATE};
 use crate::spiffe::SpiffeId;
 
 /// Size limit; a bundle has about 2 KB, and 40 bytes for each removed host.
 const BYTES_MAX: u64 = 1 << 20;
-/// Characters of a line in PEM.
-const PEM_LINE: usize = 64;
 
 /// A certificate, its CA certificate and its private key, in PEM.
 #[derive(Clone)]
 pub struct Bundle {
+    /// Followed by any cross-certificates.
     certificate: String,
     ca_certificate: String,
     key: String,
@@ -40,6 +41,8 @@ impl fmt::Debug for Bundle {
 pub(crate) struct CertificateInfo {
     pub(crate) name: SpiffeId,
     dns_names: Vec<String>,
+    pub(crate) key: Fingerprint,
+    pub(crate) issuer: Fingerprint,
     pub(crate) not_before: SystemTime,
     pub(crate) not_after: SystemTime,
 }
@@ -84,6 +87,8 @@ impl CertificateInfo {
         Ok(Self {
             name: uri.parse()?,
             dns_names: dns_names.collect(),
+            key: Fingerprint::of(&parsed.public_key().subject_public_key.data),
+            issuer: Fingerprint::of(parsed.issuer().as_raw()),
             not_before: at(validity.not_before),
             not_after: at(validity.not_after),
         })
@@ -139,7 +144,7 @@ impl Bundle {
         format!("{}{}", self.certificate, self.key)
     }
 
-    /// The CA certificate in PEM.
+    /// The certificates of the trusted CAs in PEM.
     pub fn ca_certificate(&self) -> &str {
         &self.ca_certificate
     }
@@ -158,18 +163,6 @@ impl Bundle {
 
     /// Parses the output of [`Self::to_line`].
     pub(crate) fn from_line(line: &str) -> Result<Self, Error> {
-        let pem = |what: &str, body: &str| {
-            let mut pem = format!("-----BEGIN {what}-----\n");
-            for (at, character) in body.chars().enumerate() {
-                if at > 0 && at % PEM_LINE == 0 {
-                    pem.push('\n');
-                }
-                pem.push(character);
-            }
-
-            format!("{pem}\n-----END {what}-----\n")
-        };
-
         let parts: Vec<&str> = line.split('.').collect();
         let [certificate, ca_certificate, key] = parts[..] else {
             return Err(Error::Invalid(
@@ -178,9 +171,9 @@ impl Bundle {
         };
 
         let bundle = Self::new(
-            pem("CERTIFICATE", certificate),
-            pem("CERTIFICATE", ca_certificate),
-            pem("PRIVATE KEY", key),
+            pem::block(CERTIFICATE, certificate),
+            pem::block(CERTIFICATE, ca_certificate),
+            pem::block("PRIVATE KEY", key),
         );
         bundle.certified_key()?;
         Ok(bundle)
@@ -188,27 +181,21 @@ impl Bundle {
 
     /// Parses the output of [`Self::to_pem`].
     pub fn from_pem(text: &str) -> Result<Self, Error> {
-        let mut rest = text;
-        let mut block = |what: &str| {
-            let begin = format!("-----BEGIN {what}-----");
-            let end = format!("-----END {what}-----");
-            let start = rest.find(&begin);
-            let stop =
-                start.and_then(|start| rest[start..].find(&end).map(|at| start + at + end.len()));
-            let (Some(start), Some(stop)) = (start, stop) else {
-                return Err(Error::Invalid(format!("missing PEM block {what}")));
-            };
+        let missing = |label: &str| Error::Invalid(format!("missing PEM block {label}"));
+        let mut certificates = pem::blocks(text, CERTIFICATE);
+        if certificates.len() < 2 {
+            return Err(missing(CERTIFICATE));
+        }
 
-            let block = format!("{}\n", &rest[start..stop]);
-            rest = &rest[stop..];
-            Ok(block)
-        };
+        let ca_certificates = certificates.split_off(1);
+        certificates.extend(pem::blocks(text, CROSS_CERTIFICATE));
+        let key = pem::blocks(text, "PRIVATE KEY").into_iter().next();
 
         Ok(Self {
-            certificate: block("CERTIFICATE")?,
-            ca_certificate: block("CERTIFICATE")?,
-            key: block("PRIVATE KEY")?,
-            revocation_list: block("X509 CRL").unwrap_or_default(),
+            certificate: certificates.concat(),
+            ca_certificate: ca_certificates.concat(),
+            key: key.ok_or_else(|| missing("PRIVATE KEY"))?,
+            revocation_list: pem::blocks(text, "X509 CRL").concat(),
         })
     }
 
@@ -256,21 +243,42 @@ impl Bundle {
         Ok(self.info()?.dns_names)
     }
 
-    pub(crate) fn ca_der(&self) -> Result<CertificateDer<'static>, Error> {
-        certificate(&self.ca_certificate)
+    /// The fingerprint of the certificate's public key, which every renewal changes.
+    pub fn key_fingerprint(&self) -> Result<Fingerprint, Error> {
+        Ok(self.info()?.key)
+    }
+
+    /// A digest of the CA's version that has issued the bundle, and of those that it trusts.
+    pub fn stamp(&self) -> String {
+        stamp(&self.ca_certificate)
+    }
+
+    pub(crate) fn trust_anchors(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
+        certificates(&self.ca_certificate)
     }
 
     /// Converts to the rustls type, verifying that the key matches the certificate.
     pub(crate) fn certified_key(&self) -> Result<rustls::sign::CertifiedKey, Error> {
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes())
             .map_err(|error| Error::Invalid(format!("the key cannot be read: {error}")))?;
-        let chain = vec![certificate(&self.certificate)?];
+        let chain = certificates(&pem::relabel(
+            &self.certificate,
+            CROSS_CERTIFICATE,
+            CERTIFICATE,
+        ))?;
         Ok(rustls::sign::CertifiedKey::from_der(
             chain,
             key,
             &crate::crypto::provider(),
         )?)
     }
+}
+
+fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    pem::blocks(text, CERTIFICATE)
+        .iter()
+        .map(|block| certificate(block))
+        .collect()
 }
 
 fn certificate(pem: &str) -> Result<CertificateDer<'static>, Error> {

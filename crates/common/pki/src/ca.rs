@@ -3,26 +3,28 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, fs};
 
 use dujiang_api::{HostId, PlatformId};
-use dujiang_service::files;
+use dujiang_service::{files, lock};
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, CertificateSigningRequestParams,
-    DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKeyData, SanType,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
-use crate::bundle::{Bundle, write_secret};
-use crate::engine::EngineIdentity;
+use crate::bundle::Bundle;
+use crate::ca_key::CaKey;
+use crate::crypto::Fingerprint;
 use crate::error::Error;
-use crate::issuer::TokenIssuer;
-use crate::release_key::ReleaseKey;
+use crate::hsm::Hsm;
+use crate::pem::{self, CERTIFICATE, CROSS_CERTIFICATE};
 use crate::revocation;
 use crate::spiffe::{Role, SpiffeId, application_dns_name};
 
@@ -53,125 +55,84 @@ pub fn ca_file(data: &Path) -> PathBuf {
     data.join("ca.pem")
 }
 
-/// The directory with the CA keys. Read access allows impersonating any process or operator.
-#[derive(Debug, Clone)]
-pub struct CaDirectory(PathBuf);
+/// Replaces the [`ca_file`], unless it already has these certificates.
+pub fn write_ca_file(data: &Path, certificates: &str) -> Result<(), Error> {
+    // Two tasks of a control host's agent write it.
+    static WRITER: Mutex<()> = Mutex::new(());
+    let _only_writer = lock(&WRITER);
 
-impl CaDirectory {
-    /// The CA directory within the data directory `data`.
-    pub fn of(data: &Path) -> Self {
-        Self(data.join("ca"))
+    let path = ca_file(data);
+    if fs::read_to_string(&path).is_ok_and(|current| current == certificates) {
+        return Ok(());
     }
+    files::write_durably(&path, certificates.as_bytes(), files::MODE_PUBLIC)
+        .map_err(Error::file("write", &path))
+}
 
-    /// Generates missing keys and stores the policy.
-    pub fn prepare(&self, platform: &PlatformId, policy: IssuancePolicy) -> Result<(), Error> {
-        files::create_private_dir(&self.0).map_err(Error::file("create", &self.0))?;
-        for (path, purpose) in [
-            (self.platform_file(), "platform"),
-            (self.store_file(), "store"),
-        ] {
-            if !path.exists() {
-                let generated = CertificateAuthority::generate(platform, purpose, policy)?;
-                write_secret(
-                    &path,
-                    &format!("{}{}", generated.certificate, generated.key),
-                )?;
-            }
-        }
+/// The content of a CA's certificate. Its path length is not limited, because it certifies its successor.
+pub(crate) fn ca_params(platform: &PlatformId, common_name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, platform.as_str());
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    (params.not_before, params.not_after) = validity(CA_LIFETIME);
 
-        for path in [self.token_key_file(), self.release_key_file()]
-            .iter()
-            .filter(|path| !path.exists())
-        {
-            write_secret(path, &KeyPair::generate()?.serialize_pem())?;
-        }
+    params
+}
 
-        if !self.engine_file().exists() {
-            write_secret(&self.engine_file(), &EngineIdentity::generate()?.pem)?;
-        }
+/// One version of a CA.
+pub(crate) struct CaVersion {
+    pub(crate) issuer: Issuer<'static, CaKey>,
+    certificate: String,
+    subject: Fingerprint,
+    not_after: SystemTime,
+}
 
-        let text =
-            serde_json::to_string(&policy).map_err(|error| Error::Invalid(error.to_string()))?;
-        write_secret(&self.policy_file(), &text)
-    }
+impl CaVersion {
+    /// `private` is a label in `hsm`, or without one a key in PEM.
+    pub(crate) fn new(
+        certificate: &str,
+        private: &str,
+        hsm: Option<&Arc<Hsm>>,
+    ) -> Result<Self, Error> {
+        let unreadable = || Error::Invalid("the CA certificate cannot be read".to_owned());
+        let der =
+            CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| unreadable())?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(&der).map_err(|_| unreadable())?;
 
-    /// The CA for processes and operators.
-    pub fn platform(&self) -> Result<CertificateAuthority, Error> {
-        self.open(self.platform_file())
-    }
+        let key = match hsm {
+            Some(hsm) => CaKey::Hsm {
+                hsm: Arc::clone(hsm),
+                label: private.to_owned(),
+                public: parsed.public_key().subject_public_key.data.to_vec(),
+            },
+            None => CaKey::Memory(Box::new(KeyPair::from_pem(private)?)),
+        };
 
-    /// The CA for etcd members and clients.
-    pub fn store(&self) -> Result<CertificateAuthority, Error> {
-        self.open(self.store_file())
-    }
-
-    /// The issuer of access tokens for applications.
-    pub fn token_issuer(&self) -> Result<TokenIssuer, Error> {
-        TokenIssuer::open(self.platform()?.platform(), &self.token_key_file())
-    }
-
-    /// The client certificate for infrastructure engines.
-    pub fn engine_identity(&self) -> Result<EngineIdentity, Error> {
-        let path = self.engine_file();
-        Ok(EngineIdentity {
-            pem: fs::read_to_string(&path).map_err(Error::file("read", &path))?,
-        })
-    }
-
-    /// The key that signs releases.
-    pub fn release_key(&self) -> Result<ReleaseKey, Error> {
-        let path = self.release_key_file();
-        Ok(ReleaseKey(KeyPair::from_pem(
-            &fs::read_to_string(&path).map_err(Error::file("read", &path))?,
-        )?))
-    }
-
-    fn release_key_file(&self) -> PathBuf {
-        self.0.join("release-key.pem")
-    }
-
-    fn engine_file(&self) -> PathBuf {
-        self.0.join("engine-client.pem")
-    }
-
-    fn token_key_file(&self) -> PathBuf {
-        self.0.join("token-issuer.pem")
-    }
-
-    fn platform_file(&self) -> PathBuf {
-        self.0.join("platform.pem")
-    }
-
-    fn store_file(&self) -> PathBuf {
-        self.0.join("store.pem")
-    }
-
-    fn policy_file(&self) -> PathBuf {
-        self.0.join("policy.json")
-    }
-
-    fn open(&self, path: PathBuf) -> Result<CertificateAuthority, Error> {
-        let read = |path: &Path| fs::read_to_string(path).map_err(Error::file("read", path));
-        let policy =
-            serde_json::from_str(&read(&self.policy_file())?).map_err(|error| Error::Unusable {
-                path: self.policy_file(),
-                reason: error.to_string(),
-            })?;
-        let text = read(&path)?;
-
-        CertificateAuthority::from_pem(&text, policy).map_err(|error| Error::Unusable {
-            path,
-            reason: error.to_string(),
+        Ok(Self {
+            issuer: Issuer::from_ca_cert_der(&der, key)?,
+            certificate: certificate.to_owned(),
+            subject: Fingerprint::of(parsed.subject().as_raw()),
+            not_after: parsed.validity().not_after.to_datetime().into(),
         })
     }
 }
 
-/// A certificate authority.
+/// A certificate authority at one moment of its rotations.
 pub struct CertificateAuthority {
     platform: PlatformId,
+    /// The trusted versions. The first one signs.
+    versions: Vec<CaVersion>,
+    /// Their certificates.
     certificate: String,
-    key: String,
-    issuer: Issuer<'static, KeyPair>,
+    /// The chain from the signing version back to its predecessors.
+    cross_certificates: String,
     policy: IssuancePolicy,
 }
 
@@ -191,38 +152,28 @@ impl CertificateAuthority {
         policy: IssuancePolicy,
     ) -> Result<Self, Error> {
         let key = KeyPair::generate()?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = DistinguishedName::new();
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, platform.as_str());
-        params.distinguished_name.push(DnType::CommonName, purpose);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        (params.not_before, params.not_after) = validity(CA_LIFETIME);
-
-        let certificate = params.self_signed(&key)?.pem();
-        let text = format!("{certificate}{}", key.serialize_pem());
-        Self::from_pem(&text, policy)
+        let certificate = ca_params(platform, purpose).self_signed(&key)?.pem();
+        let version = CaVersion::new(&certificate, &key.serialize_pem(), None)?;
+        Ok(Self::new(platform, vec![version], "", policy))
     }
 
-    fn from_pem(text: &str, policy: IssuancePolicy) -> Result<Self, Error> {
-        let start = text
-            .find("-----BEGIN PRIVATE KEY")
-            .ok_or_else(|| Error::Invalid("no private key found".to_owned()))?;
-        let (certificate, key) = text.split_at(start);
-        let der = CertificateDer::from_pem_slice(certificate.as_bytes())
-            .map_err(|error| Error::Invalid(format!("the certificate cannot be read: {error}")))?;
-        let issuer = Issuer::from_ca_cert_der(&der, KeyPair::from_pem(key)?)?;
-        let platform = platform_of(&der)?;
-
-        Ok(Self {
-            platform,
-            certificate: certificate.to_owned(),
-            key: key.to_owned(),
-            issuer,
+    pub(crate) fn new(
+        platform: &PlatformId,
+        versions: Vec<CaVersion>,
+        cross_certificates: &str,
+        policy: IssuancePolicy,
+    ) -> Self {
+        assert!(!versions.is_empty(), "a CA needs a version that signs");
+        Self {
+            platform: platform.clone(),
+            certificate: versions
+                .iter()
+                .map(|version| version.certificate.as_str())
+                .collect(),
+            cross_certificates: pem::relabel(cross_certificates, CERTIFICATE, CROSS_CERTIFICATE),
+            versions,
             policy,
-        })
+        }
     }
 
     /// The platform that this CA belongs to.
@@ -230,7 +181,24 @@ impl CertificateAuthority {
         &self.platform
     }
 
-    /// The CA certificate in PEM.
+    /// The PEM certificate of the version that signs.
+    pub fn issuer_certificate(&self) -> &str {
+        &self.versions[0].certificate
+    }
+
+    /// When that certificate expires.
+    pub fn not_after(&self) -> SystemTime {
+        self.versions[0].not_after
+    }
+
+    /// Whether a trusted version has this subject.
+    pub(crate) fn trusts(&self, issuer: Fingerprint) -> bool {
+        self.versions
+            .iter()
+            .any(|version| version.subject == issuer)
+    }
+
+    /// The PEM certificates of the trusted versions, of which there are several during a rotation.
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
@@ -249,11 +217,7 @@ impl CertificateAuthority {
     ) -> Result<Bundle, Error> {
         let key = KeyPair::generate()?;
         let certificate = self.certify(&key, name, addresses, &[], lifetime)?;
-        let bundle = Bundle::new(
-            certificate.pem(),
-            self.certificate.clone(),
-            key.serialize_pem(),
-        );
+        let bundle = Bundle::new(certificate, self.certificate.clone(), key.serialize_pem());
 
         Ok(bundle.with_revocation_list(self.revocation_list(name, &[])?))
     }
@@ -263,10 +227,15 @@ impl CertificateAuthority {
         if name.role() != Role::Postgres {
             return Ok(String::new());
         }
-        // An expired list would reject every client.
-        Ok(revocation::list_of(removed, validity(CA_LIFETIME))
-            .signed_by(&self.issuer)?
-            .pem()?)
+
+        // An expired list would reject every client, and so would a missing list of the client's CA.
+        let content = revocation::list_of(removed, validity(CA_LIFETIME));
+        let mut lists = String::new();
+        for version in &self.versions {
+            lists.push_str(&content.signed_by(&version.issuer)?.pem()?);
+        }
+
+        Ok(lists)
     }
 
     /// Signs a PEM certificate signing request. Only its public key is used, after its signature is verified.
@@ -293,9 +262,7 @@ impl CertificateAuthority {
         lifetime: Duration,
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
-        Ok(self
-            .certify(&request.public_key, name, addresses, &[], lifetime)?
-            .pem())
+        self.certify(&request.public_key, name, addresses, &[], lifetime)
     }
 
     /// Like [`Self::sign`], for a server that clients also reach by DNS names.
@@ -308,9 +275,7 @@ impl CertificateAuthority {
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
         let lifetime = Duration::from_secs(self.policy.lifetime_s);
-        Ok(self
-            .certify(&request.public_key, name, addresses, dns_names, lifetime)?
-            .pem())
+        self.certify(&request.public_key, name, addresses, dns_names, lifetime)
     }
 
     fn certify(
@@ -320,7 +285,7 @@ impl CertificateAuthority {
         addresses: &[IpAddr],
         dns_names: &[String],
         lifetime: Duration,
-    ) -> Result<Certificate, Error> {
+    ) -> Result<String, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params
@@ -356,7 +321,16 @@ impl CertificateAuthority {
         params.use_authority_key_identifier_extension = true;
         (params.not_before, params.not_after) = validity(lifetime);
 
-        Ok(params.signed_by(key, &self.issuer)?)
+        let mut certificate = params.signed_by(key, &self.versions[0].issuer)?.pem();
+
+        // Customers, operators and hosts that were off may know only an earlier version of the CA.
+        if matches!(
+            name.role(),
+            Role::Control | Role::Gateway | Role::DmzGateway
+        ) {
+            certificate.push_str(&self.cross_certificates);
+        }
+        Ok(certificate)
     }
 }
 
@@ -366,21 +340,6 @@ fn validity(lifetime: Duration) -> (OffsetDateTime, OffsetDateTime) {
         OffsetDateTime::from(now - BACKDATED),
         OffsetDateTime::from(now + lifetime),
     )
-}
-
-/// Reads the platform name from the subject's organization.
-fn platform_of(certificate: &CertificateDer<'_>) -> Result<PlatformId, Error> {
-    let unreadable = || Error::Invalid("the CA certificate does not name a platform".to_owned());
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| unreadable())?;
-    let organization = parsed
-        .subject()
-        .iter_organization()
-        .next()
-        .and_then(|name| name.as_str().ok());
-
-    organization
-        .and_then(|name| PlatformId::new(name).ok())
-        .ok_or_else(unreadable)
 }
 
 /// The midpoint of a certificate's lifetime, ignoring the backdating.

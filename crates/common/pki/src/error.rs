@@ -28,7 +28,10 @@ pub enum Error {
     Invalid(String),
     /// A certificate or signing request cannot be made or read.
     #[error("cannot generate or parse the certificate")]
-    Certificate(#[from] rcgen::Error),
+    Certificate(#[source] rcgen::Error),
+    /// A call to the hardware security module failed.
+    #[error("the HSM failed: {0}")]
+    Hsm(String),
     /// TLS cannot be configured.
     #[error("TLS cannot be configured")]
     Tls(#[from] rustls::Error),
@@ -44,5 +47,22 @@ impl Error {
             path: path.to_owned(),
             source,
         }
+    }
+}
+
+impl From<rcgen::Error> for Error {
+    fn from(error: rcgen::Error) -> Self {
+        match error {
+            rcgen::Error::RemoteKeyError => {
+                Self::Hsm("it cannot sign; check keys/hsm.json and the log".to_owned())
+            }
+            other => Self::Certificate(other),
+        }
+    }
+}
+
+impl From<cryptoki::error::Error> for Error {
+    fn from(error: cryptoki::error::Error) -> Self {
+        Self::Hsm(error.to_string())
     }
 }

@@ -1,20 +1,24 @@
-//! A process's certificate and key, reloaded or reissued without a restart.
+//! A process's certificate, key and trusted CAs, reloaded or reissued without a restart.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
+use dujiang_api::keys::KeyName;
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
 use rustls::RootCertStore;
-use rustls::client::ResolvesClientCert;
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 
 use crate::bundle::{Bundle, CertificateInfo};
 use crate::ca::{CertificateAuthority, renew_at};
+use crate::crypto::{Fingerprint, provider};
 use crate::error::Error;
+use crate::key_store::KeyStore;
 use crate::spiffe::SpiffeId;
 
 /// Minimum time between checks for a renewed certificate.
@@ -28,7 +32,6 @@ pub struct Identity(Arc<Inner>);
 struct Inner {
     source: Source,
     name: SpiffeId,
-    roots: Arc<RootCertStore>,
     state: Mutex<State>,
 }
 
@@ -38,6 +41,8 @@ enum Source {
     File(PathBuf),
     /// A CA in this process.
     Ca(Arc<CertificateAuthority>, Vec<IpAddr>),
+    /// A CA among root keys, through its rotations.
+    Keys(KeyStore, KeyName, Vec<IpAddr>),
     /// Never renewed.
     Static,
 }
@@ -48,6 +53,39 @@ struct State {
     info: CertificateInfo,
     version: Option<FileVersion>,
     checked_at: Instant,
+    /// The trusted CAs in PEM.
+    ca_certificate: String,
+    client_verifier: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<WebPkiServerVerifier>,
+}
+
+impl State {
+    fn new(bundle: &Bundle, version: Option<FileVersion>) -> Result<Self, Error> {
+        let mut roots = RootCertStore::empty();
+        for anchor in bundle.trust_anchors()? {
+            roots.add(anchor)?;
+        }
+        let roots = Arc::new(roots);
+
+        Ok(Self {
+            info: bundle.info()?,
+            certified: Arc::new(bundle.certified_key()?),
+            version,
+            checked_at: Instant::now(),
+            ca_certificate: bundle.ca_certificate().to_owned(),
+            client_verifier: WebPkiClientVerifier::builder_with_provider(
+                Arc::clone(&roots),
+                provider(),
+            )
+            .build()?,
+            server_verifier: WebPkiServerVerifier::builder_with_provider(roots, provider())
+                .build()?,
+        })
+    }
+
+    fn is_due(&self) -> bool {
+        SystemTime::now() >= renew_at(self.info.not_before, self.info.not_after)
+    }
 }
 
 impl Identity {
@@ -74,30 +112,32 @@ impl Identity {
         Self::new(Source::Ca(ca, addresses.to_vec()), &bundle, None)
     }
 
+    /// Like [`Self::from_ca`], and follows the rotations of the CA `ca`.
+    pub fn from_keys(
+        keys: &KeyStore,
+        ca: KeyName,
+        name: &SpiffeId,
+        addresses: &[IpAddr],
+    ) -> Result<Self, Error> {
+        let bundle = keys.authority(ca).issue(name, addresses)?;
+        Self::new(
+            Source::Keys(keys.clone(), ca, addresses.to_vec()),
+            &bundle,
+            None,
+        )
+    }
+
     /// An identity that is never renewed.
     pub fn from_bundle(bundle: &Bundle) -> Result<Self, Error> {
         Self::new(Source::Static, bundle, None)
     }
 
     fn new(source: Source, bundle: &Bundle, version: Option<FileVersion>) -> Result<Self, Error> {
-        let info = bundle.info()?;
-        let mut roots = RootCertStore::empty();
-        roots.add(bundle.ca_der()?)?;
-
-        let certified = Arc::new(bundle.certified_key()?);
-        let name = info.name.clone();
-        let state = Mutex::new(State {
-            certified,
-            info,
-            version,
-            checked_at: Instant::now(),
-        });
-
+        let state = State::new(bundle, version)?;
         Ok(Self(Arc::new(Inner {
             source,
-            name,
-            roots: Arc::new(roots),
-            state,
+            name: state.info.name.clone(),
+            state: Mutex::new(state),
         })))
     }
 
@@ -108,12 +148,25 @@ impl Identity {
 
     /// Expiry of the current certificate.
     pub fn not_after(&self) -> SystemTime {
-        self.0.current();
-        lock(&self.0.state).info.not_after
+        self.0.current().info.not_after
     }
 
-    pub(crate) fn roots(&self) -> Arc<RootCertStore> {
-        Arc::clone(&self.0.roots)
+    /// Resolves when the CA with this subject is retired. Only an identity [from keys](Self::from_keys) notices that.
+    pub(crate) async fn retirement_of(self, issuer: Fingerprint) {
+        let Source::Keys(keys, ca, _) = &self.0.source else {
+            return std::future::pending().await;
+        };
+
+        let mut changes = keys.subscribe();
+        while keys.authority(*ca).trusts(issuer) && changes.changed().await.is_ok() {}
+    }
+
+    pub(crate) fn client_verifier(&self) -> Arc<dyn ClientCertVerifier> {
+        Arc::clone(&self.0.current().client_verifier)
+    }
+
+    pub(crate) fn server_verifier(&self) -> Arc<WebPkiServerVerifier> {
+        Arc::clone(&self.0.current().server_verifier)
     }
 
     pub(crate) fn server_resolver(&self) -> Arc<dyn ResolvesServerCert> {
@@ -127,16 +180,20 @@ impl Identity {
 
 impl Inner {
     /// The most recent certificate. If renewal fails, the previous one stays in use.
-    fn current(&self) -> Arc<CertifiedKey> {
+    fn current(&self) -> MutexGuard<'_, State> {
         let mut state = lock(&self.state);
-        if state.checked_at.elapsed() >= CHECK_INTERVAL {
+        if state.checked_at.elapsed() >= CHECK_INTERVAL || self.is_rotated(&state) {
             state.checked_at = Instant::now();
             if let Err(error) = self.renew(&mut state) {
                 tracing::warn!(identity = %self.name, %error, "cannot load the renewed certificate");
             }
         }
 
-        Arc::clone(&state.certified)
+        state
+    }
+
+    fn is_rotated(&self, state: &State) -> bool {
+        matches!(&self.source, Source::Keys(keys, ca, _) if keys.authority(*ca).certificate() != state.ca_certificate)
     }
 
     fn renew(&self, state: &mut State) -> Result<(), Error> {
@@ -149,10 +206,18 @@ impl Inner {
                 (Bundle::read(path)?, version)
             }
             Source::Ca(ca, addresses) => {
-                if SystemTime::now() < renew_at(state.info.not_before, state.info.not_after) {
+                if !state.is_due() {
                     return Ok(());
                 }
                 (ca.issue(&self.name, addresses)?, None)
+            }
+            Source::Keys(keys, ca, addresses) => {
+                // The keys in memory remain usable if their file is not.
+                let refreshed = keys.refresh();
+                if !state.is_due() && !self.is_rotated(state) {
+                    return refreshed;
+                }
+                (keys.authority(*ca).issue(&self.name, addresses)?, None)
             }
             Source::Static => return Ok(()),
         };
@@ -165,12 +230,7 @@ impl Inner {
             )));
         }
 
-        *state = State {
-            certified: Arc::new(bundle.certified_key()?),
-            info,
-            version,
-            checked_at: Instant::now(),
-        };
+        *state = State::new(&bundle, version)?;
         tracing::debug!(identity = %self.name, "certificate renewed");
 
         Ok(())
@@ -179,13 +239,13 @@ impl Inner {
 
 impl ResolvesServerCert for Inner {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current())
+        Some(Arc::clone(&self.current().certified))
     }
 }
 
 impl ResolvesClientCert for Inner {
     fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.current())
+        Some(Arc::clone(&self.current().certified))
     }
 
     fn has_certs(&self) -> bool {

@@ -5,8 +5,7 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dujiang_api::PlatformId;
-use dujiang_api::auth::{AppTokenRequest, Jwks, platform_issuer};
+use dujiang_api::auth::{AppTokenRequest, Jwks};
 use ring::digest::{SHA256, digest};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
@@ -28,17 +27,7 @@ impl TokenIssuer {
         Self::new(name, &rcgen::KeyPair::generate()?)
     }
 
-    /// The issuer of a platform, from a PEM file with a P-256 key in PKCS #8 format.
-    pub(crate) fn open(platform: &PlatformId, path: &Path) -> Result<Self, Error> {
-        let issuer = rcgen::KeyPair::from_pem(&read(path)?).map_err(Error::from);
-        let issuer = issuer.and_then(|key| Self::new(platform_issuer(platform), &key));
-        issuer.map_err(|error| Error::Unusable {
-            path: path.to_owned(),
-            reason: error.to_string(),
-        })
-    }
-
-    fn new(name: String, key: &rcgen::KeyPair) -> Result<Self, Error> {
+    pub(crate) fn new(name: String, key: &rcgen::KeyPair) -> Result<Self, Error> {
         let key = EcdsaKeyPair::from_pkcs8(
             &ECDSA_P256_SHA256_FIXED_SIGNING,
             key.serialized_der(),

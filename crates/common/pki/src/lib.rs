@@ -1,4 +1,4 @@
-//! The platform's public key infrastructure: CAs, short-lived certificates with SPIFFE IDs, mutual TLS 1.3,
+//! The platform's public key infrastructure: root keys, short-lived certificates with SPIFFE IDs, mutual TLS 1.3,
 //! join tokens, JWTs and derived database passwords.
 //!
 //! Every connection between hosts authenticates both ends and restricts the peer's role. Processes of one
@@ -10,20 +10,27 @@ mod allowed_peers;
 mod application_key;
 mod bundle;
 mod ca;
+mod ca_key;
 mod clients;
 mod crypto;
 mod engine;
 mod error;
 mod etcd;
+mod host_key;
+mod hsm;
 mod identity;
 mod issuer;
 mod join_token;
+mod key_store;
 mod keyring;
 mod listener;
+mod pem;
 mod public;
 mod release_key;
 mod reload;
 mod revocation;
+mod root_keys;
+mod sealing;
 mod spiffe;
 mod storage_key;
 mod tls;
@@ -38,26 +45,34 @@ pub use acceptor::{Acceptor, Peer};
 pub use allowed_peers::AllowedPeers;
 pub use application_key::ApplicationKey;
 pub use bundle::{Bundle, SigningRequest};
-pub use ca::{CaDirectory, CertificateAuthority, IssuancePolicy, LIFETIME, ca_file};
+pub use ca::{CertificateAuthority, IssuancePolicy, LIFETIME, ca_file, write_ca_file};
 pub use clients::{
     Connector, anonymous_http_client, external_http_client, http_client, plain_http_client,
 };
+pub use crypto::Fingerprint;
+pub use dujiang_api::keys::{KeyName, Recipient};
 pub use engine::EngineIdentity;
 pub use error::Error;
 pub use etcd::EtcdFiles;
+pub use host_key::HostKey;
+pub use hsm::{Hsm, HsmAlgorithm};
 pub use identity::Identity;
 pub use issuer::{TokenIssuer, read_token_file};
 pub use join_token::JoinToken;
+pub use key_store::{KeyStore, recovery_key_file};
 pub use keyring::{Keyring, credential_name};
 pub use listener::TlsListener;
 pub use public::{PublicAcceptor, ServerCertificate};
 pub use release_key::ReleaseKey;
 pub use reload::CertificateReloader;
 pub use revocation::revoked_serial_numbers;
+pub use root_keys::{KeyMaterial, RootKeys};
+pub use sealing::{SealingKey, seal};
 pub use spiffe::{
     AGENT_DATABASE_ROLE, DBA_DATABASE_ROLE, MAINTENANCE_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE,
     REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME, SpiffeId, application_dns_name,
 };
 pub use storage_key::StorageKey;
+pub use tls::HostKeyCheck;
 pub use trust_anchor::anchor_without_applications;
 pub use uds::{UdsListener, accept_uds, connect_uds};

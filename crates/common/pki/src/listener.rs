@@ -7,6 +7,7 @@ use tokio::net::TcpListener;
 
 use crate::acceptor::Acceptor;
 use crate::public::PublicAcceptor;
+use crate::spiffe::Role;
 use crate::uds::{UdsListener, accept_uds};
 
 /// A TCP listener that performs a TLS handshake on each connection.
@@ -45,7 +46,7 @@ impl TlsListener {
         }
     }
 
-    /// Drains each connection when its client certificate expires.
+    /// Drains each connection when its client certificate expires, or the CA that has issued it is retired.
     #[must_use]
     pub fn close_on_expiry(self) -> Self {
         Self {
@@ -88,7 +89,11 @@ impl Listener for TlsListener {
                 Mode::Mutual(acceptor) => {
                     let (stream, peer) = acceptor.accept(connection.stream).await?;
                     connection.stream = Box::new(stream);
-                    connection.max_age = close_on_expiry.then(|| peer.remaining());
+                    if close_on_expiry && peer.name.role() != Role::HostKey {
+                        connection.max_age = Some(peer.remaining());
+                        connection.revocation =
+                            Box::pin(acceptor.identity.retirement_of(peer.issuer));
+                    }
                     connection.extensions.insert(peer);
                 }
             }

@@ -18,6 +18,7 @@ use x509_parser::extensions::GeneralName;
 
 use crate::acceptor::HANDSHAKE_TIMEOUT;
 use crate::error::Error;
+use crate::pem::{self, CERTIFICATE, CROSS_CERTIFICATE};
 
 /// An externally issued server certificate with its chain and key.
 #[derive(Debug, Clone)]
@@ -31,7 +32,9 @@ impl ServerCertificate {
     /// Parses PEM with the leaf certificate followed by its issuers. The key may be at any position.
     pub fn from_pem(text: &str) -> Result<Self, Error> {
         let invalid = |reason: String| Error::Invalid(reason);
-        let chain = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
+        let presented = presented_chain(text);
+        let chain =
+            CertificateDer::pem_slice_iter(presented.as_bytes()).collect::<Result<Vec<_>, _>>();
         let chain =
             chain.map_err(|error| invalid(format!("a certificate cannot be read: {error}")))?;
         let first = chain
@@ -78,6 +81,18 @@ impl ServerCertificate {
     /// The certificate's expiry.
     pub fn not_after(&self) -> SystemTime {
         self.not_after
+    }
+}
+
+/// A bundle's cross-certificates take the place of its CAs, at which OpenSSL would stop looking for a trusted issuer.
+fn presented_chain(text: &str) -> String {
+    let mut chain = pem::blocks(text, CROSS_CERTIFICATE);
+    match pem::blocks(text, CERTIFICATE).into_iter().next() {
+        Some(leaf) if !chain.is_empty() => {
+            chain.insert(0, leaf);
+            pem::relabel(&chain.concat(), CROSS_CERTIFICATE, CERTIFICATE)
+        }
+        _ => text.to_owned(),
     }
 }
 

@@ -56,6 +56,9 @@ pub enum Role {
     Operator,
     /// The holder of a join token; the subject is the token's name.
     Joiner,
+    /// The self-signed certificate of a host key. Only control servers accept it, and only to certify the host's agent.
+    #[serde(rename = "host-key")]
+    HostKey,
     /// A user with read-only access to databases. Only PostgreSQL accepts it.
     ReadOnly,
     /// A user with write access to a database. Only PostgreSQL accepts it.
@@ -75,6 +78,7 @@ impl Role {
         Self::Store,
         Self::Operator,
         Self::Joiner,
+        Self::HostKey,
         Self::ReadOnly,
         Self::Dba,
     ];
@@ -92,6 +96,7 @@ impl Role {
             Self::Store => "store",
             Self::Operator => "operator",
             Self::Joiner => "joiner",
+            Self::HostKey => "host-key",
             Self::ReadOnly => "readonly",
             Self::Dba => "dba",
         }

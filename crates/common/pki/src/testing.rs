@@ -4,18 +4,20 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
+use dujiang_api::keys::KeyName;
 use dujiang_api::{AppId, DcId, PlatformId};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use crate::bundle::Bundle;
-use crate::ca::{CaDirectory, CertificateAuthority, IssuancePolicy};
+use crate::ca::{CertificateAuthority, IssuancePolicy};
 use crate::identity::Identity;
 use crate::issuer::TokenIssuer;
+use crate::key_store::KeyStore;
 use crate::spiffe::{Role, SpiffeId};
 
 /// A CA that issues any identity for 127.0.0.1.
 #[derive(Debug, Clone)]
-pub struct TestCa(Arc<CertificateAuthority>);
+pub struct TestCa(KeyStore);
 
 impl Default for TestCa {
     fn default() -> Self {
@@ -27,51 +29,50 @@ impl TestCa {
     /// A new CA for the named platform.
     pub fn new(platform: &str) -> Self {
         let platform = PlatformId::new(platform).expect("valid platform name");
-        let generated =
-            CertificateAuthority::generate(&platform, "platform", IssuancePolicy::default());
-        Self(Arc::new(generated.expect("generate the CA")))
+        let generated = KeyStore::in_memory(&platform, IssuancePolicy::default());
+        Self(generated.expect("generate the CA"))
     }
 
     /// A CA whose certificates expire after `lifetime_s` seconds.
     pub fn with_lifetime(lifetime_s: u64) -> Self {
         let platform = PlatformId::new("test").expect("valid platform name");
-        let generated =
-            CertificateAuthority::generate(&platform, "platform", IssuancePolicy { lifetime_s });
-        Self(Arc::new(generated.expect("generate the CA")))
+        let generated = KeyStore::in_memory(&platform, IssuancePolicy { lifetime_s });
+        Self(generated.expect("generate the CA"))
     }
 
     /// A CA stored in `dir`, for tests with several processes.
     pub fn persisted_in(dir: &Path) -> Self {
         let platform = PlatformId::new("test").expect("valid platform name");
-        let ca_dir = CaDirectory::of(dir);
-        ca_dir
-            .prepare(&platform, IssuancePolicy::default())
-            .expect("generate the CA");
-        Self(Arc::new(ca_dir.platform().expect("load the CA")))
+        Self(KeyStore::create(dir, &platform, IssuancePolicy::default()).expect("generate the CA"))
+    }
+
+    /// The root keys, of which this is the platform CA.
+    pub fn keys(&self) -> &KeyStore {
+        &self.0
     }
 
     /// The underlying CA.
     pub fn ca(&self) -> Arc<CertificateAuthority> {
-        Arc::clone(&self.0)
+        self.0.platform_ca()
     }
 
     /// An identity for a SPIFFE path such as `dc/a/agent`.
     pub fn identity(&self, path: &str) -> Identity {
         let name = self.name(path);
-        let issued = Identity::from_ca(self.ca(), &name, &addresses());
+        let issued = Identity::from_keys(&self.0, KeyName::PlatformCa, &name, &addresses());
         issued.expect("issue the certificate")
     }
 
     /// A bundle for a SPIFFE path.
     pub fn bundle(&self, path: &str) -> Bundle {
-        self.0
+        self.ca()
             .issue(&self.name(path), &addresses())
             .expect("issue the certificate")
     }
 
     /// The SPIFFE ID of a path.
     pub fn name(&self, path: &str) -> SpiffeId {
-        let text = format!("spiffe://{}/{path}", self.0.platform());
+        let text = format!("spiffe://{}/{path}", self.ca().platform());
         text.parse().expect("valid SPIFFE path")
     }
 

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig,
@@ -15,18 +13,27 @@ use rustls::{
 
 use crate::allowed_peers::AllowedPeers;
 use crate::bundle::CertificateInfo;
-use crate::crypto::{VERSIONS, provider};
+use crate::crypto::{Fingerprint, VERSIONS, provider};
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::spiffe::{Role, SpiffeId, application_dns_name};
 
+/// Knows the host keys, for which no CA vouches.
+pub trait HostKeyCheck: std::fmt::Debug + Send + Sync {
+    /// Whether the host in `name` has this key. The handshake has not yet proven that the client owns it.
+    fn is_pinned(&self, name: &SpiffeId, key: Fingerprint) -> bool;
+}
+
 /// Server configuration. Resumption is disabled so that every connection presents a currently valid
 /// certificate.
-pub(crate) fn server(identity: &Identity, allowed: AllowedPeers) -> Result<ServerConfig, Error> {
-    let inner =
-        WebPkiClientVerifier::builder_with_provider(identity.roots(), provider()).build()?;
+pub(crate) fn server(
+    identity: &Identity,
+    allowed: AllowedPeers,
+    host_keys: Option<Arc<dyn HostKeyCheck>>,
+) -> Result<ServerConfig, Error> {
     let verifier = Arc::new(ClientVerifier {
-        inner,
+        host_keys,
+        identity: identity.clone(),
         peer_check: PeerCheck {
             own: identity.name().clone(),
             allowed,
@@ -66,10 +73,8 @@ fn client_with(
     identity: &Identity,
     allowed: AllowedPeers,
 ) -> Result<ClientConfig, Error> {
-    let inner =
-        WebPkiServerVerifier::builder_with_provider(identity.roots(), provider()).build()?;
     let verifier = Arc::new(ServerVerifier {
-        inner,
+        identity: identity.clone(),
         peer_check: PeerCheck {
             own: identity.name().clone(),
             allowed,
@@ -110,24 +115,38 @@ impl PeerCheck {
 
 #[derive(Debug)]
 struct ClientVerifier {
-    inner: Arc<dyn ClientCertVerifier>,
+    identity: Identity,
+    host_keys: Option<Arc<dyn HostKeyCheck>>,
     peer_check: PeerCheck,
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        // The CAs change, and a client has only one certificate to choose from.
+        &[]
     }
 
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        _intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
+        if let Some(host_keys) = &self.host_keys
+            && let Ok(info) = CertificateInfo::parse(certificate)
+            && info.name.role() == Role::HostKey
+        {
+            if !host_keys.is_pinned(&info.name, info.key) {
+                return Err(CertificateError::ApplicationVerificationFailure.into());
+            }
+            return Ok(ClientCertVerified::assertion());
+        }
+
+        // Without intermediates, the issuer that a certificate names is the version of the CA that vouches for it.
         let verified = self
-            .inner
-            .verify_client_cert(certificate, intermediates, now)?;
+            .identity
+            .client_verifier()
+            .verify_client_cert(certificate, &[], now)?;
         self.peer_check.verify(certificate)?;
         Ok(verified)
     }
@@ -138,7 +157,8 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner
+        self.identity
+            .client_verifier()
             .verify_tls12_signature(message, certificate, signature)
     }
 
@@ -148,18 +168,19 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner
+        self.identity
+            .client_verifier()
             .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.identity.client_verifier().supported_verify_schemes()
     }
 }
 
 #[derive(Debug)]
 struct ServerVerifier {
-    inner: Arc<WebPkiServerVerifier>,
+    identity: Identity,
     peer_check: PeerCheck,
 }
 
@@ -184,7 +205,7 @@ impl ServerCertVerifier for ServerVerifier {
             application.and_then(|name| ServerName::try_from(application_dns_name(name)).ok());
         let server_name = own_name.as_ref().unwrap_or(server_name);
 
-        let verified = self.inner.verify_server_cert(
+        let verified = self.identity.server_verifier().verify_server_cert(
             certificate,
             intermediates,
             server_name,
@@ -202,7 +223,8 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner
+        self.identity
+            .server_verifier()
             .verify_tls12_signature(message, certificate, signature)
     }
 
@@ -212,11 +234,12 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner
+        self.identity
+            .server_verifier()
             .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.identity.server_verifier().supported_verify_schemes()
     }
 }

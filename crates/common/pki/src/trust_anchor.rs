@@ -9,12 +9,19 @@ use crate::bundle::Bundle;
 use crate::error::Error;
 use crate::spiffe::APPLICATION_DOMAIN;
 
-/// The bundle's CA as a PEM certificate with a name constraint (RFC 5280, section 4.2.1.10) that excludes applications.
+/// Each of the bundle's CAs as a PEM certificate with a name constraint (RFC 5280, section 4.2.1.10) that excludes applications.
 ///
 /// It has the CA's name and public key. A throwaway key signs it, because the signature of a trust anchor is not verified.
 pub fn anchor_without_applications(bundle: &Bundle) -> Result<String, Error> {
-    let der = bundle.ca_der()?;
-    let (_, ca) = x509_parser::parse_x509_certificate(&der)
+    bundle
+        .trust_anchors()?
+        .iter()
+        .map(|der| constrained(der))
+        .collect()
+}
+
+fn constrained(der: &[u8]) -> Result<String, Error> {
+    let (_, ca) = x509_parser::parse_x509_certificate(der)
         .map_err(|error| Error::Invalid(format!("the CA certificate is invalid: {error}")))?;
 
     let mut name = DistinguishedName::new();

@@ -10,9 +10,10 @@ use std::time::{Duration, SystemTime};
 use dujiang_api::PlatformId;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{
-    Acceptor, AllowedPeers, Bundle, CaDirectory, CertificateAuthority, Connector, Identity,
-    IssuancePolicy, Peer, Role, SigningRequest,
+    Acceptor, AllowedPeers, Bundle, CertificateAuthority, CertificateReloader, Connector, Identity,
+    IssuancePolicy, KeyName, KeyStore, Peer, Role, RootKeys, SigningRequest,
 };
+use jiff::Timestamp;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -201,18 +202,19 @@ async fn rejects_expired_certificate_until_renewed() {
 #[test]
 fn persists_two_separate_cas() {
     let data = tempfile::tempdir().unwrap();
-    let dir = CaDirectory::of(data.path());
     let platform = PlatformId::new("demo").unwrap();
-    dir.prepare(&platform, IssuancePolicy::default()).unwrap();
+    let create = || KeyStore::create(data.path(), &platform, IssuancePolicy::default()).unwrap();
 
-    let first = dir.platform().unwrap();
-    dir.prepare(&platform, IssuancePolicy { lifetime_s: 60 })
-        .unwrap();
-    assert_eq!(dir.platform().unwrap().certificate(), first.certificate());
-    assert_ne!(dir.store().unwrap().certificate(), first.certificate());
+    let first = create().platform_ca();
+    change(&create(), |keys| {
+        keys.set_policy(IssuancePolicy { lifetime_s: 60 })
+    });
+    let keys = create();
+    assert_eq!(keys.platform_ca().certificate(), first.certificate());
+    assert_ne!(keys.store_ca().certificate(), first.certificate());
     assert_eq!(first.platform(), &platform);
 
-    for file in std::fs::read_dir(data.path().join("ca")).unwrap() {
+    for file in std::fs::read_dir(data.path().join("keys")).unwrap() {
         use std::os::unix::fs::PermissionsExt as _;
         assert_eq!(
             file.unwrap().metadata().unwrap().permissions().mode() & 0o077,
@@ -221,9 +223,8 @@ fn persists_two_separate_cas() {
     }
 
     let name = "spiffe://demo/control".parse().unwrap();
-    let left = dir
-        .platform()
-        .unwrap()
+    let left = keys
+        .platform_ca()
         .issue(&name, &[])
         .unwrap()
         .not_after()
@@ -261,4 +262,139 @@ fn ca_chooses_the_name_of_a_csr() {
         .pem()
         .replace("BEGIN CERTIFICATE REQUEST", "BEGIN NONSENSE");
     assert!(ca.sign(&broken, &name, &[]).is_err());
+}
+
+fn change(store: &KeyStore, edit: impl FnOnce(&mut RootKeys)) {
+    let mut keys = RootKeys::clone(&store.current());
+    edit(&mut keys);
+    store.install(keys).unwrap();
+}
+
+fn add_version(store: &KeyStore, name: KeyName) {
+    let material = store.generate(name).unwrap();
+    change(store, |keys| keys.add(name, material, Timestamp::now()));
+}
+
+fn rotate(store: &KeyStore, name: KeyName) {
+    add_version(store, name);
+    change(store, |keys| keys.activate(name));
+    change(store, |keys| keys.retire(name));
+}
+
+#[tokio::test]
+async fn adjacent_stages_of_a_rotation_trust_each_other() {
+    let ca = TestCa::default();
+    let name = KeyName::PlatformCa;
+    let issue = || {
+        let bundle = Bundle::from_pem(&ca.bundle("dc/a/postgres").to_pem()).unwrap();
+        assert_eq!(bundle.stamp(), ca.keys().current().stamp(name));
+        Identity::from_bundle(&bundle).unwrap()
+    };
+    let running = acceptor(&ca.identity("control"), Role::ALL);
+
+    let mut stages = vec![issue()];
+    add_version(ca.keys(), name);
+    stages.push(issue());
+    change(ca.keys(), |keys| keys.activate(name));
+    stages.push(issue());
+    change(ca.keys(), |keys| keys.retire(name));
+    stages.push(issue());
+
+    for (client_stage, client) in stages.iter().enumerate() {
+        let client = connector(client, Role::ALL);
+        for (server_stage, server) in stages.iter().enumerate() {
+            let (_, result) =
+                handshake(acceptor(server, Role::ALL), client.clone(), LOCALHOST).await;
+            assert_eq!(
+                result.is_ok(),
+                client_stage.abs_diff(server_stage) <= 1,
+                "{client_stage} to {server_stage}"
+            );
+        }
+
+        let (peer, _) = handshake(running.clone(), client, LOCALHOST).await;
+        assert_eq!(
+            peer.is_ok(),
+            client_stage >= 2,
+            "a running server has followed"
+        );
+    }
+}
+
+#[tokio::test]
+async fn openssl_verifies_a_gateway_with_any_of_the_last_cas() {
+    let ca = TestCa::default();
+    let mut trust_stores = vec![ca.ca().certificate().to_owned()];
+    for _ in 0..5 {
+        // A cancelled version must not break the chain.
+        add_version(ca.keys(), KeyName::PlatformCa);
+        rotate(ca.keys(), KeyName::PlatformCa);
+        trust_stores.push(ca.ca().certificate().to_owned());
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let bundle = dir.path().join("gateway.pem");
+    ca.bundle("dc/a/gateway").write(&bundle).unwrap();
+    let gateway = CertificateReloader::open(&[bundle]).unwrap().acceptor();
+    let listener = tokio::net::TcpListener::bind((LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+
+    for trusted in trust_stores {
+        let file = dir.path().join("ca.pem");
+        std::fs::write(&file, &trusted).unwrap();
+        let openssl = tokio::process::Command::new("openssl")
+            .args([
+                "s_client",
+                "-verify_return_error",
+                "-x509_strict",
+                "-connect",
+                &address,
+                "-CAfile",
+            ])
+            .arg(&file)
+            .stdin(std::process::Stdio::null())
+            .output();
+        let serving = async { gateway.accept(listener.accept().await.unwrap().0).await };
+        let (_connection, output) = tokio::join!(serving, async { openssl.await.unwrap() });
+        assert!(output.status.success(), "{output:?}");
+
+        let (client_io, server_io) = tokio::io::duplex(1 << 16);
+        let client = Connector::anonymous(&trusted).unwrap();
+        let (_, connected) = tokio::join!(
+            gateway.accept(server_io),
+            client.connect(LOCALHOST, client_io)
+        );
+        connected.unwrap();
+    }
+}
+
+#[test]
+fn local_keys_never_go_back_and_keep_what_has_diverged() {
+    let [first_dir, second_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let first = TestCa::persisted_in(first_dir.path()).keys().clone();
+    let backup = first.current().export();
+    let second = KeyStore::import(second_dir.path(), &backup).unwrap();
+
+    rotate(&first, KeyName::PlatformSecret);
+    rotate(&first, KeyName::StoreCa);
+    let restored = KeyStore::import(first_dir.path(), &backup)
+        .unwrap()
+        .current();
+    assert_eq!(restored, first.current());
+    assert!(restored.private(KeyName::PlatformSecret, 1).is_some());
+    assert!(restored.private(KeyName::StoreCa, 1).is_none());
+
+    // The other region has made fewer changes, and has the store.
+    rotate(&second, KeyName::PlatformSecret);
+    KeyStore::import(first_dir.path(), &second.current().export()).unwrap();
+    first.refresh().unwrap();
+    assert_eq!(first.current(), second.current());
+
+    let diverged = first_dir
+        .path()
+        .join(format!("keys/diverged-{}.json", restored.id()));
+    assert_eq!(
+        std::fs::read_to_string(diverged).unwrap(),
+        restored.export().0
+    );
 }

@@ -81,6 +81,8 @@ pub struct Connection {
     pub extensions: Extensions,
     /// Lowers [`Limits::max_age`] for this connection.
     pub max_age: Option<Duration>,
+    /// Drains the connection when it resolves.
+    pub revocation: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 impl Connection {
@@ -90,6 +92,7 @@ impl Connection {
             stream: Box::new(stream),
             extensions: Extensions::new(),
             max_age: None,
+            revocation: Box::pin(std::future::pending()),
         }
     }
 }
@@ -210,6 +213,7 @@ impl Server {
             stream,
             mut extensions,
             max_age,
+            revocation,
         } = tokio::select! {
             connection = timeout(limits.header_timeout, handshake) => connection??,
             _ = drain.changed() => return Ok(()),
@@ -239,6 +243,7 @@ impl Server {
             result = connection.as_mut() => return result.map_err(io::Error::other),
             () = disconnect.0.notified() => return Ok(()),
             () = sleep(max_age.unwrap_or_default()), if max_age.is_some() => {}
+            () = revocation => {}
             _ = drain.changed() => {}
         }
         connection.as_mut().graceful_shutdown();

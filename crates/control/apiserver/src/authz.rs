@@ -499,6 +499,8 @@ impl<S: Send + Sync> FromRequest<S> for UnauthorizedBody {
 fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), MachineDenial> {
     use dujiang_pki::Role as Machine;
     let role = match action {
+        Action::AgentsRenew => Machine::HostKey,
+        _ if peer.role() == Machine::HostKey => Machine::Agent,
         Action::HealthRead | Action::DiscoveryRead if peer.role() != Machine::Joiner => {
             return Ok(());
         }
@@ -564,6 +566,7 @@ mod tests {
             "control",
             "dc/a/postgres",
             "dc/a/joiner/t-1",
+            "dc/a/host-key",
         ];
 
         let allowed = |action: Action, dc: &str| -> Vec<&str> {
@@ -588,9 +591,10 @@ mod tests {
                     assert_eq!(callers, ["dc/a/gateway", "dc/a/control", "control"]);
                 }
                 Action::HealthRead | Action::DiscoveryRead => {
-                    assert_eq!(callers, all[..all.len() - 1], "{action}");
+                    assert_eq!(callers, all[..all.len() - 2], "{action}");
                 }
                 Action::HostsJoin => assert_eq!(callers, ["dc/a/joiner/t-1"]),
+                Action::AgentsRenew => assert_eq!(callers, ["dc/a/host-key"]),
                 Action::AgentsReport => assert_eq!(callers, ["dc/a/agent"]),
                 Action::GatewaysReport => assert_eq!(callers, ["dc/a/gateway"]),
                 Action::CertificatesIssue => {

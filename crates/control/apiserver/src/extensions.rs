@@ -12,11 +12,12 @@ use crate::admission::AdmissionStep;
 use crate::authn::{factors, users};
 use crate::deletion::GarbageCollector;
 use crate::flow_control::FlowControl;
+use crate::keys::{self, KeyConsumer};
 use crate::operations::{self, Workflows};
 use crate::revocation::HostRevocation;
 use crate::router::Routes;
 use crate::state::App;
-use crate::{handlers, status, store_size, tasks};
+use crate::{handlers, host_keys, status, store_size, tasks};
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
 type Constructor = Box<dyn Fn(&App) -> Arc<dyn Controller> + Send>;
@@ -31,6 +32,8 @@ pub struct Extensions {
     pub admission: Vec<Box<dyn AdmissionStep>>,
     /// Operation types.
     pub workflows: Workflows,
+    /// What a rotation of root keys waits for.
+    pub key_consumers: Vec<Arc<dyn KeyConsumer>>,
     pub(crate) tasks: Vec<(&'static str, Task)>,
     pub(crate) controllers: Vec<(Settings, Constructor)>,
     pub(crate) state: axum::http::Extensions,
@@ -43,6 +46,7 @@ impl Default for Extensions {
             routes: handlers::routes(),
             admission: vec![Box::new(HostRevocation)],
             workflows: operations::built_in(),
+            key_consumers: Vec::new(),
             tasks: Vec::new(),
             controllers: Vec::new(),
             state: axum::http::Extensions::new(),
@@ -67,6 +71,19 @@ impl Default for Extensions {
         extensions.controller(operations::Runner::SETTINGS, operations::Runner::new);
         extensions.controller(Settings::new("operation-retention"), |_| {
             operations::Retention
+        });
+
+        extensions.state(host_keys::Attempts::default());
+        extensions.workflows.register::<keys::RotateKeysWorkflow>();
+        extensions
+            .workflows
+            .register::<keys::RevokeHostKeyWorkflow>();
+        extensions.controller(Settings::new("host-keys"), |_| host_keys::KeyPinning);
+        extensions.controller(Settings::new("key-publisher"), |app| {
+            keys::Publisher(app.clone())
+        });
+        extensions.controller(everywhere("key-follower"), |app| {
+            keys::Follower(app.clone())
         });
 
         extensions

@@ -34,6 +34,7 @@ const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const FOLLOWER_ACTIONS: &[Action] = &[
     Action::ArtifactsReplicate,
     Action::ApplicationsRun,
+    Action::AgentsRenew,
     Action::AgentsReport,
     Action::GatewaysReport,
     Action::CertificatesIssue,

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::admission::{AdmissionRequest, AdmissionStep};
 use crate::error::{ApiError, ApiResult};
+use crate::host_keys;
 use crate::state::App;
 
 /// Writes the record with the deletion, and rejects a new host with a revoked name.
@@ -36,6 +37,9 @@ impl AdmissionStep for HostRevocation {
             (Some(old), None) if has_certificates(old) => {
                 let record = json!({"at": Timestamp::now(), "by": request.caller.name}).to_string();
                 request.txn = std::mem::take(&mut request.txn).put(key, record);
+                if let Ok(host) = old.typed::<HostSpec>() {
+                    request.txn = host_keys::revoke(std::mem::take(&mut request.txn), &host)?;
+                }
             }
             _ => {}
         }

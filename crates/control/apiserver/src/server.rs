@@ -20,6 +20,8 @@ use tokio::task::JoinSet;
 use crate::admission::Chain;
 use crate::error::{Error, chain};
 use crate::extensions::Extensions;
+use crate::host_keys::PinnedKeys;
+use crate::keys::KeyConsumers;
 use crate::openapi::OpenApiDocument;
 use crate::state::{App, ServerState, Trust};
 use crate::{console, filters, middleware, scopes};
@@ -116,14 +118,11 @@ impl Server {
             routes,
             admission,
             workflows,
+            key_consumers,
             tasks,
             controllers,
             mut state,
         } = extensions;
-        let acceptor = Acceptor::new(
-            &trust.identity,
-            AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner])),
-        )?;
 
         let (listener, address) = on_lease_thread(bind(listen)).await?;
         let (router, openapi) = routes.router.split_for_parts();
@@ -131,6 +130,7 @@ impl Server {
         state.insert(routes.endpoints);
         state.insert(Chain::new(admission));
         state.insert(workflows);
+        state.insert(KeyConsumers(key_consumers));
         state.insert(UnfencedStore(Arc::clone(&store)));
         let statistics = Statistics::default();
         state.insert(statistics.clone());
@@ -163,7 +163,7 @@ impl Server {
         };
         server.listen(
             lease_thread::handle(),
-            TlsListener::mutual(listener, acceptor).close_on_expiry(),
+            TlsListener::mutual(listener, acceptor(&server.app)?).close_on_expiry(),
             router,
             API_LIMITS,
         );
@@ -267,6 +267,15 @@ impl Server {
         self.app.closing.send_replace(true);
         while self.listeners.join_next().await.is_some() {}
     }
+}
+
+/// The API also admits hosts that have only a join token or their host key.
+fn acceptor(app: &App) -> Result<Acceptor, Error> {
+    Ok(Acceptor::with_host_keys(
+        &app.trust.identity,
+        AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner])),
+        Some(Arc::new(PinnedKeys(app.clone()))),
+    )?)
 }
 
 /// Opens a socket on the lease thread, which then polls it.

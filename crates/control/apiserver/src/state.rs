@@ -1,6 +1,5 @@
 //! State shared by all request handlers: the cluster's, plus credentials, policies and connections.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -13,7 +12,9 @@ use dujiang_api::host::Host;
 use dujiang_api::protocol::Secret;
 use dujiang_api::status::StoreView;
 use dujiang_cluster::Cluster;
-use dujiang_pki::{AllowedPeers, CertificateAuthority, Identity, Role, TokenIssuer, http_client};
+use dujiang_pki::{
+    AllowedPeers, CertificateAuthority, Identity, KeyName, KeyStore, Role, TokenIssuer, http_client,
+};
 use dujiang_store::{Layered, Store};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -41,16 +42,12 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Trust {
     /// The server's own certificate and key.
     pub identity: Identity,
-    /// The CA of platform processes and operators.
-    pub ca: Arc<CertificateAuthority>,
-    /// The CA of etcd members and clients.
-    pub store_ca: Arc<CertificateAuthority>,
+    /// The root keys, which follow rotations.
+    pub keys: KeyStore,
     /// Signs access tokens for applications.
     pub token_issuer: Arc<TokenIssuer>,
     /// The secret from which database passwords are derived (ADR 0007).
     pub secret: Secret,
-    /// The keys and settings that a joining control host receives, by path within the data directory.
-    pub control_files: BTreeMap<String, Secret>,
     /// JSON file with an `OidcConfig`; it need not exist.
     pub oidc_file: PathBuf,
     /// JSON file with an `AccessSpec`; it need not exist.
@@ -58,10 +55,16 @@ pub struct Trust {
 }
 
 impl Trust {
+    /// The CA of platform processes and operators, as of now.
+    pub fn ca(&self) -> Arc<CertificateAuthority> {
+        self.keys.platform_ca()
+    }
+
     /// The server's identity as an etcd client.
     pub fn store_identity(&self) -> Result<Identity, Error> {
-        Ok(Identity::from_ca(
-            Arc::clone(&self.store_ca),
+        Ok(Identity::from_keys(
+            &self.keys,
+            KeyName::StoreCa,
             self.identity.name(),
             &[],
         )?)

@@ -19,6 +19,7 @@ use dujiang_cluster::unit_state::ObservedState;
 use dujiang_unit::rpo;
 
 use crate::error::{ApiError, ApiResult};
+use crate::host_keys;
 use crate::state::App;
 
 /// Interval between status events.
@@ -130,6 +131,7 @@ fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
             HostView {
                 dc: host.spec.dc.clone(),
                 phase: host.status.phase,
+                credential_problem: host_keys::problem(app, name, host, age_ms),
                 version: observed.version_of(name),
                 member: MemberReport::of(&host.spec, member.filter(|_| reporting)),
                 reporting,

@@ -61,7 +61,7 @@ async fn bind(
     let nearest = hosts.min_by_key(|(id, _)| Some(*id) != home);
     let (id, host) = nearest
         .ok_or_else(|| ApiError::new(Code::Rejected, format!("no host of {name} is reporting")))?;
-    let ca = &app.trust.ca;
+    let ca = app.trust.ca();
     let keyring = Keyring::new(app.trust.secret.0.as_bytes());
     let key = ApplicationKey::of(&app.trust.secret, &stored.metadata);
     let application = AppId::new(&name).map_err(ApiError::internal)?;

@@ -127,7 +127,7 @@ async fn export(
         invoice.spec.month == month.to_string() && visibility.includes_resource(invoice)
     });
 
-    let provider = app.trust.ca.platform().to_string();
+    let provider = app.trust.ca().platform().to_string();
     let write = move || {
         intervals.sort_by(|left, right| left.payer.cmp(&right.payer));
         let invoiced = invoices.iter().map(|invoice| invoice.scope().as_str());

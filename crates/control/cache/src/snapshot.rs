@@ -33,6 +33,10 @@ use crate::shared_map::SharedMap;
 pub const RESTORE_KEY: &str = "restored";
 /// Key prefix, without its slash, of the records of removed hosts.
 pub const REVOKED_HOSTS: &str = "revoked-hosts";
+/// Key prefix, without its slash, of the records of revoked host keys.
+pub const REVOKED_HOST_KEYS: &str = "revoked-host-keys";
+/// Key of the sealed root keys.
+pub const ROOT_KEYS_KEY: &str = "root-keys";
 /// Key prefix of the tasks of hosts.
 pub const TASKS_PREFIX: &str = "tasks/";
 /// Key prefix of users.
@@ -49,6 +53,8 @@ const RECORD_PREFIXES: &[&str] = &[
     PLATFORM_VERSION_KEY,
     RESTORE_KEY,
     REVOKED_HOSTS,
+    REVOKED_HOST_KEYS,
+    ROOT_KEYS_KEY,
     SEEDED_STANDARDS_KEY,
     TASKS_PREFIX,
     USERS_PREFIX,

@@ -134,7 +134,7 @@ async fn issue_write_credentials(
     body::Json(body): body::Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<Json<DatabaseCredentials>> {
     let unit = app.require::<UnitSpec>(&name).await?;
-    let ca = &app.trust.ca;
+    let ca = app.trust.ca();
     let lifetime = write_access::remaining(&app, &caller, &name).await?;
     let certificate = ca.sign_for(&body.request, &SpiffeId::dba(ca.platform()), &[], lifetime);
     let id = UnitId::new(name).map_err(ApiError::internal)?;

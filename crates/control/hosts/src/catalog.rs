@@ -21,7 +21,9 @@ use dujiang_assignment::{
 };
 use dujiang_cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_database::command::Command;
-use dujiang_pki::{Keyring, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
+use dujiang_pki::{
+    KeyName, Keyring, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, RootKeys,
+};
 
 use crate::{records, storage};
 
@@ -43,6 +45,8 @@ pub(crate) struct Catalog {
     pub(crate) collectors: BTreeMap<DcId, HostId>,
     /// See [`PlatformSummary::is_production`].
     pub(crate) is_production: bool,
+    /// The root keys, as of the last [`Self::load_platform`].
+    pub(crate) keys: Arc<RootKeys>,
     keyring: Keyring,
     platform: Arc<PlatformSummary>,
     data_centers: Section<DcId, DataCenter>,
@@ -53,11 +57,12 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    pub(crate) fn new(cache: &Arc<ResourceCache>, keyring: Keyring) -> Self {
+    pub(crate) fn new(cache: &Arc<ResourceCache>, keys: Arc<RootKeys>, keyring: Keyring) -> Self {
         let mut catalog = Self {
             cache: Arc::clone(cache),
             collectors: BTreeMap::new(),
             is_production: true,
+            keys,
             keyring,
             platform: Arc::default(),
             data_centers: Section::new(),
@@ -88,6 +93,9 @@ impl Catalog {
             dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),
             purged_units: purged_units(cache),
+            key_stamps: KeyName::ALL
+                .map(|name| (name, self.keys.stamp(name)))
+                .into(),
             is_production: self.is_production,
         });
         self.storage = storage::assignment(cache, &self.keyring).map(Arc::new);

@@ -81,7 +81,8 @@ impl AssignmentFeed {
     pub(crate) async fn run(&self, app: &App, keyring: Keyring) -> Infallible {
         let cluster: &Cluster = app;
         let mut subscription = cluster.cache.subscribe();
-        let mut catalog = Catalog::new(&subscription.snapshot(), keyring);
+        let mut key_changes = app.trust.keys.subscribe();
+        let mut catalog = Catalog::new(&subscription.snapshot(), app.trust.keys.current(), keyring);
         let mut watchers = BTreeMap::<HostId, Vec<Watcher>>::new();
 
         loop {
@@ -92,6 +93,7 @@ impl AssignmentFeed {
             } else {
                 tokio::select! {
                     changes = subscription.next() => changes,
+                    _ = key_changes.changed() => subscription.pending(),
                     () = self.subscribed.notified() => continue,
                 }
             };
@@ -104,6 +106,13 @@ impl AssignmentFeed {
                 && is_production != catalog.is_production
             {
                 catalog.is_production = is_production;
+                catalog.load_platform();
+                interest.is_global = true;
+            }
+
+            let keys = app.trust.keys.current();
+            if !Arc::ptr_eq(&keys, &catalog.keys) {
+                catalog.keys = keys;
                 catalog.load_platform();
                 interest.is_global = true;
             }

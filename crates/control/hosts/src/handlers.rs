@@ -101,6 +101,7 @@ async fn get_agent_status(
     Ok(Json(HostView {
         dc: record.spec.dc.clone(),
         phase: record.status.phase,
+        credential_problem: None,
         version: observed.version_of(&host),
         member: MemberReport::of(&record.spec, member.filter(|_| reporting)),
         reporting,

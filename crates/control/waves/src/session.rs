@@ -166,7 +166,7 @@ impl Session {
 
         let client = || {
             Ok::<_, ApiError>(
-                anonymous_http_client(app.trust.ca.certificate())
+                anonymous_http_client(app.trust.ca().certificate())
                     .map_err(ApiError::internal)?
                     .https_only(false)
                     .connect_timeout(CONNECT_TIMEOUT),

@@ -127,6 +127,14 @@ actions! {
     HostsJoin = "hosts.join", Change;
     /// Obtain certificates and database passwords for a host's processes.
     CertificatesIssue = "certificates.issue", None;
+    /// Obtain an agent's certificate with the host key.
+    AgentsRenew = "agents.renew", None;
+    /// Exchange one's operator certificate for one from the current CA.
+    OperatorsRenew = "operators.renew", Start;
+    /// List the public parts of the root keys.
+    KeysRead = "keys.read", Denied;
+    /// Rotate root keys, or revoke a host key.
+    KeysRotate = "keys.rotate", Change;
     /// Submit an agent report and renew leases.
     AgentsReport = "agents.report", None;
     /// Report as a gateway.

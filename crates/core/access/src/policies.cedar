@@ -154,6 +154,8 @@ permit (
         Action::"resources.write",
         Action::"resources.delete",
         Action::"tokens.write",
+        Action::"keys.rotate",
+        Action::"operators.renew",
         Action::"users.write",
         Action::"access-tokens.write",
         Action::"app-tokens.issue",
@@ -290,6 +292,15 @@ permit (
 )
 when { principal in [Staff::"administrator", Staff::"operator", Staff::"auditor"] };
 
+// Which root keys are exposed is of use to an attacker.
+@id("keys")
+permit (
+    principal,
+    action == Action::"keys.read",
+    resource
+)
+when { principal in [Staff::"administrator", Staff::"operator", Staff::"auditor"] };
+
 // Four-eyes approval. The API server separately rejects self-approval.
 @id("approval")
 permit (
@@ -308,6 +319,7 @@ forbid (
         Action::"hosts.join",
         Action::"certificates.issue",
         Action::"artifacts.replicate",
+        Action::"agents.renew",
         Action::"agents.report",
         Action::"gateways.report"
     ],

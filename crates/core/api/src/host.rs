@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::instances::InstanceSet;
+use crate::keys::HostPublicKey;
 use crate::platform::{Application, DMZ, DmzGatewaySpec, GatewaySpec};
 use crate::{DcId, HostId, Resource};
 
@@ -102,6 +103,9 @@ pub struct HostStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]
     pub joined_at: Option<Timestamp>,
+    /// Its long-lived key, as pinned when it joined.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_key: Option<HostPublicKey>,
 }
 
 /// Maintenance phase of a host.

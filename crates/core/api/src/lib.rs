@@ -32,6 +32,7 @@ pub mod import;
 pub mod instances;
 pub mod isolation;
 pub mod join;
+pub mod keys;
 pub mod kind;
 pub mod kinds;
 pub mod loss;

@@ -13,6 +13,7 @@ use crate::diff::FieldChange;
 use crate::error::{Code, Problem};
 use crate::host::HostSpec;
 use crate::ids::{DcId, Epoch, HostId, Revision, UnitId};
+use crate::keys::{RevokeHostKey, RotateKeys};
 use crate::kind::{AuthzAttributes, Kind, Reference};
 use crate::platform::DataCenterSpec;
 use crate::resource::Resource;
@@ -556,6 +557,22 @@ impl CertifyOperator {
     /// The lifetime of a certificate that is valid for `days`.
     pub fn lifetime(days: u16) -> std::time::Duration {
         std::time::Duration::from_secs(u64::from(days) * 24 * 60 * 60)
+    }
+}
+
+impl Params for RotateKeys {
+    const TYPE: &'static str = "rotate-keys";
+
+    fn target(&self) -> Target {
+        Target::new("keys", "root")
+    }
+}
+
+impl Params for RevokeHostKey {
+    const TYPE: &'static str = "revoke-host-key";
+
+    fn target(&self) -> Target {
+        Target::new(HostSpec::PLURAL, self.host.as_str())
     }
 }
 

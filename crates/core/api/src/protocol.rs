@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use crate::cache::CacheReport;
 use crate::host::HostSpec;
+use crate::keys::{HostPublicKey, KeyReport};
 use crate::member::MemberReport;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
@@ -96,6 +97,9 @@ pub struct AgentReport {
     /// Versions of `postgresql` and `dujiang`, recorded in evidence.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<String, String>,
+    /// The keys that the host has.
+    #[serde(default)]
+    pub keys: KeyReport,
 }
 
 /// Response to an [`AgentReport`].
@@ -184,6 +188,9 @@ pub struct CertificatesReply {
 pub struct JoinRequest {
     /// A PEM certificate signing request. Only its public key is used.
     pub request: String,
+    /// The host's new long-lived key. Without it, the one in the agent's first report is pinned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_key: Option<HostPublicKey>,
 }
 
 /// Response to a [`JoinRequest`]: the new agent's credentials.
@@ -197,9 +204,26 @@ pub struct JoinReply {
     /// Address of each data center's control host.
     #[schema(value_type = BTreeMap<String, String>)]
     pub members: BTreeMap<DcId, IpAddr>,
-    /// For a control host, the keys and settings of the control plane, by path within the data directory.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub files: BTreeMap<String, Secret>,
+    /// For a control host, the root keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root_keys: Option<Secret>,
+}
+
+/// Body of `POST /v1/identities/agent` and `POST /v1/identities/operator`, which renew the caller's own certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RenewalRequest {
+    /// A PEM certificate signing request. Only its public key is used.
+    pub request: String,
+}
+
+/// Response to `POST /v1/identities/agent`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AgentRenewal {
+    /// The agent's certificate.
+    pub certificate: Certificate,
+    /// For a control host, the root keys, sealed to its host key, in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_keys: Option<String>,
 }
 
 /// Response to `GET /v1/keyring`: the credentials that the calling agent's host needs.

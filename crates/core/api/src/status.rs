@@ -120,6 +120,9 @@ pub struct HostView {
     pub reporting: bool,
     /// Milliseconds since its agent reported; `None` if it never did.
     pub age_ms: Option<u64>,
+    /// Why it obtains no certificates, with the remedy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credential_problem: Option<String>,
 }
 
 /// Status of the agents of a data center. They count as reporting if one of them is; `Status::hosts` lists each.

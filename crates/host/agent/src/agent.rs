@@ -30,7 +30,9 @@ use crate::reporter::Reporter;
 use crate::runtime::{DriverContext, Releases};
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
-use crate::{cache_file, commands, executor, faults, host_stats, jwks, purge, server};
+use crate::{
+    cache_file, commands, executor, faults, host_key, host_stats, jwks, purge, server, trust,
+};
 
 /// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -98,6 +100,8 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
 
     let shared = Arc::new(shared);
     background.spawn(Discovery::new(&shared).run(resources.clone()));
+    background.spawn(host_key::run(shared.clone(), resources.clone()));
+    background.spawn(trust::observe(shared.clone(), resources.clone()));
     background.spawn(purge::run(shared.clone(), resources.clone()));
     background.spawn(commands::stop_all(&options));
     background.spawn(executor::run(Arc::clone(&shared), resources.clone()));

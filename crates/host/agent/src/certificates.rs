@@ -8,10 +8,10 @@ use dujiang_api::error::chain;
 use dujiang_api::protocol::{CertificateRequest, CertificatesReply, CertificatesRequest};
 use dujiang_api::{DcId, HostId, PlatformId};
 use dujiang_client::{Client, Method};
-use dujiang_pki::{Bundle, Role, SigningRequest, SpiffeId};
+use dujiang_pki::{Bundle, KeyName, Role, SigningRequest, SpiffeId};
 use dujiang_service::metrics::MetricFamily;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
 use crate::options::{IdentityDir, Options};
@@ -19,13 +19,13 @@ use crate::options::{IdentityDir, Options};
 /// Short, because processes cannot start before their first certificate.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Signing takes milliseconds; after this timeout the next server is tried.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why due certificates were not replaced.
 #[derive(Debug, thiserror::Error)]
-enum RenewalError {
-    #[error("{0}")]
-    Key(dujiang_pki::Error),
+pub(crate) enum RenewalError {
+    #[error("{}", chain(.0))]
+    Key(#[from] dujiang_pki::Error),
     #[error("no control server is configured")]
     NoServer,
     #[error("{}", chain(.0))]
@@ -47,7 +47,7 @@ pub(crate) struct CertificateManager {
     host: HostId,
     platform: PlatformId,
     /// True if a member of the store runs here.
-    member: bool,
+    pub(crate) member: bool,
     control: Client,
 }
 
@@ -63,17 +63,27 @@ impl CertificateManager {
         }
     }
 
-    /// Requests missing and expiring certificates forever. Increments `renewals` after each success.
+    /// Requests missing and expiring certificates forever, except the agent's. Increments `renewals` after each success.
     pub(crate) async fn run(
         self: Arc<Self>,
-        resources: watch::Receiver<ResourceCache>,
+        mut resources: watch::Receiver<ResourceCache>,
         renewals: watch::Sender<u64>,
     ) {
         let mut last_error = String::new();
         // The number of removed hosts when the databases last received the revocation list.
         let mut revoked_hosts = None;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            // A new host's processes wait for their certificates, so the first assignment is not slept through.
+            let is_synced = resources.borrow_and_update().synced;
+            if is_synced
+                || matches!(
+                    timeout(CHECK_INTERVAL, resources.changed()).await,
+                    Ok(Err(_))
+                )
+            {
+                sleep(CHECK_INTERVAL).await;
+            }
+
             let current = resources.borrow().clone();
             let required = self.required(&current);
             let needs_list =
@@ -83,6 +93,7 @@ impl CertificateManager {
             };
             let due: Vec<&SpiffeId> = required
                 .iter()
+                .filter(|name| name.role() != Role::Agent)
                 .filter(is_due)
                 .take(CertificatesRequest::LEN_MAX)
                 .collect();
@@ -148,7 +159,7 @@ impl CertificateManager {
         [expiry, due]
     }
 
-    fn required(&self, resources: &ResourceCache) -> BTreeSet<SpiffeId> {
+    pub(crate) fn required(&self, resources: &ResourceCache) -> BTreeSet<SpiffeId> {
         let Some(host) = resources.hosts.get(&self.host) else {
             return BTreeSet::new();
         };
@@ -175,13 +186,27 @@ impl CertificateManager {
         required
     }
 
-    fn is_due(&self, name: &SpiffeId, resources: &ResourceCache) -> bool {
+    pub(crate) fn is_due(&self, name: &SpiffeId, resources: &ResourceCache) -> bool {
         let Ok(bundle) = Bundle::read(&self.dir.file(name)) else {
             return true;
         };
 
         // The file may be that of an earlier application with the same name.
         if !bundle.name().is_ok_and(|issued| issued.uid() == name.uid()) {
+            return true;
+        }
+
+        let ca = if name.role() == Role::Store {
+            KeyName::StoreCa
+        } else {
+            KeyName::PlatformCa
+        };
+        if resources
+            .platform
+            .key_stamps
+            .get(&ca)
+            .is_some_and(|stamp| *stamp != bundle.stamp())
+        {
             return true;
         }
 
@@ -204,7 +229,7 @@ impl CertificateManager {
         bundle.renew_at().map_or(true, |at| at <= SystemTime::now())
     }
 
-    async fn obtain(&self, due: &[&SpiffeId]) -> Result<(), RenewalError> {
+    pub(crate) async fn obtain(&self, due: &[&SpiffeId]) -> Result<(), RenewalError> {
         let keys: Vec<SigningRequest> = due
             .iter()
             .map(|_| SigningRequest::new())

@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime};
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{JoinReply, JoinRequest, LEADER_HINT};
 use dujiang_client::{Client, Method};
-use dujiang_pki::{Bundle, Identity, JoinToken, Role, SigningRequest, SpiffeId};
+use dujiang_pki::{
+    Bundle, HostKey, Identity, JoinToken, KeyStore, Role, SigningRequest, SpiffeId, write_ca_file,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::options::IdentityDir;
@@ -52,15 +54,12 @@ pub enum JoinError {
     /// The certificate has an unexpected SPIFFE ID.
     #[error("the server issued a certificate for {0}")]
     WrongIdentity(SpiffeId),
-    /// The certificate and the token have different CAs.
-    #[error("the certificate was not issued by the token's CA")]
-    WrongCa,
     /// The certificate directory cannot be written.
     #[error("cannot write {}", .0.display())]
     Write(PathBuf, #[source] std::io::Error),
 }
 
-/// Generates a key, obtains the agent certificate of the token's host, and writes the bundle to the data directory.
+/// Registers a new host key for the token's host, and writes it, the agent's bundle and any root keys to the data directory.
 /// Trusts only control servers signed by the token's CA.
 pub async fn join(
     token: &JoinToken,
@@ -73,24 +72,28 @@ pub async fn join(
     }
 
     let key = SigningRequest::new()?;
+    let host_key = HostKey::generate();
     let reply = send(
         control.to_vec(),
         &token.identity()?,
         &JoinRequest {
             request: key.pem().to_owned(),
+            host_key: Some(host_key.public()?),
         },
     )
     .await?;
 
     let response = reply.certificate.clone();
-    if response.ca_certificate != token.ca_certificate() {
-        return Err(JoinError::WrongCa);
-    }
-
     let bundle = Bundle::from_response(&key, response.certificate, response.ca_certificate)?;
     let agent = bundle.name()?;
     if agent.role() != Role::Agent || agent.host() != name.host() {
         return Err(JoinError::WrongIdentity(agent));
+    }
+
+    host_key.save(data)?;
+    write_ca_file(data, bundle.ca_certificate())?;
+    if let Some(root_keys) = &reply.root_keys {
+        KeyStore::import(data, root_keys)?;
     }
 
     let dir = IdentityDir::of(data);

@@ -208,6 +208,12 @@ impl Reporter {
             caches: lock(&self.shared.caches).clone(),
             renew,
             replica_stats: stats,
+            keys: self.shared.loaded_keys.report(
+                resources
+                    .hosts
+                    .get(&self.shared.options.host)
+                    .map(Arc::as_ref),
+            ),
             host: *lock(&self.shared.host_stats),
             versions: self.shared.versions.clone(),
         };

@@ -21,6 +21,7 @@ use crate::commands::Preparations;
 use crate::endpoint::Endpoint;
 use crate::error::AgentError;
 use crate::handle::ReplicaHandle;
+use crate::loaded_keys::LoadedKeys;
 use crate::metrics::Metrics;
 use crate::options::{Options, mtls_client};
 
@@ -35,6 +36,7 @@ pub(crate) struct Shared {
     /// Client for promise requests to peer agents.
     pub(crate) promises: reqwest::Client,
     pub(crate) certificates: Arc<CertificateManager>,
+    pub(crate) loaded_keys: LoadedKeys,
     pub(crate) metrics: Metrics,
     pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
     pub(crate) instances: Mutex<BTreeMap<String, InstanceReport>>,
@@ -74,6 +76,7 @@ impl Shared {
             servers: Mutex::default(),
             promises: client(Role::Agent)?,
             certificates: Arc::new(CertificateManager::new(&options, control.clone())),
+            loaded_keys: LoadedKeys::default(),
             metrics: Metrics::default(),
             handles: Mutex::default(),
             instances: Mutex::default(),

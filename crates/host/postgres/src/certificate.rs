@@ -56,6 +56,13 @@ impl Replica {
         Ok(())
     }
 
+    /// Whether the server has been told to load the current certificate, or will load it when it starts.
+    pub async fn has_current_certificate(&self) -> bool {
+        let loaded = *lock(&self.loaded_certificate);
+        FileVersion::of(&self.settings.database_identity) == loaded
+            || self.is_stopped().await.unwrap_or(false)
+    }
+
     /// Copies the current certificate for PostgreSQL and its tools. A running server also needs a reload.
     pub(crate) fn install_certificate(&self) -> Result<(), PostgresError> {
         // Reading the version first ensures that a concurrent replacement is noticed.

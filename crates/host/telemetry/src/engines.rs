@@ -27,6 +27,7 @@ const QUERIES_MAX: u32 = 8;
 /// Samples one query may load: a day of a thousand series.
 const SAMPLES_MAX: u32 = 10_000_000;
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+const PEERS_CA_FILE: &str = "peers-ca.pem";
 
 const METRICS: Program = Program {
     name: "prometheus",
@@ -52,6 +53,8 @@ pub(crate) struct Engines {
     long_term: Engine,
     alerts: Engine,
     ca: PrivateCa,
+    /// The stamp of the CAs that Alertmanager trusts for its peers.
+    peers_stamp: String,
     dir: PathBuf,
     addresses: Addresses,
 }
@@ -77,12 +80,7 @@ impl Engines {
         let ca = PrivateCa::generate(&dir, &options.dc, &options.identity, options.listen.ip())?;
         write(&dir.join("rules.yml"), include_str!("../rules/alerts.yml"))?;
 
-        // A peer reads and writes the silences of all tenants.
-        let peers_ca = dir.join("peers-ca.pem");
-        write(
-            &peers_ca,
-            &anchor_without_applications(&Bundle::read(&options.identity_file)?)?,
-        )?;
+        let peers_ca = dir.join(PEERS_CA_FILE);
         write(
             &dir.join("peers.yml"),
             &config::peers(&options.identity_file, &peers_ca).to_string(),
@@ -95,6 +93,7 @@ impl Engines {
             long_term: engine(LONG_TERM, addresses.long_term),
             alerts: engine(ALERTS, addresses.alerts),
             ca,
+            peers_stamp: String::new(),
             dir,
             addresses,
         })
@@ -133,6 +132,10 @@ impl Engines {
             .chain(receiving);
         self.metrics.apply(args.collect(), &metrics).await;
 
+        if let Err(error) = self.update_peers_ca(options).await {
+            tracing::warn!(%error, "cannot update the CAs of the Alertmanager cluster");
+        }
+
         let alerting = config::alertmanager(&data_center.telemetry);
         let args = self.alertmanager_args(inventory.others(&options.dc).values());
         self.alerts.apply(args, &alerting).await;
@@ -149,6 +152,23 @@ impl Engines {
                 &config::long_term(options.long_term_interval, self.addresses.metrics, &ca),
             )
             .await;
+    }
+
+    /// Alertmanager reads these CAs only when it starts, so it is stopped when they change.
+    async fn update_peers_ca(&mut self, options: &Options) -> Result<(), TelemetryError> {
+        let bundle = Bundle::read(&options.identity_file)?;
+        if bundle.stamp() == self.peers_stamp {
+            return Ok(());
+        }
+
+        // A peer reads and writes the silences of all tenants.
+        write(
+            &self.dir.join(PEERS_CA_FILE),
+            &anchor_without_applications(&bundle)?,
+        )?;
+        self.alerts.stop().await;
+        self.peers_stamp = bundle.stamp();
+        Ok(())
     }
 
     pub(crate) async fn stop(&mut self) {

@@ -11,9 +11,7 @@ use dujiang_api::units_file::UnitsFile;
 use dujiang_api::{DcId, Slot, SlotRange, UnitId};
 use dujiang_install::data_dir::key_dir;
 use dujiang_install::{Failure, RunState};
-use dujiang_pki::{
-    CaDirectory, Connector, Keyring, anonymous_http_client, ca_file, read_token_file,
-};
+use dujiang_pki::{Connector, KeyStore, Keyring, anonymous_http_client, ca_file, read_token_file};
 use dujiang_service::files::{parent, read_json};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -167,7 +165,8 @@ impl Environment {
                 .as_deref()
                 .and_then(|file| read_token_file(file).ok())
         } else {
-            let issuer = CaDirectory::of(&key_dir(data)).token_issuer();
+            let issuer =
+                KeyStore::open(&key_dir(data)).and_then(|keys| keys.current().token_issuer());
             let token = issuer.and_then(|issuer| issuer.issue(name, &hooks.token.request(SUBJECT)));
             Some(token.map_err(|error| Failure::because("cannot issue an access token", &error))?)
         };

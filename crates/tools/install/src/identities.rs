@@ -1,17 +1,16 @@
-//! Bootstraps the platform's CAs and the certificates of agents, etcd members and the local operator.
+//! Bootstraps the platform's root keys and the certificates of agents, etcd members and the local operator.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dujiang_agent::IdentityDir;
 use dujiang_api::HostId;
 use dujiang_api::host::HostSpec;
 use dujiang_pki::{
-    Bundle, CaDirectory, CertificateAuthority, Error, Identity, Role, SpiffeId, ca_file,
+    Bundle, CertificateAuthority, Error, Identity, IssuancePolicy, KeyName, KeyStore, Role,
+    SpiffeId, write_ca_file,
 };
-use dujiang_service::files;
 
 use crate::data_dir::{DataDir, operator_file};
 use crate::failure::Failure;
@@ -23,46 +22,36 @@ pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The operator name under which the supervisor applies the manifest.
 const SUPERVISOR: &str = "supervisor";
 
-/// Issues certificates with the CA keys in the data directory.
+/// Issues certificates with the root keys in the data directory.
 #[derive(Debug)]
 pub(crate) struct Issuer {
-    ca: Arc<CertificateAuthority>,
-    store_ca: CertificateAuthority,
+    keys: KeyStore,
     operator: SpiffeId,
-    operator_file: PathBuf,
+    data: PathBuf,
 }
 
 impl Issuer {
-    /// Loads the CAs, creating them on the first start.
+    /// Loads the root keys, creating them on the first start.
     pub(crate) fn prepare(data: &DataDir, manifest: &Manifest) -> Result<Self, Failure> {
-        let prepared =
-            CaDirectory::of(data.path()).prepare(&manifest.platform, manifest.identities);
-        prepared.map_err(|error| Failure::because("cannot create the platform CA", &error))?;
+        let policy = IssuancePolicy {
+            lifetime_s: manifest.settings.certificates.lifetime_s,
+        };
+        KeyStore::create(data.path(), &manifest.platform, policy)
+            .map_err(|error| Failure::because("cannot create the root keys", &error))?;
 
-        let issuer = Self::open(data)?;
-        let path = ca_file(data.path());
-        files::write_atomically(
-            &path,
-            issuer.ca.certificate().as_bytes(),
-            files::MODE_PUBLIC,
-        )
-        .map_err(Failure::file("write", &path))?;
-
-        Ok(issuer)
+        Self::open(data)
     }
 
-    /// Loads the existing CAs.
+    /// Loads the existing root keys.
     pub(crate) fn open(data: &DataDir) -> Result<Self, Failure> {
         let load = || {
-            let ca_dir = CaDirectory::of(data.path());
-            let ca = Arc::new(ca_dir.platform()?);
-            let store_ca = ca_dir.store()?;
-            let operator = SpiffeId::operator(ca.platform(), &certificate_name(&current_user()))?;
+            let keys = KeyStore::open(data.path())?;
+            let operator =
+                SpiffeId::operator(&keys.current().platform, &certificate_name(&current_user()))?;
             Ok(Self {
-                ca,
-                store_ca,
+                keys,
                 operator,
-                operator_file: operator_file(data.path()),
+                data: data.path().to_owned(),
             })
         };
         load().map_err(|error: Error| Failure::because("cannot load the platform CA", &error))
@@ -71,8 +60,8 @@ impl Issuer {
     /// Issues the supervisor's in-memory identity.
     pub(crate) fn supervisor_identity(&self) -> Result<Identity, Failure> {
         let issue = || {
-            let name = SpiffeId::operator(self.ca.platform(), SUPERVISOR)?;
-            Identity::from_ca(Arc::clone(&self.ca), &name, &[])
+            let name = SpiffeId::operator(self.operator.platform(), SUPERVISOR)?;
+            Identity::from_keys(&self.keys, KeyName::PlatformCa, &name, &[])
         };
         issue()
             .map_err(|error| Failure::because("cannot issue the supervisor's certificate", &error))
@@ -93,23 +82,32 @@ impl Issuer {
         let identities = IdentityDir::of(data.path());
         identities.create().map_err(|error| failed(&error))?;
 
-        let name_of = |role| SpiffeId::in_dc(self.ca.platform(), dc, role).on(name);
-        let mut required = vec![(name_of(Role::Agent), &*self.ca)];
+        let name_of = |role| SpiffeId::in_dc(self.operator.platform(), dc, role).on(name);
+        let mut required = vec![(name_of(Role::Agent), self.keys.platform_ca())];
         if host.control {
-            required.push((name_of(Role::Store), &self.store_ca));
+            required.push((name_of(Role::Store), self.keys.store_ca()));
         }
 
         for (name, ca) in required {
-            renew(ca, &name, &addresses, &identities.file(&name))
+            renew(&ca, &name, &addresses, &identities.file(&name))
                 .map_err(|error| failed(&error))?;
         }
 
         Ok(())
     }
 
-    /// Renews the local operator's certificate if due.
+    /// Renews the local operator's certificate if due, and with it the public copy of the CA.
     pub(crate) fn renew_operator(&self) -> Result<(), Failure> {
-        renew(&self.ca, &self.operator, &[], &self.operator_file).map_err(|error: Error| {
+        let update = || {
+            self.keys.refresh()?;
+            let ca = self.keys.platform_ca();
+            let file = operator_file(&self.data);
+            if is_due(&ca, &file, &self.operator) {
+                write_ca_file(&self.data, ca.certificate())?;
+            }
+            renew(&ca, &self.operator, &[], &file)
+        };
+        update().map_err(|error: Error| {
             Failure::because("cannot write the operator's certificate", &error)
         })
     }
@@ -121,16 +119,18 @@ fn renew(
     addresses: &[IpAddr],
     file: &Path,
 ) -> Result<(), Error> {
-    if !is_due(file, name) {
+    if !is_due(ca, file, name) {
         return Ok(());
     }
     ca.issue(name, addresses)?.write(file)
 }
 
-fn is_due(file: &Path, name: &SpiffeId) -> bool {
+fn is_due(ca: &CertificateAuthority, file: &Path, name: &SpiffeId) -> bool {
     let is_current = || -> Result<bool, Error> {
         let bundle = Bundle::read(file)?;
-        Ok(bundle.name()? == *name && bundle.renew_at()? > SystemTime::now())
+        Ok(bundle.name()? == *name
+            && bundle.ca_certificate() == ca.certificate()
+            && bundle.renew_at()? > SystemTime::now())
     };
     !is_current().unwrap_or(false)
 }

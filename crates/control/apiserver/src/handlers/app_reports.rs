@@ -154,7 +154,7 @@ async fn token(app: &App, application: &Application, reports: &ReportsSpec) -> A
 
 /// Requests the report from the first gateway that accepts a connection.
 async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> ApiResult<Report> {
-    let client = anonymous_http_client(app.trust.ca.certificate())
+    let client = anonymous_http_client(app.trust.ca().certificate())
         .map_err(ApiError::internal)?
         .https_only(false);
     let client = client

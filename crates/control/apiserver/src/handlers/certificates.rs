@@ -10,6 +10,7 @@ use dujiang_pki::{ApplicationKey, Keyring, Peer, Role, SpiffeId, credential_name
 
 use crate::body::Json;
 use crate::error::{ApiError, ApiResult};
+use crate::host_keys;
 use crate::revocation::removed_hosts;
 use crate::state::App;
 
@@ -32,6 +33,11 @@ pub(super) async fn issue(
     let (_, host) = host_of(&app, &peer)?;
     let mut certificates = Vec::new();
     let removed = removed_hosts(&app).await?;
+
+    // Certificates must not lag behind the keys that the host was assigned by another server.
+    app.cache.linearizable().await?;
+    crate::keys::synchronize(&app).await?;
+
     for (number, request) in body.requests.iter().enumerate() {
         let name: SpiffeId = request
             .name
@@ -41,7 +47,11 @@ pub(super) async fn issue(
 
         let trust = &app.trust;
         let store = name.role() == Role::Store;
-        let ca = if store { &trust.store_ca } else { &trust.ca };
+        let ca = if store {
+            trust.keys.store_ca()
+        } else {
+            trust.ca()
+        };
         let signed = ca.sign_with_dns_names(
             &request.request,
             &name,
@@ -133,17 +143,15 @@ fn host_of(app: &App, peer: &Peer) -> ApiResult<(HostId, HostSpec)> {
         .name
         .host()
         .ok_or_else(|| ApiError::new(Code::Forbidden, "the caller belongs to no host"))?;
-    let host = app
-        .cache()
+    let cache = app.cache();
+    let host = cache
         .hosts
         .get(name)
-        .map(|host| host.spec.clone())
-        .filter(|host| Some(&host.dc) == peer.name.dc());
+        .filter(|host| Some(&host.spec.dc) == peer.name.dc());
+    let host = host.ok_or_else(|| ApiError::not_found("Host", name.as_str()))?;
+    host_keys::check_not_revoked(app, host)?;
 
-    Ok((
-        name.clone(),
-        host.ok_or_else(|| ApiError::not_found("Host", name.as_str()))?,
-    ))
+    Ok((name.clone(), host.spec.clone()))
 }
 
 /// Checks that the agent of `host` may request the identity. Returns it, with the current UID for an application.
@@ -158,7 +166,16 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
         ));
     }
 
+    // A stolen agent certificate thus cannot prolong itself.
+    let has_host_key = name.host().is_some_and(|id| {
+        app.cache()
+            .hosts
+            .get(id)
+            .is_some_and(|host| host.status.host_key.is_some())
+    });
+
     match name.role() {
+        Role::Agent if has_host_key => deny("only the host key renews an agent's certificate"),
         Role::Store if !host.is_store_member() => {
             deny("only a control host or a witness runs an etcd member")
         }
@@ -178,8 +195,11 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
                 _ => deny("the application does not run on this host"),
             }
         }
-        Role::Control | Role::Operator | Role::Joiner | Role::ReadOnly | Role::Dba => {
-            deny("agents cannot request certificates for this role")
-        }
+        Role::Control
+        | Role::Operator
+        | Role::Joiner
+        | Role::HostKey
+        | Role::ReadOnly
+        | Role::Dba => deny("agents cannot request certificates for this role"),
     }
 }

@@ -36,7 +36,7 @@ pub(super) async fn credentials(
     Json(body): Json<DatabaseCredentialsRequest>,
 ) -> ApiResult<axum::Json<DatabaseCredentials>> {
     require_live(&app.require::<ApplicationSpec>(&name).await?.metadata)?;
-    let ca = &app.trust.ca;
+    let ca = app.trust.ca();
     let keyring = Keyring::new(app.trust.secret.0.as_bytes());
     let cache = app.cache();
     let certificate = ca.sign_for(

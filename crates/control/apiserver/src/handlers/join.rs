@@ -1,6 +1,5 @@
 //! `/v1/tokens` and `/v1/join`: single-use tokens with which a host obtains its credentials.
 
-use std::collections::BTreeMap;
 use std::iter;
 use std::time::Duration;
 
@@ -25,8 +24,8 @@ use crate::body::Json;
 use crate::caller::{Caller, Operator};
 use crate::error::{ApiError, ApiResult};
 use crate::join_tokens::{self, Usage};
-use crate::operations;
 use crate::state::App;
+use crate::{host_keys, operations};
 
 /// Maximum lifetime of a join token.
 const TTL_S_MAX: u32 = 7 * 24 * 60 * 60;
@@ -73,7 +72,7 @@ async fn issue_token(app: &App, caller: &Caller, body: &JoinTokenRequest) -> Api
 
     let id = format!("t-{}", &Uuid::new_v4().simple().to_string()[..ID_LEN]);
     let lifetime = Duration::from_secs(body.ttl_s.into());
-    let ca = &app.trust.ca;
+    let ca = app.trust.ca();
     let joiner = SpiffeId::joiner(ca.platform(), &host.dc, &id);
     let joiner = joiner.map_err(ApiError::internal)?.on(&body.host);
     let signed = ca.sign_for(&body.request, &joiner, &[], lifetime);
@@ -121,7 +120,7 @@ async fn issue_token(app: &App, caller: &Caller, body: &JoinTokenRequest) -> Api
     tracing::warn!(token = token.id, host = %token.host, by = token.created_by, %expires_at, "join token created");
     let certificate = Certificate {
         certificate,
-        ca_certificate: ca.certificate().to_owned(),
+        ca_certificate: ca.issuer_certificate().to_owned(),
         revocation_list: String::new(),
     };
     Ok((
@@ -217,13 +216,23 @@ pub(super) async fn join(
 
     let now = Timestamp::now();
     let agent = SpiffeId::in_dc(peer.name.platform(), &host.spec.dc, Role::Agent).on(name);
-    let ca = &app.trust.ca;
+    let ca = app.trust.ca();
     let signed = ca.sign(&body.request, &agent, &[host.spec.address]);
     let certificate = signed.map_err(|error| ApiError::invalid(format!("request: {error}")))?;
     let usage = join_tokens::check(&token, name, &body.request, now)
         .map_err(|error| forbidden(error.to_string()))?;
 
-    if usage == Usage::First {
+    if usage == Usage::Repeated {
+        // A used token must not fetch the root keys for a host that has been revoked or replaced since.
+        host_keys::check_not_revoked(&app, &host)?;
+        if token.used.as_ref().map(|used| used.at) != host.status.joined_at {
+            return Err(forbidden(format!(
+                "{name} has joined again since token {id} was used"
+            )));
+        }
+    } else {
+        body.host_key.iter().try_for_each(host_keys::validate)?;
+
         // Two agents must never manage the same databases.
         if app.is_reporting(name) {
             let detail = format!(
@@ -235,6 +244,10 @@ pub(super) async fn join(
         // Commit before responding, so that the token works only once.
         let mut txn =
             join_tokens::save(&join_tokens::mark_used(token, &body.request, now), revision)?;
+        if host.status.host_key != body.host_key {
+            txn = host_keys::revoke(txn, &host)?;
+            host.status.host_key.clone_from(&body.host_key);
+        }
         host.status.joined_at = Some(now);
         txn.save(&host)?;
         app.commit(txn).await?;
@@ -252,11 +265,7 @@ pub(super) async fn join(
             .control_hosts()
             .map(|member| (member.dc.clone(), member.address))
             .collect(),
-        files: if host.spec.control {
-            app.trust.control_files.clone()
-        } else {
-            BTreeMap::new()
-        },
+        root_keys: host.spec.control.then(|| app.trust.keys.current().export()),
         host: host.spec,
     }))
 }

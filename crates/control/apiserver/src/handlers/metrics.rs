@@ -104,6 +104,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         ages,
     );
     operation_gauges(&mut registry, &app);
+    key_gauges(&mut registry, &app);
     app.extension::<Statistics>().export(&mut registry);
     unit_gauges(&mut registry, &status);
     lag_gauges(&mut registry, &status);
@@ -114,6 +115,30 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         [(header::CONTENT_TYPE, dujiang_service::metrics::MEDIA_TYPE)],
         text,
     ))
+}
+
+fn key_gauges(registry: &mut Registry, app: &App) {
+    let keys = app.trust.keys.current();
+    let versions = Gauges::<u64>::default();
+    let ages = Gauges::<f64>::default();
+    let due = Gauges::<u64>::default();
+    for key in crate::keys::list(app).items {
+        let active = keys.active(key.name);
+        let labels = vec![("key", key.name.to_string())];
+        versions.get_or_create(&labels).set(active.number.into());
+        ages.get_or_create(&labels)
+            .set(app.now().duration_since(active.created_at).as_secs_f64());
+        due.get_or_create(&labels)
+            .set(key.rotation_due.is_some().into());
+    }
+
+    registry.register("root_key_version", "Number of the active version", versions);
+    registry.register("root_key_age_seconds", "Age of the active version", ages);
+    registry.register(
+        "root_key_rotation_due",
+        "1 if the key should be rotated now",
+        due,
+    );
 }
 
 fn operation_gauges(registry: &mut Registry, app: &App) {

@@ -10,6 +10,7 @@ mod databases;
 mod dependents;
 mod discovery;
 mod join;
+mod keys;
 mod members;
 mod metrics;
 mod oidc;
@@ -60,6 +61,9 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::GatewaysReport, routes!(reports::gateway));
     all.add(Action::CertificatesIssue, routes!(certificates::issue));
     all.add(Action::CertificatesIssue, routes!(certificates::keyring));
+    all.add(Action::AgentsRenew, routes!(keys::renew_agent));
+    all.add(Action::OperatorsRenew, routes!(keys::renew_operator));
+    all.add(Action::KeysRead, routes!(keys::list_keys));
     all.add(Action::TokensRead, routes!(join::list));
     all.add_deferred(Action::TokensWrite, routes!(join::create));
     all.add(Action::TokensWrite, routes!(join::delete));

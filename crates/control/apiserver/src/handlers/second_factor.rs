@@ -43,7 +43,7 @@ pub(super) async fn generate(
 ) -> ApiResult<axum::Json<TotpSetup>> {
     caller.session.as_ref().ok_or_else(no_session)?;
     let secret = factors::new_secret();
-    let uri = secret.uri(app.trust.ca.platform().as_str(), &caller.name);
+    let uri = secret.uri(app.trust.ca().platform().as_str(), &caller.name);
     Ok(axum::Json(TotpSetup {
         secret: secret.into(),
         uri,

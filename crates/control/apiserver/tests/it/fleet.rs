@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use dujiang_api::keys::KeyReport;
 use dujiang_api::operation::Operation;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
 use dujiang_api::report::{GatewayReport, ReplicaState};
@@ -148,6 +149,7 @@ impl Fleet {
             renew,
             caches: BTreeMap::new(),
             replica_stats: BTreeMap::new(),
+            keys: KeyReport::default(),
             host: None,
             versions: BTreeMap::new(),
         }

@@ -103,7 +103,10 @@ async fn token_joins_once() {
         .json()
         .await
         .unwrap();
-    assert_eq!(response.files["secret"].0, "a secret");
+    assert_eq!(
+        response.root_keys,
+        Some(server.ca.keys().current().export())
+    );
     let response = response.certificate;
     let agent = Bundle::from_response(&key, response.certificate, response.ca_certificate).unwrap();
     assert_eq!(agent.name().unwrap(), server.ca.name("dc/a/agent"));

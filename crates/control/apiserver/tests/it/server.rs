@@ -228,18 +228,14 @@ impl TestServer {
         extensions.state(self.clock.clone());
         (self.extend)(&mut extensions);
 
-        let ca = self.ca.ca();
-        let store_ca = self.store_ca.ca();
         let secret = Secret("a secret".to_owned());
         let trust = Trust {
             identity: self.ca.identity("control"),
-            ca,
-            store_ca,
+            keys: self.ca.keys().clone(),
             token_issuer: Arc::new(
                 dujiang_pki::TokenIssuer::generate("urn:dujiang:test".to_owned()).unwrap(),
             ),
             secret,
-            control_files: [("secret".to_owned(), Secret("a secret".to_owned()))].into(),
             oidc_file: self.oidc_file.clone(),
             access_file: self.access_file.clone(),
         };

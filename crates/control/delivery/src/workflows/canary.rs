@@ -221,7 +221,7 @@ pub(super) async fn probe(
             return Ok(wait(operation, "", app.now()));
         };
 
-        let client = anonymous_http_client(app.trust.ca.certificate())
+        let client = anonymous_http_client(app.trust.ca().certificate())
             .map_err(ApiError::internal)?
             .https_only(false);
         let client = client

@@ -75,6 +75,8 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
             role == Role::Administrator || role == Role::ApplicationTeam && kind == "applications"
         }
         Action::TokensWrite
+        | Action::KeysRotate
+        | Action::OperatorsRenew
         | Action::UsersWrite
         | Action::MembersWrite
         | Action::AccessTokensWrite
@@ -101,7 +103,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::EvidenceCreate
         | Action::ReleasesEmergency
         | Action::StoreCompact => role == Role::Operator,
-        Action::ControllersRead => {
+        Action::ControllersRead | Action::KeysRead => {
             matches!(role, Role::Administrator | Role::Operator | Role::Auditor)
         }
         Action::OperationsApprove | Action::OperationsReject => role == Role::Approver,
@@ -109,6 +111,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::HostsJoin
         | Action::CertificatesIssue
         | Action::ArtifactsReplicate
+        | Action::AgentsRenew
         | Action::AgentsReport
         | Action::GatewaysReport => false,
     }

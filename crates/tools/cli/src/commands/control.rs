@@ -1,6 +1,5 @@
 //! `dujiang control`: entry point of the control server (API server and controllers).
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,8 +10,8 @@ use dujiang_apiserver::{Options, Trust};
 use dujiang_delivery::ArtifactStore;
 use dujiang_failover::Signing;
 use dujiang_install::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
-use dujiang_install::{Failure, evidence_key, host};
-use dujiang_pki::{CaDirectory, Identity, Role, SpiffeId};
+use dujiang_install::{Failure, evidence_key};
+use dujiang_pki::{Identity, KeyName, KeyStore, Role, SpiffeId};
 use dujiang_service::logging;
 
 use crate::context::Context;
@@ -52,29 +51,22 @@ fn default_store(context: &Context) -> Result<String, Failure> {
 }
 
 /// Loads the platform's CAs and issues the server's own certificate.
-fn trust(
-    args: &Args,
-    context: &Context,
-    secret: Secret,
-    control_files: BTreeMap<String, Secret>,
-) -> Result<Trust, dujiang_pki::Error> {
-    let dir = CaDirectory::of(context.data());
-    let ca = Arc::new(dir.platform()?);
+fn trust(args: &Args, context: &Context, secret: Secret) -> Result<Trust, dujiang_pki::Error> {
+    let keys = KeyStore::open(context.data())?;
+    let ca = keys.platform_ca();
     let name = match &args.dc {
         Some(dc) => SpiffeId::in_dc(ca.platform(), dc, Role::Control),
         None => SpiffeId::control(ca.platform()),
     };
-    let identity = Identity::from_ca(Arc::clone(&ca), &name, &[args.listen.ip()])?;
+    let identity = Identity::from_keys(&keys, KeyName::PlatformCa, &name, &[args.listen.ip()])?;
     let [oidc_file, access_file] = [OIDC_FILE, ACCESS_FILE].map(|file| context.data().join(file));
-    let token_issuer = Arc::new(dir.token_issuer()?);
+    let token_issuer = Arc::new(keys.current().token_issuer()?);
 
     Ok(Trust {
         identity,
-        ca,
+        keys,
         token_issuer,
-        store_ca: Arc::new(dir.store()?),
         secret,
-        control_files,
         oidc_file,
         access_file,
     })
@@ -98,14 +90,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     })?;
 
     let key = evidence_key::load_or_generate(context.data(), None)?;
-    let trust = trust(
-        args,
-        context,
-        Secret(secret.trim().to_owned()),
-        host::control_files(context.data())?,
-    )
-    .map_err(|error| Failure::because("cannot load the platform CA", &error))?;
-    let platform = trust.ca.platform().to_string();
+    let trust = trust(args, context, Secret(secret.trim().to_owned()))
+        .map_err(|error| Failure::because("cannot load the platform CA", &error))?;
+    let keys = trust.keys.current();
+    let platform = trust.ca().platform().to_string();
     let signing = Signing { key, platform };
 
     let options = Options {
@@ -116,19 +104,18 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         certificate: args.console_certificate.clone(),
         store,
     };
-    let engine_identity = CaDirectory::of(context.data()).engine_identity();
+    let engine_identity = keys.engine_identity(keys.active(KeyName::EngineClient).number);
     let mut extensions = dujiang_failover::extensions(signing);
     dujiang_cloud::register(
         &mut extensions,
-        engine_identity
-            .map_err(|error| Failure::because("cannot load the engine certificate", &error))?,
+        engine_identity.ok_or_else(|| Failure::failed("the engine certificate is missing"))?,
     );
     dujiang_applications::register(&mut extensions);
     dujiang_databases::register(&mut extensions);
     dujiang_billing::register(&mut extensions);
     dujiang_waves::register(&mut extensions);
 
-    let release_key = CaDirectory::of(context.data())
+    let release_key = keys
         .release_key()
         .map_err(|error| Failure::because("cannot load the release key", &error))?;
     dujiang_delivery::register(

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use dujiang_api::PlatformId;
-use dujiang_pki::{Bundle, CaDirectory, IssuancePolicy};
+use dujiang_pki::{Bundle, IssuancePolicy, KeyStore};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::time::timeout;
 
@@ -32,9 +32,12 @@ fn issues_operator_certificate() {
         "there is no CA yet"
     );
 
-    CaDirectory::of(dir.path())
-        .prepare(&PlatformId::new("demo").unwrap(), IssuancePolicy::default())
-        .unwrap();
+    KeyStore::create(
+        dir.path(),
+        &PlatformId::new("demo").unwrap(),
+        IssuancePolicy::default(),
+    )
+    .unwrap();
     assert_eq!(
         create(dir.path(), "Zhang San", &out),
         Some(1),

@@ -6,7 +6,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use dujiang_pki::testing::TestCa;
-use dujiang_pki::{CaDirectory, IssuancePolicy};
+use dujiang_pki::{IssuancePolicy, KeyStore};
 use dujiang_service::ports::free_address;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
@@ -55,9 +55,7 @@ impl TestServer {
     pub(crate) async fn with(console_ca: Option<&TestCa>, log: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path();
-        CaDirectory::of(data)
-            .prepare(&PLATFORM.parse().unwrap(), IssuancePolicy::default())
-            .unwrap();
+        KeyStore::create(data, &PLATFORM.parse().unwrap(), IssuancePolicy::default()).unwrap();
         fs::write(data.join("secret"), SECRET).unwrap();
         let create = [
             "operator",

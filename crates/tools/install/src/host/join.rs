@@ -2,14 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::time::SystemTime;
 
 use dujiang_agent::member;
 use dujiang_api::host::HostSpec;
 use dujiang_api::member::MemberState;
 use dujiang_api::status::HostView;
 use dujiang_client::Client;
-use dujiang_pki::JoinToken;
+use dujiang_pki::{JoinToken, SpiffeId};
 use dujiang_service::control_servers;
 
 use super::config::HostConfig;
@@ -18,6 +17,9 @@ use crate::data_dir::DataDir;
 use crate::failure::Failure;
 use crate::readiness;
 use crate::reporter::Reporter;
+
+/// Names the last token that the host has redeemed. Any other one replaces the host key, which may be revoked or lost.
+const REDEEMED_TOKEN_FILE: &str = "redeemed-token.json";
 
 /// Redeems the token at one of the `control` servers, starts the agent, and waits until it reports and its etcd member, if
 /// it has one, votes.
@@ -72,7 +74,7 @@ pub async fn join(
     Ok(config)
 }
 
-/// Exchanges the token for the host's credentials and writes them, unless it has valid ones.
+/// Exchanges the token for the host's credentials and writes them, unless it has done so before.
 async fn redeem(
     token: &JoinToken,
     control: &[String],
@@ -85,9 +87,7 @@ async fn redeem(
         .ok_or_else(|| Failure::usage("the token names no host"))?;
 
     if let Some(config) = HostConfig::find_own(data, platform, name)?
-        && config
-            .identity(data)
-            .is_ok_and(|identity| identity.not_after() > SystemTime::now())
+        && data.read::<SpiffeId>(REDEEMED_TOKEN_FILE)?.as_ref() == Some(token.name())
     {
         return Ok(config);
     }
@@ -116,6 +116,7 @@ async fn redeem(
             .map_err(Failure::file("write to", data.path()))?;
     }
 
+    data.write(REDEEMED_TOKEN_FILE, token.name())?;
     Ok(HostConfig {
         platform: platform.clone(),
         name: name.clone(),

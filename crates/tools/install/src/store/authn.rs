@@ -1,9 +1,8 @@
 //! Authenticates an operator's certificate while the control plane is down.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
 
-use dujiang_pki::{Acceptor, AllowedPeers, CaDirectory, Connector, Identity, Role, SpiffeId};
+use dujiang_pki::{Acceptor, AllowedPeers, Connector, Identity, KeyStore, Role, SpiffeId};
 
 use crate::data_dir::DataDir;
 use crate::failure::Failure;
@@ -26,7 +25,7 @@ pub async fn authenticate(identity: &Identity, data: &DataDir) -> Result<String,
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 async fn handshake(identity: &Identity, data: &DataDir) -> Result<SpiffeId, AnyError> {
-    let ca = Arc::new(CaDirectory::of(data.path()).platform()?);
+    let ca = KeyStore::open(data.path())?.platform_ca();
     let control = SpiffeId::control(ca.platform());
     let platform = Identity::from_ca(ca, &control, &[SERVER_ADDRESS])?;
     let acceptor = Acceptor::new(&platform, AllowedPeers::roles(&[Role::Operator]))?;

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dujiang_agent::{ETCD, peer_url};
 use dujiang_api::{DcId, Revision};
-use dujiang_pki::{CaDirectory, EtcdFiles, Identity, Role, SpiffeId};
+use dujiang_pki::{EtcdFiles, Identity, KeyStore, Role, SpiffeId};
 use dujiang_service::{files, ports};
 use dujiang_store::backup::Snapshot;
 use dujiang_store::{EtcdStore, Store as _};
@@ -213,7 +212,7 @@ fn identities(
     dir: &Path,
     name: &DcId,
 ) -> Result<(EtcdFiles, Identity), dujiang_pki::Error> {
-    let ca = Arc::new(CaDirectory::of(data.path()).store()?);
+    let ca = KeyStore::open(data.path())?.store_ca();
     let file = dir.with_extension("pem");
     let member = SpiffeId::in_dc(ca.platform(), name, Role::Store);
     ca.issue_for(&member, &[Ipv4Addr::LOCALHOST.into()], CERTIFICATE_LIFETIME)?

@@ -339,9 +339,7 @@ pub(super) mod tests {
 
         let manifest = data.manifest().unwrap();
         if etcd {
-            dujiang_pki::CaDirectory::of(&path)
-                .prepare(&manifest.platform, manifest.identities)
-                .unwrap();
+            dujiang_pki::KeyStore::create(&path, &manifest.platform, manifest.identities).unwrap();
             manifest
                 .data_centers
                 .keys()

@@ -10,7 +10,7 @@ use dujiang_api::hooks::TokenSpec;
 use dujiang_drill::health::ClientExt as _;
 use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
-use dujiang_pki::CaDirectory;
+use dujiang_pki::KeyStore;
 use dujiang_pki::testing::TestProvider;
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -217,8 +217,8 @@ async fn production_drill_requires_approval() {
         denied.to_string().contains("only accepts tokens from"),
         "{denied}"
     );
-    let platform_token = CaDirectory::of(cluster.data())
-        .token_issuer()
+    let platform_token = KeyStore::open(cluster.data())
+        .and_then(|keys| keys.current().token_issuer())
         .unwrap()
         .issue("core", &token_request)
         .unwrap();

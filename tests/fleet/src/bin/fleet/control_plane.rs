@@ -10,7 +10,7 @@ use std::time::Duration;
 use dujiang_api::{DcId, PlatformId};
 use dujiang_client::Client;
 use dujiang_pki::{
-    CaDirectory, CertificateAuthority, EtcdFiles, Identity, IssuancePolicy, Role, SpiffeId,
+    CertificateAuthority, EtcdFiles, Identity, IssuancePolicy, KeyStore, Role, SpiffeId,
 };
 use dujiang_service::ports::free_port;
 use tempfile::TempDir;
@@ -66,14 +66,13 @@ impl ControlPlane {
         let dir = tempfile::tempdir()?;
         let platform = PlatformId::new("fleet")?;
         let data = dir.path();
-        let authorities = CaDirectory::of(dir.path());
-        authorities.prepare(&platform, IssuancePolicy::default())?;
+        let authorities = KeyStore::create(data, &platform, IssuancePolicy::default())?;
         std::fs::write(data.join("secret"), "5".repeat(64))?;
 
         let member = SpiffeId::in_dc(&platform, &DcId::new("a")?, Role::Store);
         let bundle = data.join("store.pem");
         authorities
-            .store()?
+            .store_ca()
             .issue(&member, &[LOOPBACK])?
             .write(&bundle)?;
 
@@ -119,7 +118,7 @@ impl ControlPlane {
             etcd,
             url,
             console,
-            ca: Arc::new(authorities.platform()?),
+            ca: authorities.platform_ca(),
             _dir: dir,
         })
     }

@@ -1,0 +1,111 @@
+//! A host's long-lived key. The control plane pins its public part, so it depends on no CA and never expires.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, fs};
+
+use data_encoding::HEXLOWER;
+use dujiang_api::keys::HostPublicKey;
+use dujiang_service::files;
+use rcgen::{CertificateParams, KeyPair, SanType};
+use ring::hmac::{self, HMAC_SHA256};
+
+use crate::bundle::{Bundle, write_secret};
+use crate::crypto::{Fingerprint, KEY_BYTES, decode_key, random_key};
+use crate::error::Error;
+use crate::pem;
+use crate::sealing::SealingKey;
+use crate::spiffe::SpiffeId;
+
+const FILE: &str = "host.key";
+
+/// The directory with the host key and, on a control host, the root keys.
+pub(crate) fn keys_dir(data: &Path) -> PathBuf {
+    data.join("keys")
+}
+
+/// A seed, from which one key for TLS and one for sealing are derived. Its debug output is redacted.
+#[derive(Clone)]
+pub struct HostKey([u8; KEY_BYTES]);
+
+impl fmt::Debug for HostKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HostKey")
+    }
+}
+
+impl HostKey {
+    /// A new key that is not persisted.
+    pub fn generate() -> Self {
+        Self(random_key())
+    }
+
+    /// The key in a data directory. It is generated if there is none.
+    pub fn open(data: &Path) -> Result<Self, Error> {
+        let path = keys_dir(data).join(FILE);
+        let text =
+            files::if_exists(fs::read_to_string(&path)).map_err(Error::file("read", &path))?;
+        let Some(text) = text else {
+            let key = Self::generate();
+            key.save(data)?;
+            return Ok(key);
+        };
+
+        decode_key(text.trim())
+            .map(Self)
+            .ok_or_else(|| Error::Unusable {
+                path,
+                reason: "expected 64 hexadecimal digits; join again with a new token".to_owned(),
+            })
+    }
+
+    /// Replaces the key in a data directory.
+    pub fn save(&self, data: &Path) -> Result<(), Error> {
+        let dir = keys_dir(data);
+        // The data directory itself stays accessible to PostgreSQL's user.
+        fs::create_dir_all(data).map_err(Error::file("create", data))?;
+        files::create_private_dir(&dir).map_err(Error::file("create", &dir))?;
+        write_secret(&dir.join(FILE), &HEXLOWER.encode(&self.0))
+    }
+
+    /// The part that the control plane pins.
+    pub fn public(&self) -> Result<HostPublicKey, Error> {
+        Ok(HostPublicKey {
+            fingerprint: self.fingerprint()?,
+            recipient: self.sealing_key().recipient(),
+        })
+    }
+
+    /// See [`HostPublicKey::fingerprint`].
+    pub fn fingerprint(&self) -> Result<String, Error> {
+        Ok(Fingerprint::of(self.tls_key()?.public_key_raw()).to_string())
+    }
+
+    /// The key that opens what was sealed to the host.
+    pub fn sealing_key(&self) -> SealingKey {
+        SealingKey(self.derive("sealing"))
+    }
+
+    /// A self-signed certificate for `name`, in a bundle that trusts these CAs (PEM).
+    pub fn bundle(&self, name: &SpiffeId, ca_certificates: &str) -> Result<Bundle, Error> {
+        let key = self.tls_key()?;
+        let mut params = CertificateParams::default();
+        params.subject_alt_names = vec![SanType::URI(name.to_string().as_str().try_into()?)];
+
+        Ok(Bundle::new(
+            params.self_signed(&key)?.pem(),
+            ca_certificates.to_owned(),
+            key.serialize_pem(),
+        ))
+    }
+
+    fn tls_key(&self) -> Result<KeyPair, Error> {
+        Ok(KeyPair::from_pem(&pem::ed25519_private_key(
+            &self.derive("tls"),
+        ))?)
+    }
+
+    fn derive(&self, purpose: &str) -> [u8; KEY_BYTES] {
+        let tag = hmac::sign(&hmac::Key::new(HMAC_SHA256, &self.0), purpose.as_bytes());
+        tag.as_ref().try_into().expect("HMAC-SHA-256 has 32 bytes")
+    }
+}

@@ -1,0 +1,291 @@
+//! A control host's copy of the root keys. It lets the host start, and recover the store, without any other.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use dujiang_api::PlatformId;
+use dujiang_api::keys::KeyName;
+use dujiang_api::protocol::Secret;
+use dujiang_service::files::FileVersion;
+use dujiang_service::lock;
+use tokio::sync::watch;
+
+use crate::bundle::write_secret;
+use crate::ca::{CertificateAuthority, IssuancePolicy, write_ca_file};
+use crate::error::Error;
+use crate::host_key::{HostKey, keys_dir};
+use crate::hsm::{Hsm, HsmAlgorithm};
+use crate::root_keys::{KeyMaterial, RootKeys};
+use crate::sealing::SealingKey;
+
+/// Where [`KeyStore::create`] leaves the first recovery key, for the operator to move off the host.
+pub fn recovery_key_file(data: &Path) -> PathBuf {
+    data.join("recovery-key")
+}
+
+fn root_file(data: &Path) -> PathBuf {
+    keys_dir(data).join("root.json")
+}
+
+/// A handle to the current root keys. Read access to their file allows impersonating any process or operator.
+#[derive(Debug, Clone)]
+pub struct KeyStore(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    /// The data directory; `None` if nothing is persisted.
+    data: Option<PathBuf>,
+    host_key: HostKey,
+    hsm: Arc<Hsm>,
+    snapshot: Mutex<Snapshot>,
+    /// The version of the file behind the snapshot. Its lock is held during disk I/O, unlike the snapshot's.
+    file_version: Mutex<Option<FileVersion>>,
+    changes: watch::Sender<()>,
+}
+
+#[derive(Debug)]
+struct Snapshot {
+    keys: Arc<RootKeys>,
+    platform_ca: Arc<CertificateAuthority>,
+    store_ca: Arc<CertificateAuthority>,
+}
+
+impl Snapshot {
+    fn new(keys: RootKeys, hsm: &Arc<Hsm>) -> Result<Self, Error> {
+        Ok(Self {
+            platform_ca: Arc::new(keys.authority(KeyName::PlatformCa, hsm)?),
+            store_ca: Arc::new(keys.authority(KeyName::StoreCa, hsm)?),
+            keys: Arc::new(keys),
+        })
+    }
+}
+
+impl KeyStore {
+    /// Whether a data directory has root keys.
+    pub fn exists(data: &Path) -> bool {
+        root_file(data).exists()
+    }
+
+    /// Opens the keys in a data directory, after generating them if there are none.
+    pub fn create(
+        data: &Path,
+        platform: &PlatformId,
+        policy: IssuancePolicy,
+    ) -> Result<Self, Error> {
+        if Self::exists(data) {
+            return Self::open(data);
+        }
+
+        let recovery = SealingKey::generate();
+        let hsm = Arc::new(Hsm::of(&keys_dir(data)));
+        let keys = RootKeys::found(platform, policy, &recovery.recipient(), &hsm)?;
+
+        // The recovery key is written first, so that no backup is sealed to a key that nobody has.
+        fs::create_dir_all(data).map_err(Error::file("create", data))?;
+        recovery.write(&recovery_key_file(data))?;
+        Self::import(data, &keys.export())
+    }
+
+    /// Opens the keys in a data directory. It does not contact an HSM.
+    pub fn open(data: &Path) -> Result<Self, Error> {
+        let keys = read(&root_file(data))?;
+        Self::new(
+            Some(data),
+            keys,
+            HostKey::open(data)?,
+            Hsm::of(&keys_dir(data)),
+        )
+    }
+
+    /// [Installs](Self::install) exported keys in a data directory, which need not have any.
+    pub fn import(data: &Path, exported: &Secret) -> Result<Self, Error> {
+        let keys = RootKeys::parse(exported)?;
+        if !Self::exists(data) {
+            HostKey::open(data)?;
+            write_secret(&root_file(data), &exported.0)?;
+        }
+
+        let store = Self::open(data)?;
+        store.install(keys)?;
+        write_ca_file(data, store.platform_ca().certificate())?;
+        Ok(store)
+    }
+
+    /// New keys that are not persisted.
+    pub fn in_memory(platform: &PlatformId, policy: IssuancePolicy) -> Result<Self, Error> {
+        let recovery = SealingKey::generate().recipient();
+        let keys = RootKeys::found(platform, policy, &recovery, &Arc::default())?;
+        Self::new(None, keys, HostKey::generate(), Hsm::default())
+    }
+
+    fn new(
+        data: Option<&Path>,
+        keys: RootKeys,
+        host_key: HostKey,
+        hsm: Hsm,
+    ) -> Result<Self, Error> {
+        let hsm = Arc::new(hsm);
+        Ok(Self(Arc::new(Inner {
+            data: data.map(Path::to_owned),
+            snapshot: Mutex::new(Snapshot::new(keys, &hsm)?),
+            file_version: Mutex::default(),
+            changes: watch::Sender::new(()),
+            host_key,
+            hsm,
+        })))
+    }
+
+    /// The keys as of now.
+    pub fn current(&self) -> Arc<RootKeys> {
+        Arc::clone(&lock(&self.0.snapshot).keys)
+    }
+
+    /// The CA for processes and operators as of now.
+    pub fn platform_ca(&self) -> Arc<CertificateAuthority> {
+        Arc::clone(&lock(&self.0.snapshot).platform_ca)
+    }
+
+    /// The CA for etcd members and clients as of now.
+    pub fn store_ca(&self) -> Arc<CertificateAuthority> {
+        Arc::clone(&lock(&self.0.snapshot).store_ca)
+    }
+
+    /// One of the two CAs as of now. Panics for any other key.
+    pub fn authority(&self, name: KeyName) -> Arc<CertificateAuthority> {
+        assert!(name.is_ca(), "{name} is not a CA");
+        if name == KeyName::StoreCa {
+            self.store_ca()
+        } else {
+            self.platform_ca()
+        }
+    }
+
+    /// Signals each change.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.0.changes.subscribe()
+    }
+
+    /// The key of this host.
+    pub fn host_key(&self) -> &HostKey {
+        &self.0.host_key
+    }
+
+    /// The host's HSM. If none is configured, using it fails.
+    pub fn hsm(&self) -> Arc<Hsm> {
+        Arc::clone(&self.0.hsm)
+    }
+
+    /// Checks that this host can sign with every trusted version that is in an HSM. Blocks.
+    pub fn check_hsm(&self) -> Result<(), Error> {
+        let keys = self.current();
+        for name in KeyName::ALL {
+            let algorithm = if name.is_ca() {
+                HsmAlgorithm::EcdsaP256
+            } else {
+                HsmAlgorithm::Ed25519
+            };
+            for version in keys.trusted(name) {
+                if version.in_hsm
+                    && let Some(label) = keys.private(name, version.number)
+                {
+                    self.0
+                        .hsm
+                        .sign(algorithm, &label.0, b"availability check")?;
+                }
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Generates the next version of a key, without adding it. Blocks if that takes an HSM.
+    pub fn generate(&self, name: KeyName) -> Result<KeyMaterial, Error> {
+        self.current().generate(name, &self.0.hsm)
+    }
+
+    /// Picks up what another process has installed.
+    pub fn refresh(&self) -> Result<(), Error> {
+        // A concurrent call does the same, and may be waiting for the disk.
+        match self.0.file_version.try_lock() {
+            Ok(mut version) => self.reload(&mut version),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Durably replaces the keys, unless they already contain all changes of `keys`. They thus never go back in time.
+    ///
+    /// A copy that has diverged, in a region that was given up, is kept beside the file: it may open backups from there.
+    pub fn install(&self, keys: RootKeys) -> Result<(), Error> {
+        let mut version = lock(&self.0.file_version);
+        let _other_processes = self.0.data.as_deref().map(lock_dir).transpose()?;
+        self.reload(&mut version)?;
+
+        let current = self.current();
+        if current.contains(keys.id()) {
+            return Ok(());
+        }
+
+        let snapshot = Snapshot::new(keys, &self.0.hsm)?;
+        if let Some(data) = &self.0.data {
+            if !snapshot.keys.contains(current.id()) {
+                let diverged = keys_dir(data).join(format!("diverged-{}.json", current.id()));
+                write_secret(&diverged, &current.export().0)?;
+            }
+            write_secret(&root_file(data), &snapshot.keys.export().0)?;
+        }
+
+        self.publish(snapshot);
+        Ok(())
+    }
+
+    /// [Installs](Self::install) exported keys that were sealed to this host, given in base64.
+    pub fn install_sealed(&self, sealed: &str) -> Result<(), Error> {
+        let malformed = || Error::Invalid("the sealed root keys are malformed".to_owned());
+        let sealed = data_encoding::BASE64
+            .decode(sealed.as_bytes())
+            .map_err(|_| malformed())?;
+        let exported = self.host_key().sealing_key().open(&sealed)?;
+        let exported = Secret(String::from_utf8(exported).map_err(|_| malformed())?);
+
+        self.install(RootKeys::parse(&exported)?)
+    }
+
+    fn reload(&self, loaded: &mut Option<FileVersion>) -> Result<(), Error> {
+        let Some(path) = self.0.data.as_deref().map(root_file) else {
+            return Ok(());
+        };
+        let version = FileVersion::of(&path);
+        if version.is_none() || version == *loaded {
+            return Ok(());
+        }
+
+        let keys = read(&path)?;
+        if keys.id() != self.current().id() {
+            self.publish(Snapshot::new(keys, &self.0.hsm)?);
+        }
+        *loaded = version;
+        Ok(())
+    }
+
+    fn publish(&self, snapshot: Snapshot) {
+        *lock(&self.0.snapshot) = snapshot;
+        self.0.changes.send_replace(());
+    }
+}
+
+fn read(path: &Path) -> Result<RootKeys, Error> {
+    let text = fs::read_to_string(path).map_err(Error::file("read", path))?;
+    RootKeys::parse(&Secret(text)).map_err(|error| Error::Unusable {
+        path: path.to_owned(),
+        reason: error.to_string(),
+    })
+}
+
+/// Serializes the agent and the control server, which both install keys.
+fn lock_dir(data: &Path) -> Result<File, Error> {
+    let path = keys_dir(data);
+    let dir = File::open(&path).map_err(Error::file("open", &path))?;
+    dir.lock().map_err(Error::file("lock", &path))?;
+    Ok(dir)
+}

@@ -1,0 +1,469 @@
+//! All versions of all root keys, and the transitions between their states (ADR 0093).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use data_encoding::HEXLOWER;
+use dujiang_api::PlatformId;
+use dujiang_api::auth::platform_issuer;
+use dujiang_api::keys::{KeyName, KeyState, KeyVersion, Recipient};
+use dujiang_api::protocol::Secret;
+use jiff::Timestamp;
+use rcgen::KeyPair;
+use serde::{Deserialize, Serialize};
+
+use crate::ca::{CaVersion, CertificateAuthority, IssuancePolicy, ca_params};
+use crate::ca_key::CaKey;
+use crate::crypto::{Fingerprint, random_key, stamp};
+use crate::engine::EngineIdentity;
+use crate::error::Error;
+use crate::hsm::{Hsm, HsmAlgorithm};
+use crate::issuer::TokenIssuer;
+use crate::pem;
+use crate::release_key::ReleaseKey;
+
+/// A client can miss this many rotations of the platform CA. rustls follows at most six intermediate certificates.
+const CROSS_CERTIFICATES_MAX: usize = 5;
+
+/// A new version of a key.
+#[derive(Debug, Clone, Default)]
+pub struct KeyMaterial {
+    /// See [`KeyVersion::public`].
+    pub public: String,
+    /// See [`RootKeys::private`].
+    pub private: Secret,
+    /// See [`KeyVersion::in_hsm`].
+    pub in_hsm: bool,
+    /// See [`KeyVersion::cross_certificate`].
+    pub cross_certificate: Option<String>,
+}
+
+impl KeyMaterial {
+    /// A key that is not in an HSM.
+    pub fn new(public: String, private: String) -> Self {
+        Self {
+            public,
+            private: Secret(private),
+            ..Self::default()
+        }
+    }
+
+    /// A symmetric secret.
+    pub fn of_secret(secret: String) -> Self {
+        let check_value = Fingerprint::of(format!("check value/{secret}").as_bytes());
+        Self::new(check_value.to_string(), secret)
+    }
+
+    /// A recovery key, whose private key stays with the operator.
+    pub fn of_recipient(recipient: Recipient) -> Self {
+        Self::new(recipient.0, String::new())
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct RootKey {
+    versions: Vec<KeyVersion>,
+    /// By version number.
+    private: BTreeMap<u32, Secret>,
+}
+
+/// The root keys of a platform. Each has exactly one active version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootKeys {
+    /// The platform that they belong to.
+    pub platform: PlatformId,
+    /// Increases with every change.
+    pub generation: u64,
+    /// A random ID for each change. Unlike the generation, it tells a newer copy from one that has diverged.
+    history: Vec<String>,
+    policy: IssuancePolicy,
+    keys: BTreeMap<KeyName, RootKey>,
+    /// Fingerprints of revoked host keys. They are here so that a store restore does not reinstate them.
+    revoked_host_keys: BTreeSet<String>,
+}
+
+impl RootKeys {
+    /// Generates the first version of every key.
+    pub(crate) fn found(
+        platform: &PlatformId,
+        policy: IssuancePolicy,
+        recovery: &Recipient,
+        hsm: &Arc<Hsm>,
+    ) -> Result<Self, Error> {
+        let mut keys = Self {
+            platform: platform.clone(),
+            generation: 0,
+            history: Vec::new(),
+            policy,
+            keys: BTreeMap::new(),
+            revoked_host_keys: BTreeSet::new(),
+        };
+        for name in KeyName::ALL {
+            let material = match name {
+                KeyName::Recovery => KeyMaterial::of_recipient(recovery.clone()),
+                _ => keys.generate(name, hsm)?,
+            };
+            keys.add(name, material, Timestamp::now());
+            keys.activate(name);
+        }
+
+        keys.history.truncate(1);
+        keys.generation = 1;
+        Ok(keys)
+    }
+
+    /// Parses the output of [`Self::export`].
+    pub fn parse(text: &Secret) -> Result<Self, Error> {
+        // The parser's message could quote a key.
+        let keys: Self = serde_json::from_str(&text.0).map_err(|error| {
+            Error::Invalid(format!(
+                "the root keys are malformed at column {}",
+                error.column()
+            ))
+        })?;
+
+        for name in KeyName::ALL {
+            let active = keys.in_state(name, KeyState::Active);
+            if active
+                .and_then(|version| keys.private(name, version.number))
+                .is_none()
+            {
+                return Err(Error::Invalid(format!(
+                    "the root key {name} has no active version"
+                )));
+            }
+        }
+
+        Ok(keys)
+    }
+
+    /// Everything as JSON, including the private keys.
+    pub fn export(&self) -> Secret {
+        Secret(serde_json::to_string(self).expect("root keys serialize to JSON"))
+    }
+
+    /// The ID of the last change.
+    pub fn id(&self) -> &str {
+        self.history.last().map_or("", String::as_str)
+    }
+
+    /// Whether this copy contains the change with that ID, and is thus at least as new as the copy that ends with it.
+    pub fn contains(&self, id: &str) -> bool {
+        self.history.iter().any(|change| change == id)
+    }
+
+    /// How the CAs issue certificates.
+    pub fn policy(&self) -> IssuancePolicy {
+        self.policy
+    }
+
+    /// All versions of a key, oldest first.
+    pub fn versions(&self, name: KeyName) -> &[KeyVersion] {
+        self.keys
+            .get(&name)
+            .map(|key| key.versions.as_slice())
+            .unwrap_or_default()
+    }
+
+    /// The versions that are not retired, the active one first.
+    pub fn trusted(&self, name: KeyName) -> Vec<&KeyVersion> {
+        let mut trusted = Vec::from_iter(self.versions(name));
+        trusted.retain(|version| version.state != KeyState::Retired);
+        trusted.sort_by_key(|version| version.state != KeyState::Active);
+        trusted
+    }
+
+    /// The version in use.
+    pub fn active(&self, name: KeyName) -> &KeyVersion {
+        self.in_state(name, KeyState::Active)
+            .expect("every key has an active version")
+    }
+
+    /// A secret in hexadecimal, a PKCS #8 key in PEM, or a label in the HSM. Of the retired versions, only secrets have one.
+    pub fn private(&self, name: KeyName, number: u32) -> Option<&Secret> {
+        self.keys.get(&name)?.private.get(&number)
+    }
+
+    /// [`Self::private`] of the active version.
+    pub fn active_private(&self, name: KeyName) -> &Secret {
+        self.private(name, self.active(name).number)
+            .expect("only retired versions lack their private key")
+    }
+
+    /// A digest of which versions are active and trusted. For a CA, it equals the stamp of the bundles that it issues.
+    pub fn stamp(&self, name: KeyName) -> String {
+        let public: String = self
+            .trusted(name)
+            .iter()
+            .map(|version| version.public.as_str())
+            .collect();
+        stamp(&public)
+    }
+
+    /// Whether the host key with this fingerprint is revoked.
+    pub fn is_revoked(&self, fingerprint: &str) -> bool {
+        self.revoked_host_keys.contains(fingerprint)
+    }
+
+    /// The issuer of access tokens for applications.
+    pub fn token_issuer(&self) -> Result<TokenIssuer, Error> {
+        let key = KeyPair::from_pem(&self.active_private(KeyName::TokenSigning).0)?;
+        TokenIssuer::new(platform_issuer(&self.platform), &key)
+    }
+
+    /// The key that signs releases.
+    pub fn release_key(&self) -> Result<ReleaseKey, Error> {
+        Ok(ReleaseKey(KeyPair::from_pem(
+            &self.active_private(KeyName::ReleaseSigning).0,
+        )?))
+    }
+
+    /// A version of the client certificate for engines, unless it is retired.
+    pub fn engine_identity(&self, number: u32) -> Option<EngineIdentity> {
+        let pem = self.private(KeyName::EngineClient, number)?.0.clone();
+        Some(EngineIdentity { pem })
+    }
+
+    /// Adds a pending version, in place of any other.
+    pub fn add(&mut self, name: KeyName, material: KeyMaterial, now: Timestamp) {
+        self.cancel(name);
+
+        let number = self.next_number(name);
+        let key = self.keys.entry(name).or_default();
+        key.private.insert(number, material.private);
+        key.versions.push(KeyVersion {
+            number,
+            state: KeyState::Pending,
+            created_at: now,
+            public: material.public,
+            cross_certificate: material.cross_certificate,
+            in_hsm: material.in_hsm,
+            exposed: false,
+        });
+        self.record_change();
+    }
+
+    /// Retires the pending version, if there is one.
+    pub fn cancel(&mut self, name: KeyName) {
+        self.transition(name, KeyState::Pending, KeyState::Retired);
+    }
+
+    /// Makes the pending version the active one, if there is one.
+    pub fn activate(&mut self, name: KeyName) {
+        if self.in_state(name, KeyState::Pending).is_some() {
+            self.transition(name, KeyState::Active, KeyState::Previous);
+            self.transition(name, KeyState::Pending, KeyState::Active);
+        }
+    }
+
+    /// Retires all previous versions.
+    pub fn retire(&mut self, name: KeyName) {
+        self.transition(name, KeyState::Previous, KeyState::Retired);
+    }
+
+    /// Changes how the CAs issue certificates.
+    pub fn set_policy(&mut self, policy: IssuancePolicy) {
+        if std::mem::replace(&mut self.policy, policy) != policy {
+            self.record_change();
+        }
+    }
+
+    /// Revokes a host key. That of a control host exposes every version that was on its disk.
+    pub fn revoke_host_key(&mut self, fingerprint: &str, is_control_host: bool) {
+        if !self.revoked_host_keys.insert(fingerprint.to_owned()) {
+            return;
+        }
+
+        for (name, key) in &mut self.keys {
+            for version in &mut key.versions {
+                // Only the first recovery key is generated on a host.
+                let was_on_disk =
+                    !version.in_hsm && (*name != KeyName::Recovery || version.number == 1);
+                version.exposed |= is_control_host && was_on_disk;
+            }
+        }
+        self.record_change();
+    }
+
+    /// Generates the next version of a key. CAs and the evidence key go to the HSM if there is one, and never leave it again.
+    pub(crate) fn generate(&self, name: KeyName, hsm: &Arc<Hsm>) -> Result<KeyMaterial, Error> {
+        let in_hsm = hsm.is_configured()
+            || self
+                .in_state(name, KeyState::Active)
+                .is_some_and(|active| active.in_hsm);
+        // A repeated attempt must not reuse the label.
+        let label = in_hsm.then(|| {
+            format!(
+                "{}-{name}-{}-{}",
+                self.platform,
+                self.next_number(name),
+                random_id()
+            )
+        });
+
+        match (name, label) {
+            (KeyName::PlatformCa | KeyName::StoreCa, label) => self.generate_ca(name, hsm, label),
+            (KeyName::EngineClient, _) => {
+                let identity = EngineIdentity::generate()?;
+                Ok(KeyMaterial::new(
+                    identity.certificate().to_owned(),
+                    identity.pem,
+                ))
+            }
+            (KeyName::PlatformSecret | KeyName::ObjectStore, _) => {
+                Ok(KeyMaterial::of_secret(HEXLOWER.encode(&random_key())))
+            }
+            (KeyName::TokenSigning | KeyName::ReleaseSigning, _) => {
+                let key = KeyPair::generate()?;
+                Ok(KeyMaterial::new(key.public_key_pem(), key.serialize_pem()))
+            }
+            (KeyName::Evidence, Some(label)) => {
+                let public = pem::ed25519_public_key(&hsm.generate(HsmAlgorithm::Ed25519, &label)?);
+                Ok(KeyMaterial {
+                    in_hsm,
+                    ..KeyMaterial::new(public, label)
+                })
+            }
+            (KeyName::Evidence, None) => {
+                let private = pem::ed25519_private_key(&random_key());
+                Ok(KeyMaterial::new(
+                    KeyPair::from_pem(&private)?.public_key_pem(),
+                    private,
+                ))
+            }
+            (KeyName::Recovery, _) => Err(Error::Invalid(
+                "a recovery key is generated by the operator who keeps it".to_owned(),
+            )),
+        }
+    }
+
+    fn generate_ca(
+        &self,
+        name: KeyName,
+        hsm: &Arc<Hsm>,
+        label: Option<String>,
+    ) -> Result<KeyMaterial, Error> {
+        let key = match label {
+            Some(label) => CaKey::Hsm {
+                public: hsm.generate(HsmAlgorithm::EcdsaP256, &label)?,
+                hsm: Arc::clone(hsm),
+                label,
+            },
+            None => CaKey::Memory(Box::new(KeyPair::generate()?)),
+        };
+
+        // OpenSSL finds issuers and revocation lists by name, so each version has its own.
+        let mut params = ca_params(
+            &self.platform,
+            &format!("{name} {}", self.next_number(name)),
+        );
+        let public = params.self_signed(&key)?.pem();
+
+        let mut cross_certificate = None;
+        if name == KeyName::PlatformCa
+            && let Some(active) = self.in_state(name, KeyState::Active)
+        {
+            params.use_authority_key_identifier_extension = true;
+            let predecessor = self.ca_version(name, active, hsm)?;
+            cross_certificate = Some(params.signed_by(&key, &predecessor.issuer)?.pem());
+        }
+
+        Ok(KeyMaterial {
+            public,
+            cross_certificate,
+            in_hsm: matches!(key, CaKey::Hsm { .. }),
+            private: Secret(match key {
+                CaKey::Memory(key) => key.serialize_pem(),
+                CaKey::Hsm { label, .. } => label,
+            }),
+        })
+    }
+
+    /// A CA that signs with the active version and trusts all that are not retired.
+    pub(crate) fn authority(
+        &self,
+        name: KeyName,
+        hsm: &Arc<Hsm>,
+    ) -> Result<CertificateAuthority, Error> {
+        let mut trusted = Vec::new();
+        for version in self.trusted(name) {
+            trusted.push(self.ca_version(name, version, hsm)?);
+        }
+
+        let cross_certificates: String = self
+            .versions(name)
+            .iter()
+            .rev()
+            .skip_while(|version| version.state != KeyState::Active)
+            .filter_map(|version| version.cross_certificate.as_deref())
+            .take(CROSS_CERTIFICATES_MAX)
+            .collect();
+
+        Ok(CertificateAuthority::new(
+            &self.platform,
+            trusted,
+            &cross_certificates,
+            self.policy,
+        ))
+    }
+
+    fn ca_version(
+        &self,
+        name: KeyName,
+        version: &KeyVersion,
+        hsm: &Arc<Hsm>,
+    ) -> Result<CaVersion, Error> {
+        let missing = || {
+            Error::Invalid(format!(
+                "version {} of {name} has no private key",
+                version.number
+            ))
+        };
+        let private = self.private(name, version.number).ok_or_else(missing)?;
+        CaVersion::new(&version.public, &private.0, version.in_hsm.then_some(hsm))
+    }
+
+    fn in_state(&self, name: KeyName, state: KeyState) -> Option<&KeyVersion> {
+        self.versions(name)
+            .iter()
+            .find(|version| version.state == state)
+    }
+
+    fn next_number(&self, name: KeyName) -> u32 {
+        self.versions(name)
+            .last()
+            .map_or(1, |version| version.number + 1)
+    }
+
+    fn transition(&mut self, name: KeyName, from: KeyState, to: KeyState) {
+        if self.in_state(name, from).is_none() {
+            return;
+        }
+
+        let key = self.keys.entry(name).or_default();
+        for version in key
+            .versions
+            .iter_mut()
+            .filter(|version| version.state == from)
+        {
+            version.state = to;
+            if to == KeyState::Retired && !name.is_secret() {
+                key.private.remove(&version.number);
+            }
+            // A version that was never active is no link in the chain of CAs.
+            if to == KeyState::Retired && from == KeyState::Pending {
+                version.cross_certificate = None;
+            }
+        }
+        self.record_change();
+    }
+
+    fn record_change(&mut self) {
+        self.generation += 1;
+        self.history.push(random_id());
+    }
+}
+
+fn random_id() -> String {
+    HEXLOWER.encode(&random_key()[..size_of::<u64>()])
+}

@@ -1,0 +1,266 @@
+//! Public-key encryption for several recipients.
+//!
+//! A random data key encrypts the content with ChaCha20-Poly1305. It is wrapped for each recipient with HPKE in base mode
+//! (RFC 9180) and the suite X25519, HKDF-SHA256, ChaCha20-Poly1305. The sender is not authenticated.
+//!
+//! The format is a magic line, the number of recipients in one byte, 80 bytes for each, and the ciphertext.
+
+use std::path::Path;
+use std::{fmt, fs};
+
+use curve25519_dalek::MontgomeryPoint;
+use data_encoding::HEXLOWER;
+use dujiang_api::keys::Recipient;
+use dujiang_api::protocol::Secret;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac::{self, HMAC_SHA256};
+
+use crate::bundle::write_secret;
+use crate::crypto::{KEY_BYTES, decode_key, random_key};
+use crate::error::Error;
+
+const MAGIC: &[u8] = b"dujiang-sealed-1\n";
+/// Lets people and secret scanners recognize a private key.
+const KEY_PREFIX: &str = "dujiang-sealing-key-1.";
+const TAG_BYTES: usize = 16;
+/// An ephemeral public key, and the encrypted data key with its tag.
+const WRAPPED_BYTES: usize = 2 * KEY_BYTES + TAG_BYTES;
+/// Suite identifiers (RFC 9180, sections 4.1 and 5.1).
+const KEM_SUITE: &[u8] = b"KEM\x00\x20";
+const HPKE_SUITE: &[u8] = b"HPKE\x00\x20\x00\x01\x00\x03";
+const HPKE_VERSION: &[u8] = b"HPKE-v1";
+const MODE_BASE: u8 = 0;
+
+/// An X25519 private key. Its debug output is redacted.
+#[derive(Clone)]
+pub struct SealingKey(pub(crate) [u8; KEY_BYTES]);
+
+impl fmt::Debug for SealingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SealingKey")
+    }
+}
+
+impl SealingKey {
+    /// A new key.
+    pub fn generate() -> Self {
+        Self(random_key())
+    }
+
+    /// Reads a file that [`Self::write`] has written.
+    pub fn read(path: &Path) -> Result<Self, Error> {
+        let text = Secret(fs::read_to_string(path).map_err(Error::file("read", path))?);
+        let key = text.0.trim().strip_prefix(KEY_PREFIX).and_then(decode_key);
+
+        key.map(Self).ok_or_else(|| Error::Unusable {
+            path: path.to_owned(),
+            reason: format!("expected {KEY_PREFIX} and 64 hexadecimal digits"),
+        })
+    }
+
+    /// Writes the key as one line, with mode 0600.
+    pub fn write(&self, path: &Path) -> Result<(), Error> {
+        write_secret(path, &format!("{KEY_PREFIX}{}\n", HEXLOWER.encode(&self.0)))
+    }
+
+    /// The public key.
+    pub fn recipient(&self) -> Recipient {
+        Recipient(HEXLOWER.encode(&self.public()))
+    }
+
+    /// Decrypts the output of [`seal`]. Fails if it is damaged, or was not sealed to this key.
+    pub fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, Error> {
+        let damaged = || Error::Invalid("the sealed data is damaged".to_owned());
+        let (count, rest) = sealed
+            .strip_prefix(MAGIC)
+            .and_then(<[u8]>::split_first)
+            .ok_or_else(damaged)?;
+        let (wrapped_keys, ciphertext) = rest
+            .split_at_checked(usize::from(*count) * WRAPPED_BYTES)
+            .ok_or_else(damaged)?;
+
+        let data_key = wrapped_keys.chunks(WRAPPED_BYTES).find_map(|wrapped| {
+            let (ephemeral, encrypted) = wrapped.split_first_chunk::<KEY_BYTES>()?;
+            self.receiver(ephemeral, MAGIC)?.decrypt(&[], encrypted)
+        });
+        let data_key = data_key
+            .ok_or_else(|| Error::Invalid("the data was not sealed to this key".to_owned()))?;
+
+        Cipher::new(&data_key, &[0; NONCE_LEN])
+            .and_then(|cipher| cipher.decrypt(wrapped_keys, ciphertext))
+            .ok_or_else(damaged)
+    }
+
+    fn public(&self) -> [u8; KEY_BYTES] {
+        MontgomeryPoint::mul_base_clamped(self.0).to_bytes()
+    }
+
+    /// `None` for a point of small order, with which anyone would know the result (RFC 9180, section 7.1.4).
+    fn agree(&self, other: &[u8; KEY_BYTES]) -> Option<[u8; KEY_BYTES]> {
+        let shared = MontgomeryPoint(*other).mul_clamped(self.0).to_bytes();
+        (shared != [0; KEY_BYTES]).then_some(shared)
+    }
+
+    fn receiver(&self, ephemeral: &[u8; KEY_BYTES], info: &[u8]) -> Option<Cipher> {
+        key_schedule(&self.agree(ephemeral)?, ephemeral, &self.public(), info)
+    }
+}
+
+/// Encrypts `content` so that each recipient can open it. Fails for an invalid recipient, for none, and for more than 255.
+pub fn seal(recipients: &[Recipient], content: &[u8]) -> Result<Vec<u8>, Error> {
+    let count = u8::try_from(recipients.len())
+        .ok()
+        .filter(|count| *count > 0);
+    let count = count.ok_or_else(|| Error::Invalid("expected 1 to 255 recipients".to_owned()))?;
+
+    let data_key = random_key();
+    let mut wrapped_keys = Vec::new();
+    for recipient in recipients {
+        let invalid =
+            || Error::Invalid("expected an X25519 public key of 64 hexadecimal digits".to_owned());
+        wrapped_keys.extend(wrap(recipient, &data_key).ok_or_else(invalid)?);
+    }
+
+    // The data key is used once, so a fixed nonce is safe.
+    let ciphertext = Cipher::new(&data_key, &[0; NONCE_LEN])
+        .and_then(|cipher| cipher.encrypt(&wrapped_keys, content))
+        .ok_or_else(|| Error::Invalid("the content is too large to seal".to_owned()))?;
+    Ok([MAGIC, &[count], &wrapped_keys, &ciphertext].concat())
+}
+
+fn wrap(recipient: &Recipient, data_key: &[u8]) -> Option<Vec<u8>> {
+    let recipient = decode_key(&recipient.0)?;
+    let ephemeral = SealingKey::generate();
+    let public = ephemeral.public();
+
+    let cipher = key_schedule(&ephemeral.agree(&recipient)?, &public, &recipient, MAGIC)?;
+    Some([public.to_vec(), cipher.encrypt(&[], data_key)?].concat())
+}
+
+/// The cipher of the first message (RFC 9180, sections 4.1 and 5.1).
+fn key_schedule(agreed: &[u8], ephemeral: &[u8], recipient: &[u8], info: &[u8]) -> Option<Cipher> {
+    let extracted = extract(KEM_SUITE, &[], "eae_prk", agreed);
+    let shared = expand(
+        KEM_SUITE,
+        &extracted,
+        "shared_secret",
+        &[ephemeral, recipient].concat(),
+        KEY_BYTES,
+    )?;
+
+    let context = [
+        vec![MODE_BASE],
+        extract(HPKE_SUITE, &[], "psk_id_hash", &[]),
+        extract(HPKE_SUITE, &[], "info_hash", info),
+    ]
+    .concat();
+    let secret = extract(HPKE_SUITE, &shared, "secret", &[]);
+
+    Cipher::new(
+        &expand(HPKE_SUITE, &secret, "key", &context, KEY_BYTES)?,
+        &expand(HPKE_SUITE, &secret, "base_nonce", &context, NONCE_LEN)?,
+    )
+}
+
+/// `LabeledExtract`.
+fn extract(suite: &[u8], salt: &[u8], label: &str, input: &[u8]) -> Vec<u8> {
+    let message = [HPKE_VERSION, suite, label.as_bytes(), input].concat();
+    hmac::sign(&hmac::Key::new(HMAC_SHA256, salt), &message)
+        .as_ref()
+        .to_vec()
+}
+
+/// `LabeledExpand`, for at most one block.
+fn expand(suite: &[u8], key: &[u8], label: &str, info: &[u8], length: usize) -> Option<Vec<u8>> {
+    let prefix = u16::try_from(length).ok()?.to_be_bytes();
+    let message = [
+        prefix.as_slice(),
+        HPKE_VERSION,
+        suite,
+        label.as_bytes(),
+        info,
+        &[1],
+    ]
+    .concat();
+    let block = hmac::sign(&hmac::Key::new(HMAC_SHA256, key), &message);
+    block.as_ref().get(..length).map(<[u8]>::to_vec)
+}
+
+/// A key and a nonce for one message.
+struct Cipher {
+    key: LessSafeKey,
+    nonce: Nonce,
+}
+
+impl Cipher {
+    fn new(key: &[u8], nonce: &[u8]) -> Option<Self> {
+        Some(Self {
+            key: LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).ok()?),
+            nonce: Nonce::try_assume_unique_for_key(nonce).ok()?,
+        })
+    }
+
+    fn encrypt(self, associated: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
+        let mut buffer = plaintext.to_vec();
+        self.key
+            .seal_in_place_append_tag(self.nonce, Aad::from(associated), &mut buffer)
+            .ok()?;
+        Some(buffer)
+    }
+
+    fn decrypt(self, associated: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
+        let mut buffer = ciphertext.to_vec();
+        let length = self
+            .key
+            .open_in_place(self.nonce, Aad::from(associated), &mut buffer)
+            .ok()?
+            .len();
+        buffer.truncate(length);
+        Some(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// RFC 9180, appendix A.2.1.
+    #[test]
+    fn matches_hpke_test_vector() {
+        let key = "8057991eef8f1f1af18f4a9491d16a1ce333f695d4db8e38da75975c4478e0fb";
+        let ephemeral = "1afa08d3dec047a643885163f1180476fa7ddb54c6a8029ea33f95796bf2ac4a";
+        let ciphertext = b"1c5250d8034ec2b784ba2cfd69dbdb8af406cfe3ff938e131f0def8c8b60b4db21993c62ce81883d2dd1b51a28";
+
+        let key = SealingKey(decode_key(key).unwrap());
+        let cipher = key
+            .receiver(&decode_key(ephemeral).unwrap(), b"Ode on a Grecian Urn")
+            .unwrap();
+        let plaintext = cipher.decrypt(b"Count-0", &HEXLOWER.decode(ciphertext).unwrap());
+        assert_eq!(plaintext.unwrap(), b"Beauty is truth, truth beauty");
+    }
+
+    #[test]
+    fn only_recipients_open_undamaged_data() {
+        let keys = [SealingKey::generate(), SealingKey::generate()];
+        let sealed = seal(&keys.each_ref().map(SealingKey::recipient), b"content").unwrap();
+        for key in &keys {
+            assert_eq!(key.open(&sealed).unwrap(), b"content");
+        }
+        assert!(SealingKey::generate().open(&sealed).is_err());
+
+        for index in (0..sealed.len()).step_by(MAGIC.len()) {
+            let mut damaged = sealed.clone();
+            damaged[index] ^= 1;
+            assert!(keys[0].open(&damaged).is_err(), "{index}");
+            assert!(keys[0].open(&sealed[..index]).is_err(), "{index}");
+        }
+    }
+
+    #[test]
+    fn rejects_unusable_recipients() {
+        assert!(seal(&[], b"").is_err());
+        for recipient in [String::new(), "0".repeat(64), "z".repeat(64)] {
+            assert!(seal(&[Recipient(recipient)], b"").is_err());
+        }
+    }
+}

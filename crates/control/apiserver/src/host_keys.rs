@@ -1,0 +1,198 @@
+//! The long-lived keys of hosts: which are pinned, which are revoked, and why a host obtains no certificates.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use async_trait::async_trait;
+use dujiang_api::host::{Host, HostSpec};
+use dujiang_api::keys::HostPublicKey;
+use dujiang_api::{Code, HostId};
+use dujiang_cache::REVOKED_HOST_KEYS;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_cluster::{Cluster, codec};
+use dujiang_pki::{Fingerprint, HostKeyCheck, SpiffeId, seal};
+use dujiang_service::lock;
+use dujiang_store::Txn;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+const FINGERPRINT_DIGITS: usize = 64;
+/// A running agent that is locked out presents its host key every few seconds.
+const ATTEMPT_AGE_MAX_MS: u64 = 60_000;
+
+/// The record of a revoked host key, under its fingerprint.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RevokedHostKey {
+    host: String,
+    pub(crate) is_control_host: bool,
+}
+
+/// Adds the revocation of the host's key to a transaction.
+pub(crate) fn revoke(txn: Txn, host: &Host) -> ApiResult<Txn> {
+    let Some(key) = &host.status.host_key else {
+        return Ok(txn);
+    };
+
+    let record = RevokedHostKey {
+        host: host.id().to_owned(),
+        is_control_host: host.spec.control,
+    };
+    Ok(txn.put(record_key(&key.fingerprint), codec::encode(&record)?))
+}
+
+fn record_key(fingerprint: &str) -> String {
+    format!("{REVOKED_HOST_KEYS}/{fingerprint}")
+}
+
+/// Whether a host key is revoked, even if a restore has removed the record of that.
+pub(crate) fn is_revoked(app: &App, fingerprint: &str) -> bool {
+    app.cache().record(&record_key(fingerprint)).is_some()
+        || app.trust.keys.current().is_revoked(fingerprint)
+}
+
+/// Fails with the remedy if the host's key is revoked.
+pub(crate) fn check_not_revoked(app: &App, host: &Host) -> ApiResult<()> {
+    match &host.status.host_key {
+        Some(key) if is_revoked(app, &key.fingerprint) => Err(ApiError::new(
+            Code::Forbidden,
+            format!(
+                "the host key of {} is revoked; {}",
+                host.name(),
+                rejoin(host)
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn rejoin(host: &Host) -> String {
+    format!(
+        "stop its agent and join again with `dujiang token create {}`",
+        host.name()
+    )
+}
+
+/// Rejects a malformed key, which would keep the root keys from being sealed for anyone.
+pub(crate) fn validate(key: &HostPublicKey) -> ApiResult<()> {
+    let fingerprint = &key.fingerprint;
+    if fingerprint.len() != FINGERPRINT_DIGITS
+        || !fingerprint.bytes().all(|digit| digit.is_ascii_hexdigit())
+    {
+        return Err(ApiError::invalid(format!(
+            "host_key.fingerprint: expected {FINGERPRINT_DIGITS} hexadecimal digits"
+        )));
+    }
+
+    seal(std::slice::from_ref(&key.recipient), &[])
+        .map(drop)
+        .map_err(|error| ApiError::invalid(format!("host_key.recipient: {error}")))
+}
+
+/// When a client last claimed to be a host, and whether it had the pinned key.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Attempts(Arc<Mutex<BTreeMap<HostId, (Instant, bool)>>>);
+
+/// Admits the pinned keys to the API listener. That includes revoked ones, so that their hosts learn the cause.
+#[derive(Debug)]
+pub(crate) struct PinnedKeys(pub(crate) App);
+
+impl HostKeyCheck for PinnedKeys {
+    fn is_pinned(&self, name: &SpiffeId, key: Fingerprint) -> bool {
+        let cache = self.0.cache();
+        let Some((id, host)) = name.host().and_then(|id| Some((id, cache.hosts.get(id)?))) else {
+            return false;
+        };
+
+        let is_pinned = has_key(host, key);
+        lock(&self.0.extension::<Attempts>().0)
+            .insert(id.clone(), (self.0.clock.instant(), is_pinned));
+        is_pinned
+    }
+}
+
+/// Whether this is the host's pinned key.
+pub(crate) fn has_key(host: &Host, key: Fingerprint) -> bool {
+    host.status
+        .host_key
+        .as_ref()
+        .is_some_and(|pinned| pinned.fingerprint == key.to_string())
+}
+
+/// Why a host obtains no certificates, with the remedy. `age_ms` is the age of its last report.
+pub(crate) fn problem(app: &App, id: &HostId, host: &Host, age_ms: Option<u64>) -> Option<String> {
+    if let Err(error) = check_not_revoked(app, host) {
+        return Some(error.0.detail);
+    }
+
+    let attempt = lock(&app.extension::<Attempts>().0).get(id).copied();
+    let had_pinned_key = attempt
+        .filter(|(at, _)| app.age_ms(*at) <= ATTEMPT_AGE_MAX_MS)
+        .map(|(_, is_pinned)| is_pinned);
+    let is_silent = age_ms.unwrap_or(app.now_ms()) > ATTEMPT_AGE_MAX_MS;
+
+    match (&host.status.host_key, had_pinned_key) {
+        (Some(_), Some(false)) => Some(format!(
+            "{id} presents another host key than it has joined with; {}",
+            rejoin(host)
+        )),
+        (None, Some(false)) if is_silent => Some(format!(
+            "the store has no host key of {id}; {}",
+            rejoin(host)
+        )),
+        (Some(_), None) if is_silent => Some(format!(
+            "{id} neither reports nor presents its host key; check its power, its network and its clock"
+        )),
+        _ => None,
+    }
+}
+
+/// Pins the reported key of a host that has none. The first host is installed without a join token.
+pub(crate) struct KeyPinning;
+
+impl KeyPinning {
+    fn unpinned_key(cluster: &Cluster, id: &HostId) -> Option<HostPublicKey> {
+        if cluster.cache().hosts.get(id)?.status.host_key.is_some() {
+            return None;
+        }
+        cluster
+            .observed()
+            .agents
+            .get(id)?
+            .report
+            .keys
+            .host_key
+            .clone()
+    }
+}
+
+#[async_trait]
+impl Controller for KeyPinning {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if let Event::AgentReport(id) = event
+            && Self::unpinned_key(cluster, id).is_some()
+        {
+            queue.add(id.as_str());
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let key = HostId::new(id)
+            .ok()
+            .and_then(|id| Self::unpinned_key(cluster, &id));
+        let Some(key) = key else {
+            return Ok(Action::Done);
+        };
+        validate(&key)?;
+
+        let mut host = cluster.require::<HostSpec>(id).await?;
+        host.status.host_key.get_or_insert(key);
+        host.status.joined_at.get_or_insert(cluster.now());
+        cluster.save(host).await?;
+
+        tracing::info!(host = id, "host key pinned");
+        Ok(Action::Done)
+    }
+}

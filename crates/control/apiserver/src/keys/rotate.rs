@@ -1,0 +1,375 @@
+//! The `rotate-keys` workflow. It changes the keys three times, and after each waits until everything has followed.
+//!
+//! Adjacent states work together, so it can stop anywhere. The next rotation then retires whatever is left over.
+
+use std::time::Duration;
+
+use dujiang_access::Action;
+use dujiang_api::Code;
+use dujiang_api::host::HostSpec;
+use dujiang_api::keys::{KeyName, RotateKeys};
+use dujiang_api::operation::Operation;
+use dujiang_api::validation::join;
+use dujiang_pki::{KeyMaterial, RootKeys, seal};
+use dujiang_workflow::{Progress, Step};
+
+use super::consumer::{KeyConsumers, Stage, participants, pending_control_hosts, pending_hosts};
+use super::distribution::{KeyChange, synchronize};
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult, chain};
+use crate::host_keys;
+use crate::operations::{Admission, Context, Execution, Workflow};
+use crate::state::App;
+
+/// A stage may take a full backup of every unit.
+const STAGE_TIMEOUT_S: u64 = 48 * 60 * 60;
+/// The longest lifetime of an operator's certificate.
+const OVERLAP_MAX_S: u32 = 90 * 24 * 60 * 60;
+/// A host that is silent for longer than a reboot ends the rotation, so that one without it can start.
+const SILENCE_MAX_MS: u64 = 10 * 60 * 1_000;
+/// A stage looks at every host, which is too much work for each of their reports.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The event that says what a stage waits for.
+const WAITING_EVENT: &str = "waiting";
+const WAITING_EVENT_INTERVAL: Duration = Duration::from_secs(5);
+/// Later events replace the last one.
+const EVENTS_MAX: usize = 100;
+const NAMED_MAX: usize = 5;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RotationStep {
+    Generate,
+    Converge(Stage),
+    Activate,
+    Overlap,
+    Retire,
+}
+
+pub(crate) struct RotateKeysWorkflow;
+
+impl Workflow for RotateKeysWorkflow {
+    type Params = RotateKeys;
+    type Step = RotationStep;
+
+    const STEPS: &'static [Step<RotationStep>] = &[
+        Step::new(RotationStep::Generate, "generate").timeout_s(300),
+        Step::new(RotationStep::Converge(Stage::Trust), "trust").timeout_s(STAGE_TIMEOUT_S),
+        Step::new(RotationStep::Activate, "activate").point_of_no_return(),
+        Step::new(RotationStep::Converge(Stage::Use), "reissue").timeout_s(STAGE_TIMEOUT_S),
+        Step::new(RotationStep::Overlap, "overlap"),
+        Step::new(RotationStep::Retire, "retire"),
+        Step::new(RotationStep::Converge(Stage::Distrust), "distrust").timeout_s(STAGE_TIMEOUT_S),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::KeysRotate);
+
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &RotateKeys,
+    ) -> ApiResult<Admission> {
+        validate(params)?;
+        if params.recovery_key.is_some() && !ctx.is_approval && !caller.has_certificate() {
+            let detail = "a recovery key opens all root keys, so replacing it requires an operator certificate";
+            return Err(ApiError::new(Code::Forbidden, detail));
+        }
+
+        // A rotation in its overlap yields, because an exposed key cannot wait for weeks.
+        let others = ctx.active(|other| other.spec.is::<RotateKeys>());
+        if let Some(other) = others.iter().find(|other| !is_superseded_by(other, params)) {
+            let detail = format!("{} is in progress; wait for it to finish", other.name());
+            return Err(ApiError::new(Code::Rejected, detail));
+        }
+        check_hosts(&ctx.app, params).await?;
+
+        let mut summary = format!("rotate {}", join(&params.keys));
+        if !params.without.is_empty() {
+            summary = format!("{summary} without waiting for {}", join(&params.without));
+        }
+        Ok(Admission::new(summary))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RotateKeys,
+        step: RotationStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let now = ctx.app.now();
+        match step {
+            RotationStep::Generate => {
+                // The superseded rotation may have left its overlap just before it noticed this one.
+                if has_rival(ctx, operation) {
+                    return Ok(Progress::Waiting);
+                }
+                generate(ctx, params).await?;
+            }
+            RotationStep::Converge(stage) => return converge(ctx, params, stage, operation).await,
+            RotationStep::Activate => {
+                let keys = change(ctx, params, RootKeys::activate).await?;
+                let versions = params
+                    .keys
+                    .iter()
+                    .map(|name| format!("{name} version {}", keys.active(*name).number));
+                operation.status.log("activated", join(versions), now);
+            }
+            RotationStep::Overlap => return Ok(overlap(ctx, params, operation)),
+            RotationStep::Retire => {
+                change(ctx, params, RootKeys::retire).await?;
+                operation
+                    .status
+                    .log("retired", "the previous versions are retired", now);
+            }
+        }
+
+        Ok(Progress::Done)
+    }
+
+    async fn undo(ctx: &mut Context, params: &RotateKeys, step: RotationStep) -> ApiResult<()> {
+        if matches!(step, RotationStep::Generate) {
+            change(ctx, params, RootKeys::cancel).await?;
+        }
+        Ok(())
+    }
+}
+
+fn validate(params: &RotateKeys) -> ApiResult<()> {
+    if params.keys.is_empty() {
+        return Err(ApiError::invalid("params.keys: name at least one key"));
+    }
+    if params.overlap_s > OVERLAP_MAX_S {
+        return Err(ApiError::invalid(format!(
+            "params.overlap_s: must be at most {OVERLAP_MAX_S}"
+        )));
+    }
+
+    match (
+        params.keys.contains(&KeyName::Recovery),
+        &params.recovery_key,
+    ) {
+        (false, None) => Ok(()),
+        (true, Some(recipient)) => seal(std::slice::from_ref(recipient), &[])
+            .map(drop)
+            .map_err(|error| ApiError::invalid(format!("params.recovery_key: {error}"))),
+        _ => Err(ApiError::invalid(
+            "params.recovery_key: must be given if, and only if, `keys` contains recovery",
+        )),
+    }
+}
+
+/// Whether `other` only waits for its overlap to end, and this rotation would retire the same versions.
+fn is_superseded_by(other: &Operation, params: &RotateKeys) -> bool {
+    let is_in_overlap = other
+        .status
+        .step
+        .as_ref()
+        .is_some_and(|step| step.name == "overlap");
+    is_in_overlap
+        && other
+            .spec
+            .parse()
+            .is_some_and(|other: RotateKeys| other.keys.is_subset(&params.keys))
+}
+
+/// Whether another rotation has started.
+fn has_rival(ctx: &Context, operation: &Operation) -> bool {
+    let rotations = ctx.active(|other| other.spec.is::<RotateKeys>());
+    rotations
+        .iter()
+        .any(|other| other.id() != operation.id() && other.status.step.is_some())
+}
+
+/// A silent host may still serve, and would be cut off. Only the operator knows that it is off.
+async fn check_hosts(app: &App, params: &RotateKeys) -> ApiResult<()> {
+    for id in &params.without {
+        app.require::<HostSpec>(id.as_str()).await?;
+    }
+
+    let cache = app.cache();
+    let mut absent = participants(app, params);
+    absent.retain(|id| {
+        let is_revoked = cache
+            .hosts
+            .get(id)
+            .is_some_and(|host| host_keys::check_not_revoked(app, host).is_err());
+        is_revoked || !app.is_reporting(id)
+    });
+    if absent.is_empty() {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "these hosts are not reporting or are revoked: {}; start them, or name them with --without",
+        join(&absent)
+    );
+    Err(ApiError::new(Code::Rejected, detail))
+}
+
+async fn generate(ctx: &mut Context, params: &RotateKeys) -> ApiResult<()> {
+    let app = &ctx.app;
+    let mut change = KeyChange::begin(app).await?;
+    for name in &params.keys {
+        let material = next_version(app, params, *name).await?;
+        change.keys.add(*name, material, app.now());
+    }
+
+    ctx.txn = change.txn(app)?;
+    Ok(())
+}
+
+async fn next_version(app: &App, params: &RotateKeys, name: KeyName) -> ApiResult<KeyMaterial> {
+    if name == KeyName::Recovery
+        && let Some(recipient) = &params.recovery_key
+    {
+        return Ok(KeyMaterial::of_recipient(recipient.clone()));
+    }
+
+    for consumer in &app.extension::<KeyConsumers>().0 {
+        if consumer.key() == name
+            && let Some(material) = consumer.generate(app)?
+        {
+            if app.trust.keys.current().active(name).in_hsm && !material.in_hsm {
+                let detail = format!(
+                    "{name} is in an HSM, which cannot hold a key of the configured algorithm"
+                );
+                return Err(ApiError::new(Code::Rejected, detail));
+            }
+            return Ok(material);
+        }
+    }
+
+    let keys = app.trust.keys.clone();
+    let generated = tokio::task::spawn_blocking(move || keys.generate(name)).await;
+    generated.map_err(ApiError::internal)?.map_err(|error| {
+        ApiError::new(
+            Code::Rejected,
+            format!("cannot generate {name}: {}", chain(&error)),
+        )
+    })
+}
+
+/// Stages a transition of each of the rotation's keys, and returns the result.
+async fn change(
+    ctx: &mut Context,
+    params: &RotateKeys,
+    transition: fn(&mut RootKeys, KeyName),
+) -> ApiResult<RootKeys> {
+    let mut change = KeyChange::begin(&ctx.app).await?;
+    for name in &params.keys {
+        transition(&mut change.keys, *name);
+    }
+
+    ctx.txn = change.txn(&ctx.app)?;
+    Ok(change.keys)
+}
+
+fn overlap(ctx: &mut Context, params: &RotateKeys, operation: &mut Operation) -> Progress {
+    let now = ctx.app.now();
+    if has_rival(ctx, operation) {
+        operation
+            .status
+            .fail("failed", "superseded by another rotation", now);
+        return Progress::Waiting;
+    }
+
+    let since = operation
+        .status
+        .step
+        .as_ref()
+        .map_or(now, |step| step.since);
+    if now >= since + Duration::from_secs(params.overlap_s.into()) {
+        return Progress::Done;
+    }
+
+    ctx.retry_after = Some(POLL_INTERVAL);
+    Progress::Waiting
+}
+
+async fn converge(
+    ctx: &mut Context,
+    params: &RotateKeys,
+    stage: Stage,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let app = ctx.app.clone();
+    app.cache.current().await?;
+    synchronize(&app).await?;
+
+    let pending = pending(ctx, params, stage).await?;
+    if pending.is_empty() {
+        return Ok(Progress::Done);
+    }
+
+    let mut silent = participants(&app, params);
+    silent.retain(|id| {
+        let reported_at = app.observed().agents.get(id).map(|seen| seen.at);
+        reported_at.map_or(app.now_ms(), |at| app.age_ms(at)) > SILENCE_MAX_MS
+    });
+    if !silent.is_empty() {
+        let reason = format!(
+            "these hosts have stopped reporting: {}; rotate again with --without",
+            join(&silent)
+        );
+        if stage == Stage::Trust {
+            return Err(ApiError::new(Code::Rejected, reason));
+        }
+        operation.status.fail("failed", reason, app.now());
+        return Ok(Progress::Waiting);
+    }
+
+    log_waiting(ctx, operation, &pending);
+    ctx.retry_after = Some(POLL_INTERVAL);
+    Ok(Progress::Waiting)
+}
+
+/// Describes everything that has not reached the stage.
+async fn pending(ctx: &mut Context, params: &RotateKeys, stage: Stage) -> ApiResult<Vec<String>> {
+    let app = ctx.app.clone();
+    let control_hosts = pending_control_hosts(&app, params);
+    if !control_hosts.is_empty() {
+        return Ok(vec![format!("the root keys on {}", join(control_hosts))]);
+    }
+
+    let mut pending = Vec::new();
+    for name in &params.keys {
+        let mut of_key = Vec::new();
+        if name.is_ca() {
+            of_key = pending_hosts(&app, *name, params);
+        }
+        for consumer in &app.extension::<KeyConsumers>().0 {
+            if consumer.key() == *name {
+                of_key.extend(consumer.converge(ctx, stage, params).await?);
+            }
+        }
+
+        if of_key.len() > NAMED_MAX {
+            let others = of_key.split_off(NAMED_MAX).len();
+            of_key.push(format!("{others} more"));
+        }
+        if !of_key.is_empty() {
+            pending.push(format!("{name}: {}", join(of_key)));
+        }
+    }
+
+    Ok(pending)
+}
+
+fn log_waiting(ctx: &Context, operation: &mut Operation, pending: &[String]) {
+    let now = ctx.app.now();
+    let reason = format!("waiting for {}", pending.join("; "));
+    let status = &mut operation.status;
+    let last = status
+        .events
+        .last()
+        .filter(|event| event.name == WAITING_EVENT);
+    let is_due =
+        last.is_none_or(|event| event.reason != reason && now >= event.at + WAITING_EVENT_INTERVAL);
+
+    // The writes of a waiting step commit only if it also changes the operation.
+    if is_due || !ctx.txn.writes.is_empty() {
+        if last.is_some() && status.events.len() >= EVENTS_MAX {
+            status.events.pop();
+        }
+        status.log(WAITING_EVENT, reason, now);
+    }
+}

@@ -1,0 +1,224 @@
+//! The public side of root keys and host keys, and the parameters of their workflows (ADR 0093).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::ids::HostId;
+
+/// A root key.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum KeyName {
+    /// The CA of processes and operators.
+    PlatformCa,
+    /// The CA of etcd members and their clients.
+    StoreCa,
+    /// The client certificate for Incus.
+    EngineClient,
+    /// The secret from which database passwords, backup passphrases and application keys are derived.
+    PlatformSecret,
+    /// The secret from which the credentials within the object store are derived.
+    ObjectStore,
+    /// Signs access tokens for applications.
+    TokenSigning,
+    /// Signs releases.
+    ReleaseSigning,
+    /// Signs evidence.
+    Evidence,
+    /// Opens store backups after the loss of all hosts. The platform has only its public key.
+    Recovery,
+}
+
+impl KeyName {
+    /// Every root key.
+    pub const ALL: [Self; 9] = [
+        Self::PlatformCa,
+        Self::StoreCa,
+        Self::EngineClient,
+        Self::PlatformSecret,
+        Self::ObjectStore,
+        Self::TokenSigning,
+        Self::ReleaseSigning,
+        Self::Evidence,
+        Self::Recovery,
+    ];
+
+    /// Whether it is a certificate authority.
+    pub fn is_ca(self) -> bool {
+        matches!(self, Self::PlatformCa | Self::StoreCa)
+    }
+
+    /// Whether it is a symmetric secret, whose retired versions are kept to decrypt old data.
+    pub fn is_secret(self) -> bool {
+        matches!(self, Self::PlatformSecret | Self::ObjectStore)
+    }
+}
+
+impl fmt::Display for KeyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The lifecycle state of a key version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum KeyState {
+    /// Trusted, but not used yet.
+    Pending,
+    /// Trusted and used. Each key has exactly one such version.
+    Active,
+    /// Replaced, but still trusted.
+    Previous,
+    /// No longer trusted. It only decrypts or verifies old data.
+    Retired,
+}
+
+impl fmt::Display for KeyState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The public part of one version of a root key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct KeyVersion {
+    /// Counts from 1, and is never reused.
+    pub number: u32,
+    /// Its lifecycle state.
+    pub state: KeyState,
+    /// When it was generated.
+    #[schema(value_type = String, format = DateTime)]
+    pub created_at: Timestamp,
+    /// A certificate or public key in PEM. For a secret a check value, and for the recovery key its recipient.
+    pub public: String,
+    /// For the platform CA, its PEM certificate as signed by the version that it has replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cross_certificate: Option<String>,
+    /// Whether the private key is in a hardware security module.
+    #[serde(default)]
+    pub in_hsm: bool,
+    /// Whether a control host that has been removed or revoked since had a copy.
+    #[serde(default)]
+    pub exposed: bool,
+}
+
+/// One root key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct KeyView {
+    /// Its name.
+    pub name: KeyName,
+    /// All versions, oldest first.
+    pub versions: Vec<KeyVersion>,
+    /// A digest of which versions are active and trusted.
+    pub stamp: String,
+    /// When the certificate of a CA's active version expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub expires_at: Option<Timestamp>,
+    /// Why it should be rotated now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation_due: Option<RotationReason>,
+}
+
+/// Why a key should be rotated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RotationReason {
+    /// A removed or revoked control host had a version that is still trusted.
+    Exposed,
+    /// A rotation has ended with several versions still trusted.
+    Unfinished,
+    /// The CA's certificate expires within a year.
+    Expiring,
+    /// The settings ask for another signature algorithm.
+    Algorithm,
+}
+
+impl fmt::Display for RotationReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// Response to `GET /v1/keys`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct KeyList {
+    /// Every root key.
+    pub items: Vec<KeyView>,
+    /// The control hosts that receive new versions.
+    pub holders: BTreeSet<HostId>,
+    /// The unfinished rotation, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<String>,
+}
+
+/// An X25519 public key in hexadecimal, to which data can be sealed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(transparent)]
+#[schema(as = SealingRecipient)]
+pub struct Recipient(pub String);
+
+/// The public part of a host's long-lived key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HostPublicKey {
+    /// SHA-256 of the Ed25519 public key with which the host requests its agent's certificate, in hexadecimal.
+    pub fingerprint: String,
+    /// The key to which root keys are sealed, if it is a control host.
+    pub recipient: Recipient,
+}
+
+/// The part of an agent's report that concerns keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct KeyReport {
+    /// The host's key, unless the host's status already has the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_key: Option<HostPublicKey>,
+    /// On a control host, the last change that its copy of the root keys contains.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root_keys: Option<String>,
+    /// For each key, the stamp that all processes of the host have loaded.
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub loaded: BTreeMap<KeyName, String>,
+    /// Why the host has not loaded the assigned stamps, or cannot use its root keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
+}
+
+/// Replaces root keys, with overlapping trust.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RotateKeys {
+    /// The keys.
+    pub keys: BTreeSet<KeyName>,
+    /// Hosts that are off, and for which the rotation does not wait. They catch up when they return.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without: BTreeSet<HostId>,
+    /// Seconds for which the old versions stay trusted after the platform has stopped using them.
+    #[serde(default = "default_overlap_s")]
+    pub overlap_s: u32,
+    /// The public key of the new recovery key; required if `keys` contains that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub recovery_key: Option<Recipient>,
+}
+
+/// Long enough for the requester's CLI to renew its certificate.
+fn default_overlap_s() -> u32 {
+    5
+}
+
+/// Revokes a host's key, so that the host obtains no more certificates or keys until it joins again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevokeHostKey {
+    /// The host.
+    pub host: HostId,
+}

@@ -1,0 +1,161 @@
+//! Renews the agent's own certificate with the host key.
+//!
+//! That is the only way once the key is pinned, so a host that returns after its certificates have expired, or after their CA
+//! was retired, takes the same path as every other renewal.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dujiang_api::error::chain;
+use dujiang_api::protocol::{AgentRenewal, RenewalRequest};
+use dujiang_client::{Client, Method};
+use dujiang_pki::{
+    Bundle, HostKey, Identity, KeyStore, Role, SigningRequest, SpiffeId, write_ca_file,
+};
+use dujiang_service::clock::boottime_ms;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::cache::ResourceCache;
+use crate::certificates::{RESPONSE_TIMEOUT, RenewalError};
+use crate::shared::Shared;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the agent checks whether it has missed a rotation.
+const LOCKOUT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Keeps the agent's certificate, and the public copy of the CA, current forever.
+pub(crate) async fn run(shared: Arc<Shared>, resources: watch::Receiver<ResourceCache>) {
+    match HostKey::open(&shared.options.data).and_then(|key| key.public()) {
+        Ok(public) => shared.loaded_keys.set_host_key(public),
+        Err(error) => tracing::error!(error = chain(&error), "cannot load the host key"),
+    }
+
+    let mut last_error = String::new();
+    let mut checked_at = Instant::now();
+    loop {
+        let current = resources.borrow().clone();
+        let mut is_due = shared
+            .certificates
+            .is_due(shared.options.identity.name(), &current);
+        if !is_due && checked_at.elapsed() >= LOCKOUT_INTERVAL {
+            checked_at = Instant::now();
+            is_due = has_outdated_root_keys(&shared, &current) || is_locked_out(&shared).await;
+        }
+
+        if is_due {
+            match renew(&shared, &current)
+                .await
+                .map_err(|error| error.to_string())
+            {
+                Ok(()) => last_error.clear(),
+                Err(reason) if reason != last_error => {
+                    tracing::warn!(
+                        reason,
+                        "cannot renew the agent's certificate with the host key"
+                    );
+                    last_error = reason;
+                }
+                Err(_) => {}
+            }
+        }
+
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Whether no control server completes a handshake, which may mean that the certificate's CA is retired.
+async fn is_locked_out(shared: &Shared) -> bool {
+    let silence_ms = boottime_ms().saturating_sub(shared.leader_seen_ms.load(Ordering::Relaxed));
+    if Duration::from_millis(silence_ms) < LOCKOUT_INTERVAL {
+        return false;
+    }
+
+    let probe = shared
+        .control
+        .request(Method::GET, "/healthz")
+        .timeout(RESPONSE_TIMEOUT);
+    probe
+        .send()
+        .await
+        .is_err_and(|error| error.status().is_none())
+}
+
+/// A control server that has missed a rotation of the store CA cannot read the new keys from the store.
+fn has_outdated_root_keys(shared: &Shared, resources: &ResourceCache) -> bool {
+    let Ok(keys) = KeyStore::open(&shared.options.data) else {
+        return false;
+    };
+
+    let keys = keys.current();
+    let mut stamps = resources.platform.key_stamps.iter();
+    resources.synced && stamps.any(|(name, stamp)| keys.stamp(*name) != *stamp)
+}
+
+async fn renew(shared: &Shared, resources: &ResourceCache) -> Result<(), RenewalError> {
+    let options = &shared.options;
+    let name = options.identity.name();
+    let file = options.identity_file(name);
+
+    let host = resources
+        .hosts
+        .get(&options.host)
+        .filter(|_| resources.synced);
+    if host.is_some_and(|host| host.status.host_key.is_none()) {
+        return shared.certificates.obtain(&[name]).await;
+    }
+
+    let key = SigningRequest::new()?;
+    let AgentRenewal {
+        certificate,
+        sealed_keys,
+    } = request(shared, &Bundle::read(&file)?, &key).await?;
+    let bundle = Bundle::from_response(&key, certificate.certificate, certificate.ca_certificate)?;
+    write_ca_file(&options.data, bundle.ca_certificate())?;
+    bundle.write(&file)?;
+    tracing::info!(%name, "certificate renewed");
+
+    if let Some(sealed) = sealed_keys {
+        KeyStore::open(&options.data)?.install_sealed(&sealed)?;
+    }
+    Ok(())
+}
+
+/// Tries each server in turn. Their cross-certificates lead back to the CAs of the `last` bundle.
+async fn request(
+    shared: &Shared,
+    last: &Bundle,
+    key: &SigningRequest,
+) -> Result<AgentRenewal, RenewalError> {
+    let options = &shared.options;
+    let name = SpiffeId::in_dc(
+        options.identity.name().platform(),
+        &options.dc,
+        Role::HostKey,
+    )
+    .on(&options.host);
+    let bundle = HostKey::open(&options.data)?.bundle(&name, last.ca_certificate())?;
+    let failed = |error| RenewalError::Control(Box::new(error));
+    let client = Client::new(
+        &shared.control.endpoints(),
+        &Identity::from_bundle(&bundle)?,
+    )
+    .map_err(failed)?;
+
+    let body = RenewalRequest {
+        request: key.pem().to_owned(),
+    };
+    let mut last_error = RenewalError::NoServer;
+    for server in client.per_endpoint() {
+        let request = server
+            .request(Method::POST, "/v1/identities/agent")
+            .timeout(RESPONSE_TIMEOUT);
+        match request.body(&body).json().await {
+            Ok(reply) => return Ok(reply),
+            Err(error) => last_error = failed(error),
+        }
+    }
+
+    Err(last_error)
+}

@@ -1,0 +1,192 @@
+//! Observes whether the host's processes have followed a rotation of the platform CA, and a control host's root keys.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::error::chain;
+use dujiang_api::keys::KeyName;
+use dujiang_api::report::InstanceReport;
+use dujiang_pki::{AllowedPeers, Bundle, Connector, KeyStore, Role};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cache::ResourceCache;
+use crate::shared::Shared;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The platform's own processes reread their bundle within two seconds, and a sandbox gets its copy within one more.
+const RELOAD_TIME: Duration = Duration::from_secs(3);
+/// The kubelet updates a mounted Secret within 90 s by default. No application can hold up a rotation for longer than this.
+const INSTANCE_WAIT_MAX: Duration = Duration::from_secs(150);
+/// Tokens lock their PIN after repeated failures, so a failed check is repeated rarely.
+const HSM_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Updates the host's key report forever.
+pub(crate) async fn observe(shared: Arc<Shared>, resources: watch::Receiver<ResourceCache>) {
+    let mut root_keys = KeyStore::open(&shared.options.data)
+        .ok()
+        .map(RootKeyCheck::new);
+    let mut platform_ca = PlatformCaCheck::default();
+    loop {
+        let current = resources.borrow().clone();
+        let mut obstacle = platform_ca.run(&shared, &current).await;
+
+        if let Some(check) = &mut root_keys {
+            check.run().await;
+            obstacle = check
+                .failure
+                .as_ref()
+                .map(|(_, reason)| reason.clone())
+                .or(obstacle);
+        }
+
+        // On a store member, the supervisor of etcd reports this key.
+        if !shared.certificates.member
+            && let Some(stamp) = current.platform.key_stamps.get(&KeyName::StoreCa)
+        {
+            shared.loaded_keys.set(KeyName::StoreCa, stamp);
+        }
+
+        let usable = root_keys.as_ref().and_then(|check| check.usable.clone());
+        shared.loaded_keys.set_progress(usable, obstacle);
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Follows the copy that the local control server installs.
+struct RootKeyCheck {
+    keys: KeyStore,
+    /// The last change with which this host could sign.
+    usable: Option<String>,
+    failure: Option<(Instant, String)>,
+}
+
+impl RootKeyCheck {
+    fn new(keys: KeyStore) -> Self {
+        Self {
+            keys,
+            usable: None,
+            failure: None,
+        }
+    }
+
+    async fn run(&mut self) {
+        if self
+            .failure
+            .as_ref()
+            .is_some_and(|(at, _)| at.elapsed() < HSM_RETRY_INTERVAL)
+        {
+            return;
+        }
+
+        let keys = self.keys.clone();
+        let usable = self.usable.clone();
+        let check = tokio::task::spawn_blocking(move || -> Result<String, dujiang_pki::Error> {
+            keys.refresh()?;
+            let id = keys.current().id().to_owned();
+            if usable.as_ref() != Some(&id) {
+                keys.check_hsm()?;
+            }
+            Ok(id)
+        });
+
+        self.failure = match check.await {
+            Ok(Ok(id)) => {
+                self.usable = Some(id);
+                None
+            }
+            Ok(Err(error)) => Some((Instant::now(), chain(&error))),
+            Err(error) => Some((Instant::now(), error.to_string())),
+        };
+    }
+}
+
+#[derive(Default)]
+struct PlatformCaCheck {
+    /// The stamp that all bundle files have, and since when.
+    written: Option<(String, Instant)>,
+}
+
+impl PlatformCaCheck {
+    /// Reports the assigned stamp, or returns what does not have it yet.
+    async fn run(&mut self, shared: &Shared, resources: &ResourceCache) -> Option<String> {
+        let stamp = resources.platform.key_stamps.get(&KeyName::PlatformCa)?;
+        self.written.take_if(|(written, _)| *written != *stamp);
+        if shared.loaded_keys.has(KeyName::PlatformCa, stamp) {
+            return None;
+        }
+
+        for name in shared.certificates.required(resources) {
+            let bundle = Bundle::read(&shared.options.identity_file(&name));
+            if name.role() != Role::Store && !bundle.is_ok_and(|bundle| bundle.stamp() == *stamp) {
+                return Some(format!("the {} certificate is not renewed", name.role()));
+            }
+        }
+
+        let waited = self
+            .written
+            .get_or_insert_with(|| (stamp.clone(), Instant::now()))
+            .1
+            .elapsed();
+        if waited < RELOAD_TIME {
+            return None;
+        }
+
+        for (unit, handle) in shared.handles() {
+            if let Some(replica) = handle.replica()
+                && !replica.has_current_certificate().await
+            {
+                return Some(format!("{unit} has not reloaded its certificate"));
+            }
+        }
+
+        if let Some(instance) = outdated_instance(shared).await {
+            if waited < INSTANCE_WAIT_MAX {
+                return Some(format!(
+                    "{instance} is not known to have reloaded its certificate"
+                ));
+            }
+            tracing::warn!(
+                instance,
+                "no longer waiting for an instance to present its new certificate"
+            );
+        }
+
+        shared.loaded_keys.set(KeyName::PlatformCa, stamp);
+        None
+    }
+}
+
+/// A ready instance of an application that is not seen with its current certificate, and thus its current CAs.
+async fn outdated_instance(shared: &Shared) -> Option<String> {
+    for (name, report) in shared.instances() {
+        if report.ready && report.revision != 0 && !is_current(shared, &report).await {
+            return Some(name);
+        }
+    }
+    None
+}
+
+async fn is_current(shared: &Shared, report: &InstanceReport) -> bool {
+    // A worker has no port. As a local process it has its files at once, but as a Pod it depends on the kubelet.
+    if report.address.port() == 0 {
+        return report.pid.is_some();
+    }
+
+    let probe = presents_current_certificate(shared, report.address);
+    matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Some(true)))
+}
+
+async fn presents_current_certificate(shared: &Shared, address: SocketAddr) -> Option<bool> {
+    let options = &shared.options;
+    let connector =
+        Connector::new(&options.identity, AllowedPeers::roles(&[Role::Application])).ok()?;
+    let stream = TcpStream::connect(address).await.ok()?;
+    let peer = connector.probe(address.ip(), stream).await.ok()?;
+
+    let bundle = Bundle::read(&options.identity_file(&peer.name)).ok()?;
+    Some(bundle.key_fingerprint().ok()? == peer.key)
+}
