@@ -78,7 +78,7 @@ def bare_restore(bank, repository):
     directory = bank.data.with_name("bare")
     directory.mkdir(0o700)
     shutil.chown(directory, "postgres")
-    passphrase = json.loads((bank.data / "dc/chengdu-1/keyring.json").read_text())["passwords"][UNIT]["dujiang_backup"]
+    passphrase = json.loads((bank.data / "dc/chengdu-1/keyring.json").read_text())["passwords"][UNIT]["dujiang_backup"][0]["value"]
     options = {"STANZA": backup_status(bank)["series"]["name"], "PG1_PATH": directory / "data", "REPO1_PATH": repository / UNIT,
                "REPO1_CIPHER_TYPE": "aes-256-cbc", "REPO1_CIPHER_PASS": passphrase, "LOG_LEVEL_FILE": "off", "SPOOL_PATH": directory}
     environment = {"PATH": os.environ["PATH"], **{f"PGBACKREST_{name}": str(value) for name, value in options.items()}}

@@ -189,7 +189,7 @@ def pgbouncer(platform, dc, directory):
     # The database listens on the gateway's address.
     host = urllib.parse.urlsplit(json.loads((host_directory / "units.json").read_text())["gateway"]).hostname
     port = platform.units()[APPLICATION]["unit"]["status"]["placement"][dc]["port"]
-    password = json.loads((host_directory / "keyring.json").read_text())["passwords"][APPLICATION][APPLICATION]
+    password = json.loads((host_directory / "keyring.json").read_text())["passwords"][APPLICATION][APPLICATION][0]["value"]
     config = directory / "pgbouncer.ini"
     config.touch(0o600)
     config.write_text(PGBOUNCER.format(name=APPLICATION, host=host, port=port, password=password, listen=listen, identity=identity))

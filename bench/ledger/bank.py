@@ -61,7 +61,7 @@ class Bank(Dujiang):
         numbers = []
         for home in set(self._homes.values()):
             directory = self.data / "dc" / home
-            command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts), "--secret", self.data / "secret",
+            command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts), "--secret", directory / "keyring.json",
                        "--units", directory / "units.json", "--identity", directory / "identity" / "application-bank.pem"]
             numbers += subprocess.check_output(command, text=True).splitlines(keepends=True)
         units = self.units()

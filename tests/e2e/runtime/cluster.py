@@ -64,6 +64,12 @@ def dujiang(*args, **options):
     return run(DUJIANG, *args, "--data", DATA, **options)
 
 
+def rotate_keys(*arguments):
+    """Shows its progress as it appears, which names what a rotation that hangs is waiting for."""
+    with in_scope(PLATFORM):
+        subprocess.run([DUJIANG, "keys", "rotate", *arguments, "--data", DATA], check=True, timeout=5 * TIMEOUT)
+
+
 def get(kind, name):
     return json.loads(dujiang("get", kind, name, "-o", "json"))
 

@@ -38,7 +38,7 @@ class Pipelines(unittest.TestCase):
             output = dujiang("pipeline", "run", "broken", status=EXIT_FAILED)
             self.assertIn(cause, output)
             self.assertNotIn("s3cret-value", output)
-            self.assertNotIn(str(DATA / "secret"), output)
+            self.assertNotIn(str(DATA / "keys"), output)
         self.assertEqual(json.loads(dujiang("release", "list", "broken", "-o", "json")), [])
 
     def test_tenant_rule_cannot_exhaust_the_control_server(self):

@@ -146,6 +146,14 @@ def moves(deployments):
                 loads[0].wait_for_requests()
 
 
+def rotation(deployments):
+    """Afterwards, new instances start from a release and with secrets that the retired keys have signed and encrypted."""
+    for django in django_among(deployments):
+        with django.in_use():
+            cluster.rotate_keys("platform-secret", "object-store", "release-signing")
+            member().run("app", "restart", django.name)
+
+
 def gather_primaries(deployments):
     """Returns a data center that has the primary of every database and of the durable cache."""
     dc = cluster.get("unit", deployments[0].name)["status"]["home"]
@@ -201,7 +209,7 @@ def loss(deployments):
         deployment.verify_stored(written_during_outage, [lost])
 
 
-PHASES = {phase.__name__: phase for phase in [deploy, use, redeploy, rollback, failures, restart, moves, loss]}
+PHASES = {phase.__name__: phase for phase in [deploy, use, redeploy, rollback, failures, restart, moves, loss, rotation]}
 
 
 def print_diagnostics(deployments):
@@ -223,7 +231,7 @@ def print_diagnostics(deployments):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("examples", nargs="+", choices=SITES)
-    parser.add_argument("--phases", nargs="+", choices=PHASES, default=list(PHASES))
+    parser.add_argument("--phases", nargs="+", choices=PHASES, default=[phase for phase in PHASES if phase != "rotation"])
     arguments = parser.parse_args()
 
     deployments = [Deployment(SITES[example]) for example in arguments.examples]

@@ -23,9 +23,10 @@ from failures import Failures
 from forge import Forge
 from migration import CardDemo, Imports, Waves
 from processes import Processes
+from rotation import Rotation
 from sql_compatibility import Postgres
 
-__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Pipelines", "Postgres", "Processes", "Rollouts", "Standards", "Waves"]
+__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Pipelines", "Postgres", "Processes", "Rollouts", "Rotation", "Standards", "Waves"]
 
 
 class TimedResult(unittest.TextTestResult):

@@ -26,6 +26,9 @@ pub(crate) struct Replica<'a> {
     pub(crate) world: &'a mut WorldState,
 }
 
+/// A fake database has no passwords and no encrypted backups, so it is never behind a rotation.
+const SECRET_VERSION: Option<u32> = Some(u32::MAX);
+
 fn require(condition: bool, cause: &str) -> Result<(), TaskError> {
     if condition { Ok(()) } else { Err(cause.into()) }
 }
@@ -62,6 +65,7 @@ impl Replica<'_> {
         Ok(BackupStatus {
             windows: series.windows(None),
             series: Some(series),
+            secret_version: SECRET_VERSION,
             error: None,
         })
     }
@@ -91,6 +95,7 @@ impl Replica<'_> {
                 .collect(),
             version: Some(version),
             bytes: Some(1),
+            secret_version: SECRET_VERSION,
             backups: self.backup_status().ok(),
             copies,
         }
@@ -254,6 +259,7 @@ impl Replica<'_> {
             dc: self.dc.clone(),
             address,
             recovered_until,
+            secret_version: None,
         })
     }
 

@@ -151,7 +151,8 @@ fn connection_files(
             json!({"unit": name, "application": database, "host": host, "port": port, "database": database,
             "role": user, "slots": unit.slots}),
         );
-        passwords.insert(name, BTreeMap::from([(user, password)]));
+        let versions = json!([{"number": 1, "value": password}]);
+        passwords.insert(name, BTreeMap::from([(user, versions)]));
         identity.clone_from(certificate);
     }
 
@@ -159,7 +160,7 @@ fn connection_files(
     let keyring = dir.join("keyring.json");
     files::write_json(&units_file, &json!({"dc": dc, "mesh": "", "units": units}))?;
 
-    let keys = json!({"passwords": passwords, "message_key": ""}).to_string();
+    let keys = json!({"passwords": passwords}).to_string();
     files::write_durably(&keyring, keys.as_bytes(), files::MODE_SECRET)?;
     Ok([
         ("--units", units_file),

@@ -33,6 +33,10 @@ pub struct Signature {
     pub sig: String,
 }
 
+type SignerError = Box<dyn std::error::Error + Send + Sync>;
+/// Returns the signature of a message.
+type SignFn<'a> = dyn Fn(&[u8]) -> Result<Vec<u8>, SignerError> + 'a;
+
 /// A failure to sign, parse or verify an envelope.
 #[derive(Debug, thiserror::Error)]
 pub enum EnvelopeError {
@@ -44,6 +48,14 @@ pub enum EnvelopeError {
         "the signature matches none of the given keys: the report was modified or signed by another platform ({0})"
     )]
     Signature(String),
+    /// The key had been retired, and a removed host had a copy of it.
+    #[error(
+        "the report is dated after the retirement of its key {0}, of which a removed host has a copy"
+    )]
+    Revoked(String),
+    /// The private key cannot be used.
+    #[error("cannot sign the report: {0}")]
+    Signer(SignerError),
     /// Serialization failed.
     #[error("cannot serialize the report")]
     Json(#[source] serde_json::Error),
@@ -52,13 +64,32 @@ pub enum EnvelopeError {
 impl Envelope {
     /// Signs a report.
     pub fn sign(report: &Report, signer: &Signer) -> Result<Self, EnvelopeError> {
+        Self::sign_with(
+            report,
+            &signer.public(),
+            &|message| Ok(signer.sign(message)),
+        )
+    }
+
+    /// Signs a report with a private key that is kept elsewhere, such as in an HSM. Fails unless `key` verifies the signature.
+    pub fn sign_with(
+        report: &Report,
+        key: &PublicKey,
+        sign: &SignFn<'_>,
+    ) -> Result<Self, EnvelopeError> {
         let payload = serde_json::to_vec_pretty(report).map_err(EnvelopeError::Json)?;
-        let sig = STANDARD.encode(signer.sign(&pre_auth_encoding(PAYLOAD_TYPE, &payload)));
+        let message = pre_auth_encoding(PAYLOAD_TYPE, &payload);
+        let signature = sign(&message).map_err(EnvelopeError::Signer)?;
+        if !key.verifies(&message, &signature) {
+            return Err(EnvelopeError::Signature(key.fingerprint()));
+        }
+
+        let sig = STANDARD.encode(signature);
         Ok(Self {
             payload_type: PAYLOAD_TYPE.to_owned(),
             payload: STANDARD.encode(payload),
             signatures: vec![Signature {
-                keyid: signer.public().fingerprint(),
+                keyid: key.fingerprint(),
                 sig,
             }],
         })
@@ -68,25 +99,29 @@ impl Envelope {
     pub fn verify(&self, keys: &[PublicKey]) -> Result<Report, EnvelopeError> {
         let payload = self.bytes()?;
         let message = pre_auth_encoding(&self.payload_type, &payload);
-        let verified = self
+        let signer = self
             .signatures
             .iter()
             .take(SIGNATURES_MAX)
-            .any(|signature| {
+            .find_map(|signature| {
                 let bytes = STANDARD.decode(&signature.sig).unwrap_or_default();
-                keys.iter().any(|key| key.verifies(&message, &bytes))
+                keys.iter().find(|key| key.verifies(&message, &bytes))
             });
 
-        if !verified {
+        let Some(key) = signer else {
             let names: Vec<&str> = self
                 .signatures
                 .iter()
                 .map(|signature| signature.keyid.as_str())
                 .collect();
             return Err(EnvelopeError::Signature(names.join(", ")));
-        }
+        };
 
-        self.read_unverified()
+        let report = self.read_unverified()?;
+        if key.revoked_at.is_some_and(|time| report.created_at > time) {
+            return Err(EnvelopeError::Revoked(key.fingerprint()));
+        }
+        Ok(report)
     }
 
     /// Parses the report without verifying its signature.
@@ -169,6 +204,19 @@ pub(crate) mod tests {
     }
 
     /// The example of DSSE's own specification.
+    #[test]
+    fn revoked_key_verifies_only_earlier_reports() {
+        let signer = Signer::generate(SignatureAlgorithm::Ed25519);
+        let signed = report("a");
+        let envelope = Envelope::sign(&signed, &signer).unwrap();
+
+        for (revoked_at, is_valid) in [(signed.created_at, true), (jiff::Timestamp::MIN, false)] {
+            let mut key = signer.public();
+            key.revoked_at = Some(revoked_at);
+            assert_eq!(envelope.verify(&[key]).is_ok(), is_valid);
+        }
+    }
+
     #[test]
     fn matches_dsse_test_vector() {
         let encoded = pre_auth_encoding("http://example.com/HelloWorld", b"hello world");

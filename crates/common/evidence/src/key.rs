@@ -6,6 +6,7 @@ use ed25519_dalek::pkcs8::spki::EncodePublicKey;
 use ed25519_dalek::pkcs8::spki::der::pem::LineEnding;
 use ed25519_dalek::pkcs8::{DecodePrivateKey, DecodePublicKey, EncodePrivateKey};
 use ed25519_dalek::{Signer as _, Verifier as _};
+use jiff::Timestamp;
 
 use crate::{Digest, SignatureAlgorithm};
 
@@ -58,6 +59,12 @@ impl Signer {
         }
     }
 
+    /// A new public key and its private key, both in PEM.
+    pub fn generate_pem(algorithm: SignatureAlgorithm) -> Result<(String, String), KeyError> {
+        let signer = Self::generate(algorithm);
+        Ok((signer.public().to_pem()?, signer.to_pem()?))
+    }
+
     fn sm2(secret: sm2::SecretKey) -> Option<Self> {
         let signing = sm2::dsa::SigningKey::new(DISTID, &secret).ok()?;
         Some(Self(Private::Sm2(secret, Box::new(signing))))
@@ -95,8 +102,10 @@ impl Signer {
     /// The matching public key.
     pub fn public(&self) -> PublicKey {
         match &self.0 {
-            Private::Ed25519(key) => PublicKey(Public::Ed25519(key.verifying_key())),
-            Private::Sm2(_, key) => PublicKey(Public::Sm2(Box::new(key.verifying_key().clone()))),
+            Private::Ed25519(key) => PublicKey::new(Public::Ed25519(key.verifying_key())),
+            Private::Sm2(_, key) => {
+                PublicKey::new(Public::Sm2(Box::new(key.verifying_key().clone())))
+            }
         }
     }
 
@@ -116,7 +125,11 @@ fn sm2_sign(key: &sm2::dsa::SigningKey, message: &[u8]) -> Vec<u8> {
 
 /// A public verification key.
 #[derive(Debug, Clone)]
-pub struct PublicKey(Public);
+pub struct PublicKey {
+    key: Public,
+    /// If set, it verifies no report that is dated later.
+    pub revoked_at: Option<Timestamp>,
+}
 
 #[derive(Debug, Clone)]
 enum Public {
@@ -125,20 +138,27 @@ enum Public {
 }
 
 impl PublicKey {
+    fn new(key: Public) -> Self {
+        Self {
+            key,
+            revoked_at: None,
+        }
+    }
+
     /// Reads a `SubjectPublicKeyInfo` in PEM.
     pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
         if let Ok(key) = ed25519_dalek::VerifyingKey::from_public_key_pem(pem) {
-            return Ok(Self(Public::Ed25519(key)));
+            return Ok(Self::new(Public::Ed25519(key)));
         }
         let sm2 = <sm2::PublicKey as sm2::pkcs8::DecodePublicKey>::from_public_key_pem(pem).ok();
         let sm2 = sm2.and_then(|key| sm2::dsa::VerifyingKey::new(DISTID, key).ok());
-        sm2.map(|key| Self(Public::Sm2(Box::new(key))))
+        sm2.map(|key| Self::new(Public::Sm2(Box::new(key))))
             .ok_or(KeyError::Unreadable { kind: "public" })
     }
 
     /// The key as a PEM-encoded `SubjectPublicKeyInfo`.
     pub fn to_pem(&self) -> Result<String, KeyError> {
-        let pem = match &self.0 {
+        let pem = match &self.key {
             Public::Ed25519(key) => key.to_public_key_pem(LineEnding::LF).ok(),
             Public::Sm2(key) => {
                 let key = sm2::PublicKey::from(&**key);
@@ -151,7 +171,7 @@ impl PublicKey {
 
     /// The key's algorithm.
     pub fn algorithm(&self) -> SignatureAlgorithm {
-        match &self.0 {
+        match &self.key {
             Public::Ed25519(_) => SignatureAlgorithm::Ed25519,
             Public::Sm2(_) => SignatureAlgorithm::Sm2,
         }
@@ -159,7 +179,7 @@ impl PublicKey {
 
     /// `ALGORITHM:DIGEST` of the key's bytes.
     pub fn fingerprint(&self) -> String {
-        let (algorithm, bytes) = match &self.0 {
+        let (algorithm, bytes) = match &self.key {
             Public::Ed25519(key) => (SignatureAlgorithm::Ed25519, key.to_bytes().to_vec()),
             Public::Sm2(key) => (SignatureAlgorithm::Sm2, key.to_sec1_bytes().to_vec()),
         };
@@ -168,7 +188,7 @@ impl PublicKey {
 
     /// True if `signature` is valid for `message`.
     pub(crate) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
-        match &self.0 {
+        match &self.key {
             Public::Ed25519(key) => ed25519_dalek::Signature::from_slice(signature)
                 .is_ok_and(|signature| key.verify(message, &signature).is_ok()),
             Public::Sm2(key) => sm2::dsa::Signature::from_slice(signature).is_ok_and(|signature| {

@@ -6,30 +6,28 @@ use data_encoding::{BASE64, HEXLOWER};
 use dujiang_api::ObjectMeta;
 use dujiang_api::protocol::Secret;
 use dujiang_api::settings::ENCRYPTED_PREFIX;
+use dujiang_api::versioned_secret::VersionedSecret;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac::{self, HMAC_SHA256};
 use ring::rand::SystemRandom;
 
 use crate::error::Error;
 
-/// A key that the control plane derives for each application, and gives only to its sidecars and their agents.
+/// One version of an application's key, which only its sidecars and their agents get, or its key on one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplicationKey(pub Secret);
 
 impl ApplicationKey {
-    /// The key of an application or pipeline: HMAC-SHA-256 of its scope and UID under the platform secret.
+    /// The key of an application or pipeline: HMAC-SHA-256 of its scope and UID under a version of the platform secret, or
+    /// under a host's instance key.
     ///
     /// A restored store yields the same key, and a later resource with the same name another.
-    pub fn of(platform_secret: &Secret, owner: &ObjectMeta) -> Self {
-        let key = hmac::Key::new(HMAC_SHA256, platform_secret.0.as_bytes().trim_ascii());
-        Self::under(&key, owner)
-    }
-
-    pub(crate) fn under(key: &hmac::Key, owner: &ObjectMeta) -> Self {
+    pub fn of(secret: &Secret, owner: &ObjectMeta) -> Self {
+        let key = hmac::Key::new(HMAC_SHA256, secret.0.as_bytes().trim_ascii());
         let label = format!("dujiang application {} {}", owner.scope, owner.uid);
 
         Self(Secret(
-            HEXLOWER.encode(hmac::sign(key, label.as_bytes()).as_ref()),
+            HEXLOWER.encode(hmac::sign(&key, label.as_bytes()).as_ref()),
         ))
     }
 
@@ -103,6 +101,44 @@ impl ApplicationKey {
             .ok()?;
 
         String::from_utf8(plain.to_vec()).ok()
+    }
+}
+
+/// All versions of the key of an application or pipeline.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApplicationKeys(pub VersionedSecret);
+
+impl ApplicationKeys {
+    /// Derives them as [`ApplicationKey::of`] does.
+    pub fn of(platform_secret: &VersionedSecret, owner: &ObjectMeta) -> Self {
+        Self(platform_secret.derive(&|secret| ApplicationKey::of(secret, owner).0))
+    }
+
+    /// The version that encrypts, and with which clients log in.
+    pub fn active(&self) -> ApplicationKey {
+        ApplicationKey(self.0.active().value)
+    }
+
+    /// The versions that servers accept, the active one first.
+    pub fn trusted(&self) -> Vec<ApplicationKey> {
+        let versions = self.0.clone().trusted().0;
+        versions
+            .into_iter()
+            .map(|version| ApplicationKey(version.value))
+            .collect()
+    }
+
+    /// The trusted versions of [`ApplicationKey::message_key`].
+    pub fn message_key(&self) -> VersionedSecret {
+        self.0
+            .derive(&|key| ApplicationKey(key.clone()).message_key())
+            .trusted()
+    }
+
+    /// Decrypts what any version has encrypted, even a retired one.
+    pub fn decrypt(&self, name: &str, value: &str) -> Option<String> {
+        let mut versions = self.0.0.iter();
+        versions.find_map(|version| ApplicationKey(version.value.clone()).decrypt(name, value))
     }
 
     /// Decrypts the values of a `Secret` resource, and omits those that cannot be decrypted.

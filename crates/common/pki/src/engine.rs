@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
 use ring::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -73,6 +73,33 @@ impl EngineIdentity {
             .no_proxy()
             .https_only(true)
             .tls_backend_preconfigured(config))
+    }
+}
+
+/// A client certificate, in the forms that an engine's trust store takes.
+#[derive(Debug)]
+pub struct EngineCertificate(CertificateDer<'static>);
+
+impl EngineCertificate {
+    /// Parses PEM.
+    pub fn parse(pem: &str) -> Result<Self, Error> {
+        CertificateDer::from_pem_slice(pem.as_bytes())
+            .map(Self)
+            .map_err(|error| {
+                Error::Invalid(format!(
+                    "the engine client certificate is unreadable: {error}"
+                ))
+            })
+    }
+
+    /// Its DER in base64.
+    pub fn base64(&self) -> String {
+        BASE64.encode(&self.0)
+    }
+
+    /// The SHA-256 digest of its DER, in lowercase hexadecimal.
+    pub fn fingerprint(&self) -> String {
+        HEXLOWER.encode(digest(&SHA256, &self.0).as_ref())
     }
 }
 

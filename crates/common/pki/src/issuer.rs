@@ -37,14 +37,7 @@ impl TokenIssuer {
             Error::Invalid(format!("the token signing key is not a P-256 key: {error}"))
         })?;
 
-        // An uncompressed point: the byte 4, then both coordinates.
-        let (x, y) = key.public_key().as_ref()[1..].split_at(32);
-        let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
-
-        // The key ID is the JWK thumbprint (RFC 7638).
-        let canonical = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
-        let kid = URL_SAFE_NO_PAD.encode(digest(&SHA256, canonical.as_bytes()));
-        let public_key = json!({"kty": "EC", "crv": "P-256", "x": x, "y": y, "kid": kid, "alg": "ES256", "use": "sig"});
+        let public_key = public_jwk(key.public_key().as_ref());
         Ok(Self {
             name,
             key,
@@ -56,6 +49,7 @@ impl TokenIssuer {
     pub fn jwks(&self) -> Jwks {
         Jwks {
             keys: vec![self.public_key.clone()],
+            stamp: None,
         }
     }
 
@@ -82,6 +76,17 @@ impl TokenIssuer {
             signature.map_err(|_| Error::Invalid("signing the access token failed".to_owned()))?;
         Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
+}
+
+/// The JWK of an uncompressed P-256 point: the byte 4, then both coordinates.
+pub(crate) fn public_jwk(point: &[u8]) -> Value {
+    let (x, y) = point[1..].split_at(32);
+    let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
+
+    // The key ID is the JWK thumbprint (RFC 7638).
+    let canonical = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
+    let kid = URL_SAFE_NO_PAD.encode(digest(&SHA256, canonical.as_bytes()));
+    json!({"kty": "EC", "crv": "P-256", "x": x, "y": y, "kid": kid, "alg": "ES256", "use": "sig"})
 }
 
 /// Reads a file that holds one JWT from an external provider. Other content is an error, so that a wrong path never sends a

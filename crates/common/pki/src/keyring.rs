@@ -3,15 +3,19 @@
 //! Control hosts derive them from the platform secret. Every other host receives only the passwords of its own replicas.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::{fmt, fs, io};
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use dujiang_api::ownership::principal_id;
 use dujiang_api::protocol::{HostKeys, Secret};
-use dujiang_api::{AppId, ObjectMeta, UnitId};
+use dujiang_api::versioned_secret::VersionedSecret;
+use dujiang_api::{AppId, UnitId};
+use dujiang_service::files::FileVersion;
+use dujiang_service::lock;
 use ring::hmac::{self, HMAC_SHA256, Key};
 
-use crate::application_key::ApplicationKey;
+use crate::application_key::ApplicationKeys;
 use crate::spiffe::{
     AGENT_DATABASE_ROLE, DBA_DATABASE_ROLE, MAINTENANCE_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE,
     REPLICATION_DATABASE_ROLE,
@@ -34,17 +38,45 @@ pub fn credential_name(role: &str, generation: u32) -> String {
 
 /// The source of passwords and message signatures. Its debug output is redacted.
 #[derive(Clone)]
-pub struct Keyring {
-    passwords: Passwords,
-    message_key: Vec<u8>,
-}
+pub struct Keyring(Source);
 
 #[derive(Clone)]
-enum Passwords {
+enum Source {
     /// Derived from the platform secret.
-    Derived(Key),
-    /// Listed in a host's keyring file.
-    Listed(HostKeys, PathBuf),
+    Derived(VersionedSecret),
+    /// Listed in the keyring file of a host or an instance.
+    Listed(Arc<HostKeys>, Arc<KeyringFile>),
+}
+
+/// A file with its last readable content, which all clones of a keyring share.
+struct KeyringFile {
+    path: PathBuf,
+    latest: Mutex<(Option<FileVersion>, Arc<HostKeys>)>,
+}
+
+impl KeyringFile {
+    fn current(&self) -> Arc<HostKeys> {
+        let version = FileVersion::of(&self.path);
+        let (known, keys) = lock(&self.latest).clone();
+        if version == known {
+            return keys;
+        }
+
+        let Ok(Keyring(Source::Listed(current, _))) = Keyring::read(&self.path) else {
+            return keys;
+        };
+        *lock(&self.latest) = (version, Arc::clone(&current));
+        current
+    }
+}
+
+fn hmac_key(secret: &Secret) -> Key {
+    Key::new(HMAC_SHA256, secret.0.as_bytes())
+}
+
+/// HMAC-SHA-256 in hexadecimal.
+fn hmac_hex(secret: &Secret, message: &[u8]) -> Secret {
+    Secret(HEXLOWER.encode(hmac::sign(&hmac_key(secret), message).as_ref()))
 }
 
 impl fmt::Debug for Keyring {
@@ -53,129 +85,126 @@ impl fmt::Debug for Keyring {
     }
 }
 
+impl From<VersionedSecret> for Keyring {
+    /// Derives everything from the versions of the platform secret.
+    fn from(secret: VersionedSecret) -> Self {
+        Self(Source::Derived(secret))
+    }
+}
+
 impl Keyring {
-    /// Derives everything from the platform secret, ignoring surrounding whitespace.
+    /// Derives everything from a secret text that has one version, ignoring surrounding whitespace.
     pub fn new(secret: &[u8]) -> Self {
-        let key = Key::new(HMAC_SHA256, secret.trim_ascii());
-        let message_key = hmac::sign(&key, MESSAGE_KEY_LABEL).as_ref().to_vec();
-        Self {
-            passwords: Passwords::Derived(key),
-            message_key,
-        }
+        let secret = Secret(String::from_utf8_lossy(secret.trim_ascii()).into_owned());
+        VersionedSecret::from(secret).into()
     }
 
-    /// Reads a file with either the platform secret or [`HostKeys`] as JSON. Fails if it is empty or malformed.
+    /// Reads a file with either [`HostKeys`] as JSON or a secret text. Fails if it is empty or malformed.
     pub fn read(path: &Path) -> io::Result<Self> {
-        let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason);
+        let version = FileVersion::of(path);
         let bytes = fs::read(path)?;
         match bytes.trim_ascii().first() {
-            None => Err(invalid("the secret file is empty")),
+            None => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the secret file is empty",
+            )),
             Some(b'{') => {
-                let keys: HostKeys = serde_json::from_slice(&bytes)?;
-                let message_key = HEXLOWER.decode(keys.message_key.0.as_bytes());
-                let message_key =
-                    message_key.map_err(|_| invalid("the message key is not hexadecimal"))?;
-                Ok(Self {
-                    passwords: Passwords::Listed(keys, path.to_owned()),
-                    message_key,
-                })
+                let keys = Arc::new(serde_json::from_slice::<HostKeys>(&bytes)?);
+                let file = KeyringFile {
+                    path: path.to_owned(),
+                    latest: Mutex::new((version, Arc::clone(&keys))),
+                };
+                Ok(Self(Source::Listed(keys, Arc::new(file))))
             }
             Some(_) => Ok(Self::new(&bytes)),
         }
     }
 
-    /// The current content of the keyring's file, or this keyring if that cannot be read.
+    /// The last readable content of the keyring's file. It costs one `stat` unless the file has changed.
     #[must_use]
     pub fn reloaded(&self) -> Self {
-        match &self.passwords {
-            Passwords::Listed(_, path) => Self::read(path).unwrap_or_else(|_| self.clone()),
-            Passwords::Derived(_) => self.clone(),
+        match &self.0 {
+            Source::Listed(_, file) => Self(Source::Listed(file.current(), Arc::clone(file))),
+            Source::Derived(_) => self.clone(),
         }
     }
 
     /// The content of a host's keyring; `None` for one that derives its keys.
     pub fn listed(&self) -> Option<&HostKeys> {
-        match &self.passwords {
-            Passwords::Listed(keys, _) => Some(keys),
-            Passwords::Derived(_) => None,
+        match &self.0 {
+            Source::Listed(keys, _) => Some(keys.as_ref()),
+            Source::Derived(_) => None,
+        }
+    }
+
+    /// The active version of the platform secret.
+    pub fn secret_version(&self) -> u32 {
+        match &self.0 {
+            Source::Listed(keys, _) => keys.secret_version,
+            Source::Derived(secret) => secret.active().number,
         }
     }
 
     /// The generation of the listed password of a role; 0 if it was never rotated or is not listed.
     pub fn generation(&self, unit: &UnitId, role: &str) -> u32 {
-        let Passwords::Listed(keys, _) = &self.passwords else {
-            return 0;
-        };
-
-        let mut names = keys
-            .passwords
-            .get(unit)
-            .into_iter()
-            .flat_map(|roles| roles.keys());
+        let roles = self.listed().and_then(|keys| keys.passwords.get(unit));
+        let mut names = roles.into_iter().flat_map(|roles| roles.keys());
         names
             .find_map(|name| name.strip_prefix(role)?.strip_prefix('/')?.parse().ok())
             .unwrap_or_default()
     }
 
-    /// The password of a role in its listed generation.
-    pub fn current_password(&self, unit: &UnitId, role: &str) -> String {
-        self.password(unit, &credential_name(role, self.generation(unit, role)))
+    /// The passwords of a role in its listed generation.
+    pub fn current_passwords(&self, unit: &UnitId, role: &str) -> VersionedSecret {
+        self.passwords(unit, &credential_name(role, self.generation(unit, role)))
     }
 
     /// Whether it has all passwords of a unit, as a host with a replica needs.
     pub fn covers(&self, unit: &UnitId) -> bool {
-        match &self.passwords {
-            Passwords::Derived(_) => true,
-            Passwords::Listed(keys, _) => keys
-                .passwords
-                .get(unit)
-                .is_some_and(|passwords| passwords.contains_key(AGENT_DATABASE_ROLE)),
-        }
+        self.listed().is_none_or(|keys| {
+            let roles = keys.passwords.get(unit);
+            roles.is_some_and(|roles| roles.contains_key(AGENT_DATABASE_ROLE))
+        })
     }
 
-    /// The password of a role in a unit's database: HMAC-SHA-256 of `UNIT/ROLE` under the platform secret, in
-    /// hexadecimal. Empty, which PostgreSQL never accepts, if the keyring lacks it. A shadow has those of its unit.
-    pub fn password(&self, unit: &UnitId, role: &str) -> String {
-        match &self.passwords {
-            Passwords::Derived(key) => {
-                let unit = principal_id(unit.as_str());
-                HEXLOWER.encode(hmac::sign(key, format!("{unit}/{role}").as_bytes()).as_ref())
+    /// The passwords of a role in a unit's database: HMAC-SHA-256 of `UNIT/ROLE` under each version of the platform secret, in
+    /// hexadecimal. A shadow has those of its unit.
+    pub fn passwords(&self, unit: &UnitId, role: &str) -> VersionedSecret {
+        match &self.0 {
+            Source::Derived(secret) => {
+                let label = format!("{}/{role}", principal_id(unit.as_str()));
+                secret.derive(&|secret| hmac_hex(secret, label.as_bytes()))
             }
-            Passwords::Listed(keys, _) => {
-                keys.passwords
-                    .get(unit)
+            Source::Listed(keys, _) => {
+                let roles = keys.passwords.get(unit);
+                roles
                     .and_then(|roles| roles.get(role))
                     .cloned()
                     .unwrap_or_default()
-                    .0
             }
         }
     }
 
-    /// The passphrase that encrypts a unit's backups. Empty if the keyring lacks it.
-    pub fn backup_passphrase(&self, unit: &UnitId) -> String {
-        self.password(unit, BACKUP_ROLE)
+    /// The active one of the [`Self::passwords`]. Empty, which PostgreSQL never accepts, if the keyring lacks it.
+    pub fn password(&self, unit: &UnitId, role: &str) -> String {
+        self.passwords(unit, role).active().value.0
     }
 
-    /// The key of the application with this UID, if a host's keyring lists it. See [`ApplicationKey::of`].
-    pub fn application_key(&self, uid: &str) -> Option<ApplicationKey> {
-        match &self.passwords {
-            Passwords::Derived(_) => None,
-            Passwords::Listed(keys, _) => {
-                keys.application_keys.get(uid).cloned().map(ApplicationKey)
-            }
-        }
+    /// The passphrases that encrypt a unit's backups.
+    pub fn backup_passphrases(&self, unit: &UnitId) -> VersionedSecret {
+        self.passwords(unit, BACKUP_ROLE)
     }
 
-    /// The key of a resource, which a control host derives and any other host looks up.
-    pub fn key_of(&self, owner: &ObjectMeta) -> Option<ApplicationKey> {
-        match &self.passwords {
-            Passwords::Derived(key) => Some(ApplicationKey::under(key, owner)),
-            Passwords::Listed(..) => self.application_key(&owner.uid),
-        }
+    /// The keys of the application with this UID, if a host's keyring lists them.
+    pub fn application_keys(&self, uid: &str) -> Option<ApplicationKeys> {
+        self.listed()?
+            .application_keys
+            .get(uid)
+            .cloned()
+            .map(ApplicationKeys)
     }
 
-    /// The subset for an instance: its application's passwords in these units, as far as the keyring has them.
+    /// The subset for an instance: its application's trusted passwords in these units, as far as the keyring has them.
     pub fn export_application<'a>(
         &self,
         application: &AppId,
@@ -186,17 +215,18 @@ impl Keyring {
                 application.as_str(),
                 self.generation(unit, application.as_str()),
             );
-            let password =
-                Some(self.password(unit, &name)).filter(|password| !password.is_empty())?;
-            Some((unit.clone(), [(name, Secret(password))].into()))
+            let passwords = self.passwords(unit, &name).trusted();
+            (!passwords.is_empty()).then(|| (unit.clone(), [(name, passwords)].into()))
         });
         HostKeys {
+            secret_version: self.secret_version(),
             passwords: passwords.collect(),
             ..HostKeys::default()
         }
     }
 
-    /// The subset for a host with replicas of these units, each given with its application and password generation.
+    /// The subset for a host with replicas of these units, each given with its application and password generation. It
+    /// includes the retired versions, which old backups and copies need.
     pub fn export<'a>(
         &self,
         units: impl IntoIterator<Item = (&'a UnitId, &'a AppId, u32)>,
@@ -214,32 +244,46 @@ impl Keyring {
             (
                 unit.clone(),
                 roles
-                    .map(|role| (role.to_owned(), Secret(self.password(unit, role))))
+                    .map(|role| (role.to_owned(), self.passwords(unit, role)))
                     .into(),
             )
         });
         HostKeys {
+            secret_version: self.secret_version(),
             passwords: passwords.collect(),
             ..HostKeys::default()
         }
     }
 
-    /// The HMAC-SHA-256 signature of a message body, in hexadecimal.
-    pub fn sign(&self, body: &[u8]) -> String {
-        HEXLOWER.encode(hmac::sign(&Key::new(HMAC_SHA256, &self.message_key), body).as_ref())
+    fn message_key(&self) -> VersionedSecret {
+        match &self.0 {
+            Source::Derived(secret) => secret.derive(&|secret| hmac_hex(secret, MESSAGE_KEY_LABEL)),
+            Source::Listed(_, file) => file.current().message_key.clone(),
+        }
     }
 
-    /// Verifies a signature in constant time.
+    /// The HMAC-SHA-256 signature of a message body under the key that is active now, in hexadecimal.
+    pub fn sign(&self, body: &[u8]) -> String {
+        hmac_hex(&self.message_key().active().value, body).0
+    }
+
+    /// Verifies a signature in constant time, with each key that is trusted now.
     pub fn verify(&self, body: &[u8], signature: &str) -> bool {
-        let tag = HEXLOWER_PERMISSIVE.decode(signature.as_bytes());
-        tag.is_ok_and(|tag| {
-            hmac::verify(&Key::new(HMAC_SHA256, &self.message_key), body, &tag).is_ok()
-        })
+        let Ok(tag) = HEXLOWER_PERMISSIVE.decode(signature.as_bytes()) else {
+            return false;
+        };
+
+        let keys = self.message_key().trusted().0;
+        keys.iter()
+            .any(|key| hmac::verify(&hmac_key(&key.value), body, &tag).is_ok())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use dujiang_api::versioned_secret::SecretVersion;
+    use dujiang_service::files;
+
     use super::*;
 
     #[test]
@@ -295,14 +339,43 @@ mod tests {
         )
         .unwrap();
         assert_eq!(
-            host.reloaded().current_password(&other, "app"),
-            master.password(&other, "app/2")
+            host.reloaded().current_passwords(&other, "app"),
+            master.passwords(&other, "app/2")
         );
         assert_eq!(
             host.reloaded().password(&other, "app"),
             "",
             "a rotation withdraws the old password"
         );
+    }
+
+    #[test]
+    fn running_instance_follows_a_rotation_of_the_message_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("keyring.json");
+        let write = |numbers: &[u32]| {
+            let versions = numbers.iter().map(|&number| SecretVersion {
+                number,
+                is_retired: false,
+                value: Secret(format!("key {number}")),
+            });
+            let keys = HostKeys {
+                message_key: VersionedSecret(versions.collect()),
+                ..HostKeys::default()
+            };
+            files::write_json(&path, &keys).unwrap();
+        };
+
+        write(&[1]);
+        let instance = Keyring::read(&path).unwrap();
+        let old = instance.sign(b"body");
+
+        write(&[2, 1]);
+        let new = instance.sign(b"body");
+        assert!(instance.verify(b"body", &old) && instance.verify(b"body", &new));
+
+        write(&[2]);
+        assert!(!instance.verify(b"body", &old) && instance.verify(b"body", &new));
     }
 
     #[test]

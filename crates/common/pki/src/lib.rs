@@ -22,6 +22,7 @@ mod identity;
 mod issuer;
 mod join_token;
 mod key_store;
+mod key_usage;
 mod keyring;
 mod listener;
 mod pem;
@@ -43,7 +44,7 @@ pub mod testing;
 
 pub use acceptor::{Acceptor, Peer};
 pub use allowed_peers::AllowedPeers;
-pub use application_key::ApplicationKey;
+pub use application_key::{ApplicationKey, ApplicationKeys};
 pub use bundle::{Bundle, SigningRequest};
 pub use ca::{CertificateAuthority, IssuancePolicy, LIFETIME, ca_file, write_ca_file};
 pub use clients::{
@@ -51,7 +52,7 @@ pub use clients::{
 };
 pub use crypto::Fingerprint;
 pub use dujiang_api::keys::{KeyName, Recipient};
-pub use engine::EngineIdentity;
+pub use engine::{EngineCertificate, EngineIdentity};
 pub use error::Error;
 pub use etcd::EtcdFiles;
 pub use host_key::HostKey;

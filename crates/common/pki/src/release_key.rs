@@ -2,33 +2,54 @@
 
 use rcgen::{KeyPair, SigningKey as _};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
+use rustls::pki_types::SubjectPublicKeyInfoDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use crate::error::Error;
 
+/// The length of an uncompressed P-256 point, with which its `SubjectPublicKeyInfo` ends (RFC 5480, section 2.2).
+const POINT_BYTES: usize = 65;
+
+/// The point of a P-256 public key in PEM.
+pub(crate) fn p256_point(pem: &str) -> Option<Vec<u8>> {
+    let der = SubjectPublicKeyInfoDer::from_pem_slice(pem.as_bytes()).ok()?;
+    Some(der.last_chunk::<POINT_BYTES>()?.to_vec())
+}
+
 /// Signs releases, and nothing else.
 #[derive(Debug)]
-pub struct ReleaseKey(pub(crate) KeyPair);
+pub struct ReleaseKey {
+    pub(crate) active: KeyPair,
+    /// The points of all versions. A retired one cannot introduce a release, because the store pins the digest of each.
+    pub(crate) versions: Vec<Vec<u8>>,
+}
 
 impl ReleaseKey {
     /// A new key that is not persisted.
     pub fn generate() -> Result<Self, Error> {
-        Ok(Self(KeyPair::generate()?))
+        let active = KeyPair::generate()?;
+        Ok(Self {
+            versions: vec![active.public_key_raw().to_vec()],
+            active,
+        })
     }
 
     /// The public key in PEM.
     pub fn public_pem(&self) -> String {
-        self.0.public_key_pem()
+        self.active.public_key_pem()
     }
 
     /// Signs a message.
     pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        Ok(self.0.sign(message)?)
+        Ok(self.active.sign(message)?)
     }
 
-    /// Whether this key has signed the message.
+    /// Whether any version has signed the message.
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, self.0.public_key_raw())
-            .verify(message, signature)
-            .is_ok()
+        self.versions.iter().any(|point| {
+            UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, point)
+                .verify(message, signature)
+                .is_ok()
+        })
     }
 }

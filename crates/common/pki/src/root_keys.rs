@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use dujiang_api::PlatformId;
-use dujiang_api::auth::platform_issuer;
 use dujiang_api::keys::{KeyName, KeyState, KeyVersion, Recipient};
 use dujiang_api::protocol::Secret;
 use jiff::Timestamp;
@@ -18,9 +17,7 @@ use crate::crypto::{Fingerprint, random_key, stamp};
 use crate::engine::EngineIdentity;
 use crate::error::Error;
 use crate::hsm::{Hsm, HsmAlgorithm};
-use crate::issuer::TokenIssuer;
 use crate::pem;
-use crate::release_key::ReleaseKey;
 
 /// A client can miss this many rotations of the platform CA. rustls follows at most six intermediate certificates.
 const CROSS_CERTIFICATES_MAX: usize = 5;
@@ -205,19 +202,6 @@ impl RootKeys {
         self.revoked_host_keys.contains(fingerprint)
     }
 
-    /// The issuer of access tokens for applications.
-    pub fn token_issuer(&self) -> Result<TokenIssuer, Error> {
-        let key = KeyPair::from_pem(&self.active_private(KeyName::TokenSigning).0)?;
-        TokenIssuer::new(platform_issuer(&self.platform), &key)
-    }
-
-    /// The key that signs releases.
-    pub fn release_key(&self) -> Result<ReleaseKey, Error> {
-        Ok(ReleaseKey(KeyPair::from_pem(
-            &self.active_private(KeyName::ReleaseSigning).0,
-        )?))
-    }
-
     /// A version of the client certificate for engines, unless it is retired.
     pub fn engine_identity(&self, number: u32) -> Option<EngineIdentity> {
         let pem = self.private(KeyName::EngineClient, number)?.0.clone();
@@ -235,6 +219,7 @@ impl RootKeys {
             number,
             state: KeyState::Pending,
             created_at: now,
+            retired_at: None,
             public: material.public,
             cross_certificate: material.cross_certificate,
             in_hsm: material.in_hsm,
@@ -259,6 +244,13 @@ impl RootKeys {
     /// Retires all previous versions.
     pub fn retire(&mut self, name: KeyName) {
         self.transition(name, KeyState::Previous, KeyState::Retired);
+    }
+
+    /// Replaces all versions of a key that was never used with those of another platform.
+    pub fn adopt(&mut self, name: KeyName, other: &Self) {
+        self.keys
+            .extend(other.keys.get(&name).map(|key| (name, key.clone())));
+        self.record_change();
     }
 
     /// Changes how the CAs issue certificates.
@@ -447,6 +439,7 @@ impl RootKeys {
             .filter(|version| version.state == from)
         {
             version.state = to;
+            version.retired_at = (to == KeyState::Retired).then(Timestamp::now);
             if to == KeyState::Retired && !name.is_secret() {
                 key.private.remove(&version.number);
             }

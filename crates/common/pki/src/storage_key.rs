@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use data_encoding::HEXLOWER;
 use dujiang_api::protocol::Secret;
+use dujiang_api::versioned_secret::{SecretVersion, VersionedSecret};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, PKCS_ED25519, SanType,
@@ -21,43 +22,53 @@ use crate::error::Error;
 /// The DER of an Ed25519 private key up to its 32 bytes (RFC 8410, section 10.3).
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
-/// The key of an object store.
+fn derive(version: &SecretVersion, label: &str) -> hmac::Tag {
+    hmac::sign(
+        &hmac::Key::new(HMAC_SHA256, version.value.0.as_bytes()),
+        label.as_bytes(),
+    )
+}
+
+fn subject(version: &SecretVersion, name: &str) -> Result<(CertificateParams, KeyPair), Error> {
+    let seed = derive(version, &format!("certificate/{name}"));
+    let der = PrivatePkcs8KeyDer::from([PKCS8_PREFIX, seed.as_ref()].concat());
+    let key = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519)?;
+
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    Ok((params, key))
+}
+
+fn authority(version: &SecretVersion) -> Result<(CertificateParams, KeyPair), Error> {
+    let (mut params, key) = subject(version, &format!("object store CA {}", version.number))?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    Ok((params, key))
+}
+
+/// The key of an object store. A host trusts the CA of each version, and has a certificate of the active one.
 #[derive(Debug, Clone)]
-pub struct StorageKey(pub Secret);
+pub struct StorageKey(pub VersionedSecret);
 
 impl StorageKey {
     /// The access key ID with which S3 gateways sign their requests to SeaweedFS.
     pub const ACCESS_KEY: &str = "gateway";
 
-    fn derive(&self, label: &str) -> hmac::Tag {
-        hmac::sign(
-            &hmac::Key::new(HMAC_SHA256, self.0.0.as_bytes()),
-            label.as_bytes(),
-        )
-    }
-
     /// The secret access key that belongs to [`Self::ACCESS_KEY`].
     pub fn secret_key(&self) -> Secret {
-        Secret(HEXLOWER.encode(self.derive("s3").as_ref()))
+        Secret(HEXLOWER.encode(derive(&self.0.active(), "s3").as_ref()))
     }
 
-    fn subject(&self, name: &str) -> Result<(CertificateParams, KeyPair), Error> {
-        let seed = self.derive(&format!("certificate/{name}"));
-        let der = PrivatePkcs8KeyDer::from([PKCS8_PREFIX, seed.as_ref()].concat());
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519)?;
+    /// The certificates of the CAs, and the certificate and key of the host at `address`.
+    fn issue(&self, address: IpAddr) -> Result<(Vec<Certificate>, Certificate, KeyPair), Error> {
+        let mut authorities = Vec::new();
+        for version in &self.0.0 {
+            let (params, key) = authority(version)?;
+            authorities.push(params.self_signed(&key)?);
+        }
 
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        Ok((params, key))
-    }
-
-    /// The CA's certificate, and the certificate and key of the host at `address`.
-    fn issue(&self, address: IpAddr) -> Result<(Certificate, Certificate, KeyPair), Error> {
-        let (mut ca_params, ca_key) = self.subject("object store CA")?;
-        ca_params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        let ca = ca_params.self_signed(&ca_key)?;
-
-        let (mut params, key) = self.subject(&address.to_string())?;
+        let active = self.0.active();
+        let (ca_params, ca_key) = authority(&active)?;
+        let (mut params, key) = subject(&active, &address.to_string())?;
         params.subject_alt_names = vec![SanType::IpAddress(address)];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
@@ -65,23 +76,25 @@ impl StorageKey {
         ];
         let certificate = params.signed_by(&key, &Issuer::new(ca_params, ca_key))?;
 
-        Ok((ca, certificate, key))
+        Ok((authorities, certificate, key))
     }
 
-    /// In PEM: the CA's certificate, and the certificate of the host at `address` followed by its key.
+    /// In PEM: the CAs' certificates, and the certificate of the host at `address` followed by its key.
     pub fn member_files(&self, address: IpAddr) -> Result<(String, Secret), Error> {
-        let (ca, certificate, key) = self.issue(address)?;
+        let (authorities, certificate, key) = self.issue(address)?;
         Ok((
-            ca.pem(),
+            authorities.iter().map(Certificate::pem).collect(),
             Secret(format!("{}{}", certificate.pem(), key.serialize_pem())),
         ))
     }
 
     /// An HTTPS client for the servers of the cluster, with the certificate of the host at `address`.
     pub fn http_client(&self, address: IpAddr) -> Result<reqwest::ClientBuilder, Error> {
-        let (ca, certificate, key) = self.issue(address)?;
+        let (authorities, certificate, key) = self.issue(address)?;
         let mut roots = RootCertStore::empty();
-        roots.add(ca.der().clone())?;
+        for ca in authorities {
+            roots.add(ca.der().clone())?;
+        }
 
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         let config = ClientConfig::builder_with_provider(provider())
@@ -103,7 +116,7 @@ mod tests {
     #[test]
     fn hosts_of_one_store_derive_the_same_ca() {
         let ca = |key: &str, host: u8| {
-            let key = StorageKey(Secret(key.to_owned()));
+            let key = StorageKey(Secret(key.to_owned()).into());
             let address = IpAddr::from([10, 0, 0, host]);
             key.http_client(address).unwrap().build().unwrap();
             key.member_files(address).unwrap().0

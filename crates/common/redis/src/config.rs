@@ -23,7 +23,7 @@ pub fn executable() -> &'static str {
     }
 }
 
-fn common_config(address: SocketAddr) -> String {
+pub(crate) fn common_config(address: SocketAddr) -> String {
     format!(
         "bind {ip}\n\
          port 0\n\
@@ -37,25 +37,6 @@ fn common_config(address: SocketAddr) -> String {
          loglevel warning\n",
         ip = address.ip(),
         port = address.port(),
-    )
-}
-
-/// The configuration of a host's own cache, which evicts keys and admits only the sidecars that know its `generation`.
-pub fn volatile_config(
-    address: SocketAddr,
-    memory_mib: u32,
-    key: &ApplicationKey,
-    generation: &str,
-) -> String {
-    format!(
-        "{common}\
-         maxmemory {memory_mib}mb\n\
-         maxmemory-policy allkeys-lru\n\
-         user default on >{token} ~* &* +@all -@admin -migrate\n\
-         user sidecar on >{password} -@all\n",
-        common = common_config(address),
-        token = key.token(),
-        password = key.cache_password(generation),
     )
 }
 

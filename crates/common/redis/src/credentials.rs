@@ -34,3 +34,18 @@ impl Login {
         })
     }
 }
+
+/// The ACL rules that replace a user's passwords with those of these logins under each key.
+pub(crate) fn password_rules(logins: &[Login], keys: &[ApplicationKey]) -> String {
+    let passwords = keys
+        .iter()
+        .flat_map(|key| logins.iter().map(move |login| login.password(key)));
+    replace_passwords(passwords)
+}
+
+/// The ACL rules that replace a user's passwords. Open connections stay authenticated.
+pub(crate) fn replace_passwords(passwords: impl Iterator<Item = String>) -> String {
+    passwords.fold("resetpass".to_owned(), |rules, password| {
+        format!("{rules} >{password}")
+    })
+}

@@ -28,6 +28,9 @@ pub enum Error {
     /// The connection has state that the relay cannot track or restore.
     #[error("the connection's state cannot be restored on another server")]
     StateLost,
+    /// A directive has no key.
+    #[error("the host has no trusted version of the application's key")]
+    NoKey,
     /// The relay has waited in vain.
     #[error("the cache has no reachable primary; see `dujiang get caches`")]
     NoPrimary,

@@ -14,8 +14,10 @@ mod resp;
 mod server;
 mod session;
 mod session_state;
+mod volatile;
 
-pub use config::{IDENTITY_FILE, durable_config, executable, volatile_config};
+pub use config::{IDENTITY_FILE, durable_config, executable};
 pub use error::Error;
 pub use relay::Relay;
 pub use server::{Directive, Server};
+pub use volatile::VolatileCache;

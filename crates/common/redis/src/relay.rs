@@ -1,7 +1,9 @@
 //! Connects a client to the current primary, and keeps its connection open when that changes.
 
+use std::fmt;
 use std::future::pending;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,14 +30,22 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 type Attempt = Pin<Box<dyn Future<Output = Result<Link, Error>> + Send>>;
 
 /// The endpoint of a durable cache.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Relay {
     /// The application's certificate.
     pub identity: Identity,
-    /// Its key. Clients authenticate with the key's token.
+    /// Its key on this host. Clients authenticate with the key's token.
     pub key: ApplicationKey,
+    /// Reads the active version of its own key, with which the relay logs in. A client's connection can outlast a version.
+    pub cache_key: Arc<dyn Fn() -> Option<ApplicationKey> + Send + Sync>,
     /// The current primary. The sender must outlive the relay.
     pub routes: watch::Receiver<Option<CacheRoute>>,
+}
+
+impl fmt::Debug for Relay {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Relay")
+    }
 }
 
 struct Link {
@@ -200,14 +210,16 @@ impl Relay {
 
         while Instant::now() < deadline {
             let route = *self.routes.borrow();
-            if let Some(route) = route {
+            if let Some(route) = route
+                && let Some(key) = (self.cache_key)()
+            {
                 let login = if is_subscribed {
                     Login::Subscriber(route.epoch)
                 } else {
                     Login::Client(route.epoch)
                 };
 
-                match Connection::open(&self.identity, &self.key, route.address, login).await {
+                match Connection::open(&self.identity, &key, route.address, login).await {
                     Ok(connection) => {
                         return Ok(Link {
                             connection,

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::config::IDENTITY_FILE;
 use crate::connection::Connection;
-use crate::credentials::Login;
+use crate::credentials::{Login, password_rules};
 use crate::error::Error;
 use crate::observation::{Admission, Observation, OffsetHistory, attribute, write_marker};
 
@@ -32,6 +32,8 @@ pub struct Directive<'a> {
     pub status: &'a CacheStatus,
     /// False if the record comes from a file. It may then seal the server, but not change its role.
     pub is_current: bool,
+    /// The trusted versions of the application's key, the active one first.
+    pub keys: &'a [ApplicationKey],
     /// The memory limit in MiB.
     pub memory_mib: u32,
     /// Monotonic time.
@@ -67,7 +69,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Does not connect yet. `identity` and `key` are those of the application.
+    /// Does not connect yet. `identity` and `key` are those of the application on this host.
     pub fn new(host: HostId, address: SocketAddr, identity: Identity, key: ApplicationKey) -> Self {
         Self {
             host,
@@ -118,7 +120,7 @@ impl Server {
             Connection::open(&self.identity, &self.key, self.address, Login::Agent).await?;
         Ok(Process {
             connection,
-            key: self.key.clone(),
+            keys: Vec::new(),
             history: OffsetHistory::default(),
             upstream: None,
             configure_at_ms: 0,
@@ -130,7 +132,8 @@ impl Server {
 #[derive(Debug)]
 struct Process {
     connection: Connection,
-    key: ApplicationKey,
+    /// The keys whose passwords it accepts.
+    keys: Vec<ApplicationKey>,
     history: OffsetHistory,
     upstream: Option<CacheRoute>,
     configure_at_ms: u64,
@@ -144,6 +147,9 @@ impl Process {
     ) -> Result<CacheReport, Error> {
         let status = directive.status;
         let (observed, report) = self.observe(directive).await?;
+        if self.keys != directive.keys {
+            self.replace_keys(&observed, directive.keys).await?;
+        }
 
         // Data of a later epoch proves that the record is outdated.
         let is_binding = directive.is_current && observed.marker.epoch <= status.epoch;
@@ -206,13 +212,58 @@ impl Process {
             .map(drop)
     }
 
-    async fn grant(&mut self, login: Login, rules: &str) -> Result<(), Error> {
-        let password = login.password(&self.key);
+    /// Gives the users of the server's last epoch as a primary their passwords under `keys`.
+    async fn replace_keys(
+        &mut self,
+        observed: &Observation,
+        keys: &[ApplicationKey],
+    ) -> Result<(), Error> {
+        self.keys = keys.to_vec();
+        // Following again sets the password for the next connection, and keeps the current one.
+        self.upstream = None;
+
+        if let Some((&epoch, &admission)) = observed.users.last_key_value() {
+            self.admit_replicas(epoch).await?;
+            if admission == Admission::Everyone {
+                self.admit_clients(epoch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn active_password(&self, login: Login) -> Result<String, Error> {
+        self.keys
+            .first()
+            .map(|key| login.password(key))
+            .ok_or(Error::NoKey)
+    }
+
+    async fn grant(&mut self, login: Login, rules: &str, passwords: &str) -> Result<(), Error> {
         self.run(&format!(
-            "ACL SETUSER {} {rules} on >{password}",
+            "ACL SETUSER {} {rules} on {passwords}",
             login.user()
         ))
         .await
+    }
+
+    async fn admit_replicas(&mut self, epoch: Epoch) -> Result<(), Error> {
+        let login = Login::Replica(epoch);
+        let passwords = password_rules(&[login], &self.keys);
+        self.grant(login, "+psync +replconf +ping", &passwords)
+            .await
+    }
+
+    /// The user gets exactly one password, by which an observation recognizes this stage.
+    async fn admit_subscribers(&mut self, epoch: Epoch) -> Result<(), Error> {
+        let login = Login::Subscriber(epoch);
+        let password = format!(">{}", self.active_password(login)?);
+        self.grant(login, CLIENT_RULES, &password).await
+    }
+
+    async fn admit_clients(&mut self, epoch: Epoch) -> Result<(), Error> {
+        let login = Login::Client(epoch);
+        let passwords = password_rules(&[Login::Subscriber(epoch), login], &self.keys);
+        self.grant(login, CLIENT_RULES, &passwords).await
     }
 
     async fn promote(
@@ -227,13 +278,12 @@ impl Process {
             self.mark(epoch, false).await?;
             self.configure(directive).await?;
 
-            self.grant(Login::Replica(epoch), "resetpass +psync +replconf +ping")
-                .await?;
-            self.grant(Login::Subscriber(epoch), CLIENT_RULES).await?;
+            self.admit_replicas(epoch).await?;
+            self.admit_subscribers(epoch).await?;
             sleep(SUBSCRIBER_HEAD_START).await;
         }
 
-        self.grant(Login::Client(epoch), CLIENT_RULES).await
+        self.admit_clients(epoch).await
     }
 
     /// The marker follows the last write of any client, so a replica that has it has them all.
@@ -276,7 +326,7 @@ impl Process {
     /// Only the process that was promoted in the epoch accepts its password, so no other can replace the data.
     async fn follow(&mut self, route: CacheRoute) -> Result<(), Error> {
         let login = Login::Replica(route.epoch);
-        let password = login.password(&self.key);
+        let password = self.active_password(login)?;
 
         self.run(&format!(
             "CONFIG SET masteruser {} masterauth {password}",

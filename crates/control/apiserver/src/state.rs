@@ -9,11 +9,11 @@ use std::time::Duration;
 use axum::http::Extensions;
 use dujiang_api::Registry;
 use dujiang_api::host::Host;
-use dujiang_api::protocol::Secret;
 use dujiang_api::status::StoreView;
+use dujiang_api::versioned_secret::VersionedSecret;
 use dujiang_cluster::Cluster;
 use dujiang_pki::{
-    AllowedPeers, CertificateAuthority, Identity, KeyName, KeyStore, Role, TokenIssuer, http_client,
+    AllowedPeers, CertificateAuthority, Identity, KeyName, KeyStore, Role, http_client,
 };
 use dujiang_store::{Layered, Store};
 use tokio::runtime::Handle;
@@ -44,10 +44,6 @@ pub struct Trust {
     pub identity: Identity,
     /// The root keys, which follow rotations.
     pub keys: KeyStore,
-    /// Signs access tokens for applications.
-    pub token_issuer: Arc<TokenIssuer>,
-    /// The secret from which database passwords are derived (ADR 0007).
-    pub secret: Secret,
     /// JSON file with an `OidcConfig`; it need not exist.
     pub oidc_file: PathBuf,
     /// JSON file with an `AccessSpec`; it need not exist.
@@ -58,6 +54,11 @@ impl Trust {
     /// The CA of platform processes and operators, as of now.
     pub fn ca(&self) -> Arc<CertificateAuthority> {
         self.keys.platform_ca()
+    }
+
+    /// All versions of the platform secret, as of now.
+    pub fn secret(&self) -> VersionedSecret {
+        self.keys.current().secret(KeyName::PlatformSecret)
     }
 
     /// The server's identity as an etcd client.

@@ -17,7 +17,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::Inventory;
 use dujiang_iaas::applications::admit_api_use;
 use dujiang_iaas::kinds::EnvironmentSpec;
-use dujiang_pki::ApplicationKey;
+use dujiang_pki::ApplicationKeys;
 
 pub(crate) struct ApplicationAdmission;
 
@@ -253,18 +253,21 @@ fn encrypt(app: &App, mut secret: Object<SecretSpec>) -> ApiResult<Object<Secret
         .get::<ApplicationSpec>(secret.id())
         .ok_or_else(|| ApiError::not_found(ApplicationSpec::KIND, secret.id()))?;
 
-    let key = ApplicationKey::of(&app.trust.secret, &application.metadata);
+    let key = ApplicationKeys::of(&app.trust.secret(), &application.metadata);
     encrypt_values(&key, &mut secret.spec.secrets).map(|()| secret)
 }
 
 /// Encrypts the values that are in plain text, and checks that the others belong to the key.
 pub fn encrypt_values(
-    key: &ApplicationKey,
+    key: &ApplicationKeys,
     secrets: &mut BTreeMap<String, String>,
 ) -> ApiResult<()> {
     for (name, value) in secrets {
         if !value.starts_with(ENCRYPTED_PREFIX) {
-            *value = key.encrypt(name, value).map_err(ApiError::internal)?;
+            *value = key
+                .active()
+                .encrypt(name, value)
+                .map_err(ApiError::internal)?;
         } else if key.decrypt(name, value).is_none() {
             return Err(ApiError::invalid(format!(
                 "spec.secrets.{name}: was encrypted for another application or key"

@@ -16,7 +16,7 @@ use dujiang_apiserver::router::Routes;
 use dujiang_assignment::TaskState;
 use dujiang_cache::transaction;
 use dujiang_hosts::tasks;
-use dujiang_pki::ApplicationKey;
+use dujiang_pki::ApplicationKeys;
 use dujiang_workflow::{Progress, Step};
 use serde_json::{from_value, to_value};
 use utoipa_axum::routes;
@@ -165,8 +165,9 @@ async fn advance(
             String::new()
         } else {
             // No secret can have the operation's key as its name, so the text cannot be decrypted as one.
-            let key = ApplicationKey::of(&app.trust.secret, &application.metadata);
-            key.encrypt(&operation.key(), &output.text)
+            let key = ApplicationKeys::of(&app.trust.secret(), &application.metadata);
+            key.active()
+                .encrypt(&operation.key(), &output.text)
                 .map_err(ApiError::internal)?
         };
 
@@ -199,7 +200,7 @@ async fn get_command_output(
     let operation = own_command(&app, &caller, &name, &id).await?;
 
     if let Some(mut output) = result_of(&operation).output {
-        let key = ApplicationKey::of(&app.trust.secret, &application.metadata);
+        let key = ApplicationKeys::of(&app.trust.secret(), &application.metadata);
         output.text = key
             .decrypt(&operation.key(), &output.text)
             .ok_or_else(|| ApiError::not_found("Operation", &id))?;

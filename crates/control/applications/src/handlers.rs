@@ -7,7 +7,7 @@ use dujiang_access::Action;
 use dujiang_api::bindings::{Bindings, LocalBindings};
 use dujiang_api::database_access::DatabaseCredentialsRequest;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::protocol::{Certificate, Secret};
+use dujiang_api::protocol::Certificate;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::{AppId, Code};
 use dujiang_apiserver::App;
@@ -15,7 +15,7 @@ use dujiang_apiserver::body::Json;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_iaas::applications::DEV_TEST;
-use dujiang_pki::{ApplicationKey, Keyring, SpiffeId, credential_name};
+use dujiang_pki::{ApplicationKeys, SpiffeId, credential_name};
 use utoipa_axum::routes;
 
 use crate::admission::zones;
@@ -62,8 +62,8 @@ async fn bind(
     let (id, host) = nearest
         .ok_or_else(|| ApiError::new(Code::Rejected, format!("no host of {name} is reporting")))?;
     let ca = app.trust.ca();
-    let keyring = Keyring::new(app.trust.secret.0.as_bytes());
-    let key = ApplicationKey::of(&app.trust.secret, &stored.metadata);
+    let keyring = app.trust.keys.current().keyring();
+    let keys = ApplicationKeys::of(&app.trust.secret(), &stored.metadata);
     let application = AppId::new(&name).map_err(ApiError::internal)?;
     let identity = SpiffeId::application(ca.platform(), &host.spec.dc, &application)
         .on(id)
@@ -89,13 +89,14 @@ async fn bind(
             .await?
             .map(|config| config.spec.values)
             .unwrap_or_default(),
-        secrets: key.decrypt_all(&secrets.secrets),
+        secrets: keys.decrypt_all(&secrets.secrets),
         bindings: Bindings {
-            key: key.0,
+            key: keys.active().0,
+            cache_key: keys.active().0,
             passwords: units()
                 .map(|(id, unit)| {
                     let role = credential_name(&name, unit.status.password_generation);
-                    (id.clone(), Secret(keyring.password(id, &role)))
+                    (id.clone(), keyring.passwords(id, &role).trusted())
                 })
                 .collect(),
             gateway: host.spec.gateway_admin_address(),

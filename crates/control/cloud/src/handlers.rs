@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::extract::{Extension, Path, Query, State};
 use dujiang_access::Action;
+use dujiang_api::keys::KeyName;
 use dujiang_api::{Code, Kind as _, Scope};
 use dujiang_apiserver::body::Json;
 use dujiang_apiserver::caller::Caller;
@@ -21,7 +22,7 @@ use utoipa::IntoParams;
 use utoipa_axum::routes;
 
 use crate::application_flows;
-use crate::incus::{self, Engines, Incus, text};
+use crate::incus::{self, Incus, text};
 use crate::inventory::inventory;
 
 /// How long a request waits for its command; less than the server's request timeout.
@@ -170,5 +171,6 @@ async fn check_flow(
 /// Returns the client certificate, in PEM, that a pool's Incus must trust.
 #[utoipa::path(get, path = "/v1/engine-certificate", tag = "cloud", responses((status = 200, body = String)))]
 async fn engine_certificate(State(app): State<App>) -> String {
-    app.extension::<Engines>().identity.certificate().to_owned()
+    let keys = app.trust.keys.current();
+    keys.active(KeyName::EngineClient).public.clone()
 }

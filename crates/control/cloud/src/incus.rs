@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use dujiang_api::Code;
 use dujiang_api::error::chain;
+use dujiang_api::keys::KeyName;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
 use dujiang_iaas::kinds::{IncusSpec, PoolSpec};
-use dujiang_pki::EngineIdentity;
+use dujiang_pki::KeyStore;
 use dujiang_service::lock;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::Value;
@@ -38,6 +39,11 @@ impl Error {
         }
     }
 
+    pub(crate) fn untrusted() -> Self {
+        let remedy = "pipe `dujiang pool certificate` into `incus config trust add-certificate -`";
+        Self::failed(format!("Incus does not trust the platform; {remedy}"))
+    }
+
     fn is_not_found(&self) -> bool {
         matches!(self, Self::Failed { code: 404, .. })
     }
@@ -57,17 +63,17 @@ impl From<Error> for ApiError {
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
-/// The HTTP clients of all engines, by certificate fingerprint.
+/// The HTTP clients of all engines, by certificate fingerprint and version of the client certificate.
 #[derive(Debug, Clone)]
 pub(crate) struct Engines {
-    pub(crate) identity: EngineIdentity,
-    clients: Arc<Mutex<BTreeMap<String, reqwest::Client>>>,
+    keys: KeyStore,
+    clients: Arc<Mutex<BTreeMap<(String, u32), reqwest::Client>>>,
 }
 
 impl Engines {
-    pub(crate) fn new(identity: EngineIdentity) -> Self {
+    pub(crate) fn new(keys: KeyStore) -> Self {
         Self {
-            identity,
+            keys,
             clients: Arc::default(),
         }
     }
@@ -82,21 +88,31 @@ pub(crate) struct Incus {
 
 impl Incus {
     pub(crate) fn connect(cluster: &Cluster, spec: &IncusSpec) -> Result<Self> {
+        let keys = cluster.extension::<Engines>().keys.current();
+        Self::connect_as(cluster, spec, keys.active(KeyName::EngineClient).number)
+    }
+
+    /// Connects with a version of the client certificate.
+    pub(crate) fn connect_as(cluster: &Cluster, spec: &IncusSpec, version: u32) -> Result<Self> {
         let engines = cluster.extension::<Engines>();
+        let key = (spec.fingerprint.clone(), version);
         let mut clients = lock(&engines.clients);
-        if !clients.contains_key(&spec.fingerprint) {
+        if !clients.contains_key(&key) {
             let builder = engines
-                .identity
+                .keys
+                .current()
+                .engine_identity(version)
+                .ok_or_else(|| Error::failed("the client certificate is retired"))?
                 .http_client(&spec.fingerprint)
                 .map_err(|error| Error::failed(chain(&error)))?;
             clients.insert(
-                spec.fingerprint.clone(),
+                key.clone(),
                 builder.connect_timeout(CONNECT_TIMEOUT).build()?,
             );
         }
 
         Ok(Self {
-            http: clients[&spec.fingerprint].clone(),
+            http: clients[&key].clone(),
             spec: spec.clone(),
         })
     }

@@ -4,6 +4,7 @@
 
 mod admission;
 mod application_flows;
+mod client_certificate;
 mod controller;
 mod handlers;
 mod incus;
@@ -12,12 +13,14 @@ mod reconcile;
 mod upload;
 mod workflows;
 
+use std::sync::Arc;
+
 use dujiang_apiserver::Extensions;
 use dujiang_cluster::controller::Settings;
-use dujiang_pki::EngineIdentity;
+use dujiang_pki::KeyStore;
 
-/// Adds the service to an API server. `identity` authenticates it to Incus.
-pub fn register(extensions: &mut Extensions, identity: EngineIdentity) {
+/// Adds the service to an API server. `keys` authenticate it to Incus.
+pub fn register(extensions: &mut Extensions, keys: KeyStore) {
     dujiang_iaas::kinds::register(&mut extensions.kinds);
     extensions
         .admission
@@ -25,7 +28,10 @@ pub fn register(extensions: &mut Extensions, identity: EngineIdentity) {
     workflows::register(&mut extensions.workflows);
     handlers::routes(&mut extensions.routes);
     upload::routes(&mut extensions.routes);
-    extensions.state(incus::Engines::new(identity));
+    extensions.state(incus::Engines::new(keys));
+    extensions
+        .key_consumers
+        .push(Arc::new(client_certificate::EngineTrust));
     extensions.controller(Settings::new("application-flows"), |_| {
         application_flows::FlowCompiler
     });

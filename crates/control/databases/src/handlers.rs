@@ -21,7 +21,7 @@ use dujiang_database::command::{Command, CopyEndpoint, OpenCopyRequest};
 use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::{SchemaDrift, drift};
 use dujiang_database::series::Series;
-use dujiang_pki::{DBA_DATABASE_ROLE, Keyring, SpiffeId, credential_name};
+use dujiang_pki::{DBA_DATABASE_ROLE, SpiffeId, credential_name};
 use utoipa_axum::routes;
 
 use crate::agents;
@@ -139,7 +139,7 @@ async fn issue_write_credentials(
     let certificate = ca.sign_for(&body.request, &SpiffeId::dba(ca.platform()), &[], lifetime);
     let id = UnitId::new(name).map_err(ApiError::internal)?;
     let role = credential_name(DBA_DATABASE_ROLE, unit.status.password_generation);
-    let password = Secret(Keyring::new(app.trust.secret.0.as_bytes()).password(&id, &role));
+    let password = Secret(app.trust.keys.current().keyring().password(&id, &role));
 
     Ok(Json(DatabaseCredentials {
         certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,

@@ -12,7 +12,10 @@ mod final_backup;
 mod handlers;
 mod lineage;
 mod scheduler;
+mod secret_rotation;
 mod workflows;
+
+use std::sync::Arc;
 
 pub use agents::schema_states;
 pub use applied::check_migration_change;
@@ -27,6 +30,9 @@ pub fn register(extensions: &mut Extensions) {
     extensions
         .admission
         .push(Box::new(admission::AppliedMigrations));
+    extensions
+        .key_consumers
+        .push(Arc::new(secret_rotation::DatabaseSecrets));
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
     extensions.controller(Settings::new("database-catalog"), |_| catalog::Catalog);

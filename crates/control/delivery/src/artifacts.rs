@@ -18,7 +18,7 @@ use dujiang_artifact::{
     registry, sha256_of_file, validate,
 };
 use dujiang_cluster::Cluster;
-use dujiang_pki::ReleaseKey;
+use dujiang_pki::{KeyStore, ReleaseKey};
 use dujiang_release::pipeline::{PipelineSpec, subject_id};
 use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
 use dujiang_service::{files, lock};
@@ -81,7 +81,7 @@ struct FileState {
 #[derive(Debug)]
 pub struct ArtifactStore {
     dir: PathBuf,
-    pub(crate) key: ReleaseKey,
+    keys: KeyStore,
     /// Serializes the replacement of layouts, so that hosts that miss the same release pull it once.
     replacing: Mutex<()>,
     /// When each package has matched its digest.
@@ -90,13 +90,20 @@ pub struct ArtifactStore {
 
 impl ArtifactStore {
     /// The directory is created when it is first needed.
-    pub fn new(dir: PathBuf, key: ReleaseKey) -> Self {
+    pub fn new(dir: PathBuf, keys: KeyStore) -> Self {
         Self {
             dir,
-            key,
+            keys,
             replacing: Mutex::default(),
             hashed: Mutex::default(),
         }
+    }
+
+    fn key(&self) -> Result<ReleaseKey, ArtifactError> {
+        self.keys
+            .current()
+            .release_key()
+            .map_err(ArtifactError::Sign)
     }
 
     fn layout(&self, digest: &str) -> Layout {
@@ -151,10 +158,10 @@ impl ArtifactStore {
             .as_ref()
             .is_some_and(|state| lock(&self.hashed).contains_key(state))
         {
-            return layout.verify_signature(image, &self.key);
+            return layout.verify_signature(image, &self.key()?);
         }
 
-        let package = layout.verify(image, &self.key)?;
+        let package = layout.verify(image, &self.key()?)?;
         lock(&self.hashed).extend(state.map(|state| (state, Instant::now())));
         Ok(package)
     }
@@ -177,7 +184,7 @@ impl ArtifactStore {
             let staging = self.staging()?;
             let staged = Layout(staging.path().join("layout"));
             registry::pull(&staged, remote, &release.pipeline, &release.digest)?;
-            staged.verify(&image, &self.key)?;
+            staged.verify(&image, &self.key()?)?;
             Ok(self
                 .install(&staged, &release.digest)?
                 .blob(&image.package_sha256))
@@ -236,7 +243,7 @@ pub(crate) async fn import(
     blocking(move || {
         let staged = Layout(staging.path().join("layout"));
         staged.import(&index, &staging.path().join(PACKAGE_FILE), &image)?;
-        staged.verify(&image, &store.key)?;
+        staged.verify(&image, &store.key()?)?;
 
         // A concurrent import may have finished, and its copy may be in use.
         let _guard = lock(&store.replacing);
@@ -437,7 +444,7 @@ pub(crate) async fn create(
         let SignedImage {
             digest,
             package_sha256,
-        } = staged.create(&package, (&pipeline, &creator), &provenance, &store.key)?;
+        } = staged.create(&package, (&pipeline, &creator), &provenance, &store.key()?)?;
         remote
             .iter()
             .try_for_each(|remote| registry::push(&staged, remote, &pipeline, &digest))?;

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use data_encoding::HEXLOWER_PERMISSIVE;
 use dujiang_access::Action;
+use dujiang_api::keys::KeyName;
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::{AppId, Code, Kind as _, Scope};
 use dujiang_apiserver::caller::Caller;
@@ -201,10 +202,11 @@ pub(crate) async fn download_release(
     send_package(package).await
 }
 
-/// Returns the public key that verifies releases, in PEM.
+/// Returns the public key that verifies new releases, in PEM. `GET /v1/keys` also has the earlier ones.
 #[utoipa::path(get, path = "/v1/release-key", tag = "delivery", responses((status = 200, body = String, content_type = "text/plain")))]
 async fn get_release_key(State(app): State<App>) -> String {
-    artifacts::store(&app).key.public_pem()
+    let keys = app.trust.keys.current();
+    keys.active(KeyName::ReleaseSigning).public.clone()
 }
 
 /// A run or a rollout of this pipeline.

@@ -11,7 +11,7 @@ use dujiang_api::operation::{Operation, OperationState};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, approval};
 use dujiang_iaas::applications::DEV_TEST;
-use dujiang_pki::ApplicationKey;
+use dujiang_pki::ApplicationKeys;
 use dujiang_release::pipeline::{Pipeline, PipelineSpec, is_implicit};
 use dujiang_standards_service::team_and_zone;
 use dujiang_workflow::Progress;
@@ -48,9 +48,9 @@ pub(crate) async fn build_zone(app: &App, pipeline: &Pipeline) -> ApiResult<Opti
 }
 
 /// The key of a pipeline's secrets.
-pub(crate) async fn pipeline_key(app: &App, id: &str) -> ApiResult<ApplicationKey> {
+pub(crate) async fn pipeline_key(app: &App, id: &str) -> ApiResult<ApplicationKeys> {
     let pipeline = app.require::<PipelineSpec>(id).await?;
-    Ok(ApplicationKey::of(&app.trust.secret, &pipeline.metadata))
+    Ok(ApplicationKeys::of(&app.trust.secret(), &pipeline.metadata))
 }
 
 /// An operation's result, or the default before it has one.

@@ -15,10 +15,12 @@ use std::sync::Arc;
 
 use dujiang_apiserver::Extensions;
 use dujiang_cluster::controller::Settings;
-pub use evidence::archive::Signing;
+use dujiang_pki::KeyStore;
+
+use crate::evidence::signing::EvidenceKey;
 
 /// The API server's built-in extensions plus this service and the host assignments that it acts through.
-pub fn extensions(signing: Signing) -> Extensions {
+pub fn extensions(keys: KeyStore) -> Extensions {
     let mut extensions = Extensions::default();
     dujiang_hosts::register(&mut extensions);
 
@@ -27,7 +29,8 @@ pub fn extensions(signing: Signing) -> Extensions {
     faults::routes(&mut extensions.routes);
     readiness::routes(&mut extensions.routes);
     evidence::handlers::routes(&mut extensions.routes);
-    extensions.state(Arc::new(signing));
+    extensions.state(EvidenceKey(keys.clone()));
+    extensions.key_consumers.push(Arc::new(EvidenceKey(keys)));
     extensions
         .admission
         .push(Box::new(placement::InitialPlacement));

@@ -16,10 +16,12 @@ use dujiang_assignment::{BucketReport, StorageReport};
 use dujiang_cache::transaction;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, Settings};
+use dujiang_pki::KeyStore;
 use dujiang_store::Txn;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::reports::work_report;
+use crate::storage_keys;
 
 /// The types of the conditions of the store and of each bucket, in their order.
 const CONDITIONS: [&str; 2] = ["Ready", "Replicated"];
@@ -30,7 +32,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const USAGE_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 
 /// Its keys are the ids of buckets, and [`SINGLETON`] for the store.
-pub(crate) struct BucketController;
+pub(crate) struct BucketController(pub(crate) KeyStore);
 
 impl BucketController {
     pub(crate) const SETTINGS: Settings = Settings::new("buckets").backoff_max(IDLE_INTERVAL);
@@ -61,7 +63,7 @@ impl Controller for BucketController {
     async fn reconcile(&self, cluster: &Cluster, key: &str) -> ApiResult<Action> {
         if key == SINGLETON {
             export_metrics(cluster);
-            reconcile_store(cluster).await
+            reconcile_store(cluster, &self.0).await
         } else {
             transaction(|| reconcile_bucket(cluster, key)).await
         }
@@ -191,7 +193,7 @@ fn conditions(
     conditions
 }
 
-async fn reconcile_store(cluster: &Cluster) -> ApiResult<Action> {
+async fn reconcile_store(cluster: &Cluster, keys: &KeyStore) -> ApiResult<Action> {
     let Some(mut store) = cluster
         .cache()
         .get::<ObjectStoreSpec>(OBJECT_STORE)
@@ -208,7 +210,9 @@ async fn reconcile_store(cluster: &Cluster) -> ApiResult<Action> {
         &observation.problems,
         cluster.now(),
     );
-    if current != store.status.conditions {
+    let key_versions = storage_keys::advance(cluster, &store, &keys.current());
+    if current != store.status.conditions || key_versions != store.status.key_versions {
+        store.status.key_versions = key_versions;
         store.status.conditions = current;
         cluster.save(store).await?;
     }

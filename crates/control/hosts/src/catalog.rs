@@ -17,13 +17,11 @@ use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, HostId, Kind, ObjectMeta, Revision, UnitId};
 use dujiang_assignment::{
     AssignedBucket, Assignment, AssignmentPatch, PlatformSummary, PodQuota, ScrapeJob, Section,
-    StorageAssignment, Task, UnitSummary, Work, replacement,
+    Task, UnitSummary, Work, replacement,
 };
 use dujiang_cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_database::command::Command;
-use dujiang_pki::{
-    KeyName, Keyring, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, RootKeys,
-};
+use dujiang_pki::{KeyName, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, RootKeys};
 
 use crate::{records, storage};
 
@@ -47,23 +45,21 @@ pub(crate) struct Catalog {
     pub(crate) is_production: bool,
     /// The root keys, as of the last [`Self::load_platform`].
     pub(crate) keys: Arc<RootKeys>,
-    keyring: Keyring,
     platform: Arc<PlatformSummary>,
     data_centers: Section<DcId, DataCenter>,
     hosts: Section<HostId, Host>,
-    storage: Option<Arc<StorageAssignment>>,
+    storage: Option<storage::StorageAssignments>,
     /// The wanted tasks by store key, each with its work as it is sent.
     tasks: BTreeMap<String, (Task, Arc<Work>)>,
 }
 
 impl Catalog {
-    pub(crate) fn new(cache: &Arc<ResourceCache>, keys: Arc<RootKeys>, keyring: Keyring) -> Self {
+    pub(crate) fn new(cache: &Arc<ResourceCache>, keys: Arc<RootKeys>) -> Self {
         let mut catalog = Self {
             cache: Arc::clone(cache),
             collectors: BTreeMap::new(),
             is_production: true,
             keys,
-            keyring,
             platform: Arc::default(),
             data_centers: Section::new(),
             hosts: Section::new(),
@@ -98,7 +94,7 @@ impl Catalog {
                 .into(),
             is_production: self.is_production,
         });
-        self.storage = storage::assignment(cache, &self.keyring).map(Arc::new);
+        self.storage = storage::assignments(cache, &self.keys);
         self.collectors = cache.datacenters.keys().filter_map(collector).collect();
         self.data_centers = cache
             .datacenters
@@ -114,14 +110,13 @@ impl Catalog {
 
     /// A bucket's UID, and what hosts learn of it from `cache`. That leaves out its usage, which changes often.
     pub(crate) fn assigned_bucket(
-        &self,
         cache: &ResourceCache,
         id: &str,
     ) -> Option<(String, AssignedBucket)> {
         let bucket = cache.get::<BucketSpec>(id)?;
         Some((
             bucket.metadata.uid.clone(),
-            storage::assigned(cache, &self.keyring, bucket),
+            storage::assigned(cache, bucket),
         ))
     }
 
@@ -150,7 +145,7 @@ impl Catalog {
         } = &mut work
             && let Some(publisher) = step.publisher_mut()
         {
-            let password = |role| Secret(self.keyring.password(&publisher.unit, role));
+            let password = |role| Secret(self.keys.keyring().password(&publisher.unit, role));
             publisher.replication_password = password(REPLICATION_DATABASE_ROLE);
             publisher.maintenance_password = password(MAINTENANCE_DATABASE_ROLE);
         }
@@ -372,8 +367,8 @@ impl Catalog {
 
         let share = self
             .storage
-            .clone()
-            .filter(|storage| storage.hosts.contains_key(host));
+            .as_ref()
+            .and_then(|storage| storage.get(host).cloned());
         patch.object_stores.insert(OBJECT_STORE.to_owned(), share);
 
         let mut gateways = Section::new();

@@ -11,7 +11,6 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_assignment::{Assignment, AssignmentPatch};
 use dujiang_cache::Change;
 use dujiang_cluster::Cluster;
-use dujiang_pki::Keyring;
 use dujiang_service::lock;
 use tokio::sync::{Notify, mpsc};
 
@@ -78,11 +77,11 @@ impl AssignmentFeed {
     }
 
     /// Serves the subscriptions. It runs on every server, and outside the controller runtime, because failovers wait for it.
-    pub(crate) async fn run(&self, app: &App, keyring: Keyring) -> Infallible {
+    pub(crate) async fn run(&self, app: &App) -> Infallible {
         let cluster: &Cluster = app;
         let mut subscription = cluster.cache.subscribe();
         let mut key_changes = app.trust.keys.subscribe();
-        let mut catalog = Catalog::new(&subscription.snapshot(), app.trust.keys.current(), keyring);
+        let mut catalog = Catalog::new(&subscription.snapshot(), app.trust.keys.current());
         let mut watchers = BTreeMap::<HostId, Vec<Watcher>>::new();
 
         loop {

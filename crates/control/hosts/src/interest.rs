@@ -70,7 +70,7 @@ impl Interest {
         let id = change.id();
         if [ApplicationSpec::PLURAL, BucketSpec::PLURAL].contains(&change.plural()) {
             self.is_global |=
-                catalog.assigned_bucket(old, id) != catalog.assigned_bucket(&catalog.cache, id);
+                Catalog::assigned_bucket(old, id) != Catalog::assigned_bucket(&catalog.cache, id);
         }
 
         match change.plural() {

@@ -8,24 +8,30 @@ mod collector;
 mod feed;
 mod handlers;
 mod interest;
+mod key_delivery;
 pub mod placement;
 mod records;
 mod reports;
 mod storage;
+mod storage_keys;
 pub mod tasks;
 
+use std::sync::Arc;
+
 use dujiang_apiserver::Extensions;
-use dujiang_pki::Keyring;
+use dujiang_pki::KeyName;
 
 use crate::buckets::BucketController;
 use crate::caches::CacheController;
 use crate::collector::TaskCollector;
 use crate::feed::AssignmentFeed;
+use crate::key_delivery::KeyDelivery;
 use crate::placement::InstancePlacer;
 pub use crate::records::assigned_work;
 use crate::reports::WorkReports;
 pub use crate::reports::work_report;
 pub use crate::storage::s3_gateways;
+use crate::storage_keys::StorageKeys;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
@@ -33,12 +39,18 @@ pub fn register(extensions: &mut Extensions) {
     extensions.state(WorkReports::default());
     extensions.state(AssignmentFeed::default());
 
+    extensions.key_consumers.push(Arc::new(StorageKeys));
+    for name in [KeyName::PlatformSecret, KeyName::TokenSigning] {
+        extensions.key_consumers.push(Arc::new(KeyDelivery(name)));
+    }
+
     extensions.controller(TaskCollector::SETTINGS, |_| TaskCollector);
     extensions.controller(InstancePlacer::SETTINGS, |_| InstancePlacer::default());
     extensions.controller(CacheController::SETTINGS, |_| CacheController::default());
-    extensions.controller(BucketController::SETTINGS, |_| BucketController);
+    extensions.controller(BucketController::SETTINGS, |app| {
+        BucketController(app.trust.keys.clone())
+    });
     extensions.task("assignment feed", |app| async move {
-        let keyring = Keyring::new(app.trust.secret.0.as_bytes());
-        match app.extension::<AssignmentFeed>().run(&app, keyring).await {}
+        match app.extension::<AssignmentFeed>().run(&app).await {}
     });
 }

@@ -1,23 +1,31 @@
 //! Derives what hosts learn of the object store: its own hosts everything, and all others only where it is.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use dujiang_api::bucket::{Bucket, BucketPhase, BucketSpec};
+use dujiang_api::keys::KeyName;
 use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec, ports};
 use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::versioned_secret::{SecretVersion, VersionedSecret};
 use dujiang_api::{DcId, HostId};
 use dujiang_assignment::{AssignedBucket, StorageAssignment};
 use dujiang_cache::ResourceCache;
-use dujiang_pki::Keyring;
+use dujiang_pki::RootKeys;
 
-/// The assignment of the store's hosts; `None` without a store, or if it or one of its hosts is unreadable.
-pub(crate) fn assignment(cache: &ResourceCache, keyring: &Keyring) -> Option<StorageAssignment> {
+use crate::storage_keys;
+
+pub(crate) type StorageAssignments = BTreeMap<HostId, Arc<StorageAssignment>>;
+
+/// The assignments of the store's hosts; `None` without a store, or if it or one of its hosts is unreadable.
+pub(crate) fn assignments(cache: &ResourceCache, keys: &RootKeys) -> Option<StorageAssignments> {
     let store = cache.get::<ObjectStoreSpec>(OBJECT_STORE)?;
     let address = |host: &HostId| Some((host.clone(), cache.hosts.get(host)?.spec.address));
 
-    Some(StorageAssignment {
+    let shared = StorageAssignment {
         uid: store.metadata.uid.clone(),
-        key: keyring.key_of(&store.metadata)?.0,
+        key: VersionedSecret::default(),
         hosts: store
             .spec
             .hosts
@@ -27,31 +35,37 @@ pub(crate) fn assignment(cache: &ResourceCache, keyring: &Keyring) -> Option<Sto
         s3: store.spec.s3.clone(),
         buckets: cache
             .list::<BucketSpec>()
-            .map(|bucket| {
-                (
-                    bucket.metadata.uid.clone(),
-                    assigned(cache, keyring, bucket),
-                )
-            })
+            .map(|bucket| (bucket.metadata.uid.clone(), assigned(cache, bucket)))
             .collect(),
-    })
+    };
+
+    let secret = keys.secret(KeyName::ObjectStore);
+    let versions = storage_keys::assigned(store, keys);
+    let mut assignments = StorageAssignments::new();
+    for host in &store.spec.hosts {
+        let mut own = shared.clone();
+        for &number in versions.get(host).into_iter().flatten() {
+            // A host trusts a retired version until it is its turn to restart.
+            own.key.0.push(SecretVersion {
+                is_retired: false,
+                ..secret.get(number)?.clone()
+            });
+        }
+        assignments.insert(host.clone(), Arc::new(own));
+    }
+
+    Some(assignments)
 }
 
-pub(crate) fn assigned(
-    cache: &ResourceCache,
-    keyring: &Keyring,
-    bucket: &Bucket,
-) -> AssignedBucket {
+pub(crate) fn assigned(cache: &ResourceCache, bucket: &Bucket) -> AssignedBucket {
     let owner = cache
         .get::<ApplicationSpec>(bucket.id())
         .map(|application| &application.metadata)
         .filter(|owner| owner.deleted_at.is_none() && bucket.metadata.deleted_at.is_none());
-    let key = owner.and_then(|owner| keyring.key_of(owner));
 
     AssignedBucket {
         id: bucket.id().to_owned(),
         application_uid: owner.map(|owner| owner.uid.clone()),
-        secret_key: key.map(|key| key.bucket_secret()).unwrap_or_default(),
         quota_bytes: bucket.spec.quota_bytes(),
         phase: bucket.status.phase,
     }

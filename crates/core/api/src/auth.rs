@@ -105,6 +105,9 @@ pub struct Jwks {
     /// Public keys, as the issuer publishes them.
     #[schema(value_type = Vec<Object>)]
     pub keys: Vec<Value>,
+    /// For the platform's own set, the stamp of the key `token-signing`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<String>,
 }
 
 /// Body of `POST /v1/applications/{name}/tokens`. The application defines what scopes and claims mean.

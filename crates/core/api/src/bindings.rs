@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::cache::CacheRoute;
 use crate::protocol::{Certificate, Secret};
+use crate::versioned_secret::VersionedSecret;
 use crate::workload::JobSpec;
 use crate::{AppId, DcId, Epoch, HostId, Revision, SlotRange, UnitId};
 
@@ -30,10 +31,13 @@ pub const BUCKET_REGION: &str = "us-east-1";
 /// Everything that a sidecar needs besides its certificate. It concerns one application only.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Bindings {
-    /// The application's key, from which the program's credentials are derived.
+    /// The key from which the program's credentials are derived. It does not change while the program runs.
     pub key: Secret,
+    /// The active version of the application's key, for its durable cache.
+    #[serde(default)]
+    pub cache_key: Secret,
     /// The application's database password in each of its units.
-    pub passwords: BTreeMap<UnitId, Secret>,
+    pub passwords: BTreeMap<UnitId, VersionedSecret>,
     /// The admin address of the host's gateway, which serves the [`UnitAssignments`].
     #[schema(value_type = String)]
     pub gateway: SocketAddr,

@@ -14,6 +14,9 @@ use crate::protocol::Secret;
 pub struct DatabaseCredentialsRequest {
     /// A certificate signing request in PEM.
     pub request: String,
+    /// For read-only access to a copy, the version of the platform secret that its passwords have. Default: the active one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_version: Option<u32>,
 }
 
 /// Credentials of the read-only or the DBA role. PostgreSQL requires both the certificate and a password.

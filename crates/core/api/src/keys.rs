@@ -96,6 +96,10 @@ pub struct KeyVersion {
     /// When it was generated.
     #[schema(value_type = String, format = DateTime)]
     pub created_at: Timestamp,
+    /// When it was retired.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub retired_at: Option<Timestamp>,
     /// A certificate or public key in PEM. For a secret a check value, and for the recovery key its recipient.
     pub public: String,
     /// For the platform CA, its PEM certificate as signed by the version that it has replaced.

@@ -71,6 +71,7 @@ pub mod upgrade;
 pub mod validation;
 pub mod variables;
 pub mod version;
+pub mod versioned_secret;
 pub mod workload;
 
 pub use access_class::AccessClass;

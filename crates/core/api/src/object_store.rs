@@ -1,5 +1,6 @@
 //! The `ObjectStore` kind: the hosts that serve buckets, and the engine behind them (ADR 0087).
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -51,12 +52,17 @@ pub struct S3Service {
     pub ca_file: Option<PathBuf>,
 }
 
+/// The header of a connection's first request in which a sidecar tells an S3 gateway its program's secret access key.
+pub const SECRET_KEY_HEADER: &str = "dujiang-secret-key";
+
 /// What the S3 gateways have observed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ObjectStoreStatus {
     /// `Ready`: a gateway can write and read. `Replicated`: any one data center can be lost.
     pub conditions: Vec<Condition>,
+    /// The versions of the key `object-store` that each host is told to trust. It uses the first.
+    pub key_versions: BTreeMap<HostId, Vec<u32>>,
 }
 
 impl Kind for ObjectStoreSpec {

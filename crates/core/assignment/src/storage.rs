@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use dujiang_api::HostId;
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
 use dujiang_api::object_store::S3Service;
-use dujiang_api::protocol::Secret;
+use dujiang_api::versioned_secret::VersionedSecret;
 use serde::{Deserialize, Serialize};
 
 /// The object store, as its own hosts know it.
@@ -15,7 +15,7 @@ pub struct StorageAssignment {
     /// The UID of the `ObjectStore`.
     pub uid: String,
     /// The key from which the credentials of SeaweedFS are derived.
-    pub key: Secret,
+    pub key: VersionedSecret,
     /// Its hosts.
     pub hosts: BTreeMap<HostId, IpAddr>,
     /// The existing service; `None` for SeaweedFS.
@@ -36,8 +36,6 @@ pub struct AssignedBucket {
     pub id: String,
     /// The UID in the certificates of its application; `None` while either is deleted.
     pub application_uid: Option<String>,
-    /// The secret access key.
-    pub secret_key: Secret,
     /// The usage beyond which writes are refused.
     pub quota_bytes: u64,
     /// Whether to create, serve or erase it. Absence from the assignment never erases a bucket.
@@ -52,6 +50,8 @@ pub struct StorageReport {
     pub failure: Option<String>,
     /// The SeaweedFS volumes with data and only one copy; `None` unless all volume servers have responded.
     pub unreplicated_volumes: Option<usize>,
+    /// The versions of the store's key with which it was started.
+    pub key_versions: Vec<u32>,
     /// The buckets that it has examined, by UID.
     pub buckets: BTreeMap<String, BucketReport>,
 }

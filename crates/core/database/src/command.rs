@@ -200,4 +200,6 @@ pub struct CopyEndpoint {
     /// The time of its last commit, to within a second.
     #[schema(value_type = String, format = DateTime)]
     pub recovered_until: Timestamp,
+    /// The version of the platform secret from which its passwords are derived.
+    pub secret_version: Option<u32>,
 }

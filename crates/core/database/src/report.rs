@@ -63,6 +63,8 @@ pub struct DatabaseReport {
     pub bytes: Option<u64>,
     /// The settings that take effect only after a restart, `version` among them.
     pub pending_restart: Vec<String>,
+    /// The version of the platform secret whose password the server has last accepted.
+    pub secret_version: Option<u32>,
     /// Set by a primary that has a repository.
     pub backups: Option<BackupStatus>,
     /// The copies on the replica's host.
@@ -76,6 +78,8 @@ pub struct BackupStatus {
     pub series: Option<Series>,
     /// The restorable periods of that series.
     pub windows: Vec<RecoveryWindow>,
+    /// The oldest version of the platform secret that decrypts the WAL which it archives now.
+    pub secret_version: Option<u32>,
     /// The last failure of archiving or of a backup, until the next success.
     pub error: Option<String>,
 }

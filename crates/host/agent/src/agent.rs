@@ -226,6 +226,9 @@ impl Agent {
                 // A rollout may be waiting for it.
                 self.context.report_now.notify_one();
             }
+            for (name, stamp) in self.instances.key_delivery.delivered() {
+                self.shared.loaded_keys.set(name, stamp);
+            }
             *lock(&self.shared.commands) = self.instances.commands();
             *lock(&self.shared.storage) = self.instances.storage.report().map(Arc::new);
 

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use dujiang_api::host::HostSpec;
+use dujiang_api::keys::KeyName;
 use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::protocol::Secret;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::units_file::UnitsFile;
 use dujiang_pki::{Keyring, Role};
@@ -16,6 +18,8 @@ use tokio::sync::watch;
 use crate::cache::ResourceCache;
 use crate::commands::Preparations;
 use crate::jwks::JwksCache;
+use crate::key_delivery::KeyDelivery;
+use crate::keyring::{has_current_versions, instance_key};
 use crate::options::Options;
 use crate::runtime::{
     Caches, DriverContext, HostView, LocalServices, Pods, Processes, Releases, Runtime as _,
@@ -44,6 +48,9 @@ pub(crate) struct Instances {
     keys: watch::Receiver<JwksCache>,
     /// Why an application on the SDK rejects every access token, by its name.
     missing_keys: BTreeMap<String, String>,
+    /// `None` until it has been read or stored.
+    instance_key: Option<Secret>,
+    pub(crate) key_delivery: KeyDelivery,
 }
 
 impl Instances {
@@ -65,6 +72,8 @@ impl Instances {
             units: None,
             keys,
             missing_keys: BTreeMap::new(),
+            instance_key: None,
+            key_delivery: KeyDelivery::default(),
         }
     }
 
@@ -126,12 +135,14 @@ impl Instances {
             })
             .collect();
         let units = self.update_units(host, dc, resources, &keys, keyring);
+        self.load_instance_key();
         let view = HostView {
             options: &self.options,
             host,
             dc,
             resources,
             keyring,
+            instance_key: self.instance_key.as_ref(),
             units: &units,
         };
         self.dmz
@@ -154,6 +165,42 @@ impl Instances {
             .partition(|workload| workload.template.image.is_some());
         self.pods.apply(&view, pods).await;
         self.processes.apply(&view, processes).await;
+        self.track_keys(resources, keyring, &keys);
+    }
+
+    fn load_instance_key(&mut self) {
+        if self.instance_key.is_none() {
+            self.instance_key = instance_key(&self.options)
+                .inspect_err(
+                    |error| tracing::error!(%error, "cannot read or create the instance key"),
+                )
+                .ok();
+        }
+    }
+
+    /// Notes which of the assigned key versions are now in the files of all instances, and in all caches.
+    fn track_keys(
+        &mut self,
+        resources: &ResourceCache,
+        keyring: Option<&Keyring>,
+        jwks: &JwksCache,
+    ) {
+        let has_pods = !self.pods.report().is_empty();
+        let is_written = resources.synced
+            && self.processes.has_written_files
+            && (!has_pods || self.pods.is_applied());
+        let has_secret = self.caches.has_loaded_keys
+            && keyring.is_some_and(|keyring| has_current_versions(keyring, resources));
+        let has_token_keys = jwks.is_current(self.options.identity.name().platform(), resources);
+
+        for (name, is_current) in [
+            (KeyName::PlatformSecret, has_secret),
+            (KeyName::TokenSigning, has_token_keys),
+        ] {
+            let stamp = resources.platform.key_stamps.get(&name);
+            self.key_delivery
+                .record(name, stamp.filter(|_| is_written && is_current), has_pods);
+        }
     }
 
     /// The assigned commands, as of the last [`Self::apply`].

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use dujiang_api::auth::{AuthSpec, Jwks, is_loopback_url, platform_issuer};
 use dujiang_api::error::chain;
+use dujiang_api::keys::KeyName;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::units_file::TrustedIssuer;
 use dujiang_api::{AppId, PlatformId};
@@ -84,6 +85,10 @@ fn issuer_of(platform: &PlatformId, spec: &ApplicationSpec) -> String {
         .map_or_else(|| platform_issuer(platform), |auth| auth.issuer.clone())
 }
 
+fn announced_stamp(resources: &ResourceCache) -> Option<&String> {
+    resources.platform.key_stamps.get(&KeyName::TokenSigning)
+}
+
 /// The cache file of an agent's data center.
 pub(crate) fn cache_file(options: &Options) -> PathBuf {
     options.dir().join("jwks.json")
@@ -137,6 +142,13 @@ impl JwksCache {
         Some(format!("no token signing keys from {issuer}: {cause}"))
     }
 
+    /// Whether it has the versions of the platform's own key that the assignment announces, or needs none.
+    pub(crate) fn is_current(&self, platform: &PlatformId, resources: &ResourceCache) -> bool {
+        let entry = self.0.get(&platform_issuer(platform));
+        let stamp = entry.and_then(|entry| entry.jwks.stamp.as_ref());
+        stamp.is_none() || stamp == announced_stamp(resources)
+    }
+
     /// The time of each issuer's last successful refresh.
     pub(crate) fn metric(&self) -> MetricFamily {
         let mut metric = MetricFamily::gauge(
@@ -176,7 +188,7 @@ impl JwksCache {
     }
 }
 
-/// Refreshes the cache periodically, and immediately when an application's issuer changes.
+/// Refreshes the cache periodically, and immediately when an application's issuer or the platform's key changes.
 pub(crate) async fn refresh(
     options: Options,
     control: Client,
@@ -221,6 +233,8 @@ pub(crate) async fn refresh(
         let failed = join_all(refreshes).await.contains(&false);
         let path = cache_file(options);
         let snapshot = cache.borrow().clone();
+        // The server that has responded may lag behind the assignment.
+        let failed = failed || current.synced && !snapshot.is_current(platform, &current);
         if let Ok(Err(error)) = spawn_blocking(move || files::write_json(&path, &snapshot)).await {
             tracing::error!(%error, "cannot write the JWKS cache");
         }
@@ -237,8 +251,11 @@ pub(crate) async fn refresh(
             RETRY_DELAY
         };
 
-        let changed =
-            receiver.wait_for(|new| new.synced != current.synced || issuers_in(new) != issuers);
+        let changed = receiver.wait_for(|new| {
+            new.synced != current.synced
+                || issuers_in(new) != issuers
+                || announced_stamp(new) != announced_stamp(&current)
+        });
         if let Ok(Err(_)) = timeout_at(due, changed).await {
             return;
         }
@@ -344,6 +361,7 @@ mod tests {
         let local = application(None);
         let external = application(Some("https://login"));
         let keys = |kid: &str| Jwks {
+            stamp: None,
             keys: vec![json!({"kid": kid})],
         };
         let mut cache = JwksCache::default();

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use dujiang_api::HostId;
 use dujiang_api::error::chain;
-use dujiang_api::protocol::HostKeys;
+use dujiang_api::keys::KeyName;
+use dujiang_api::protocol::{HostKeys, Secret};
 use dujiang_client::{Client, Method};
 use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::files;
+use uuid::Uuid;
 
 use crate::cache::ResourceCache;
 use crate::options::Options;
@@ -25,6 +27,10 @@ enum KeyringError {
     Task(#[from] tokio::task::JoinError),
     #[error("{path}: {error}")]
     Store { path: PathBuf, error: io::Error },
+    #[error(
+        "the control server has only version {0} of the platform secret, which is older than this host's"
+    )]
+    Outdated(u32),
 }
 
 /// The host's keyring and its file, which application instances also read.
@@ -58,7 +64,9 @@ impl KeyringFile {
         host: &HostId,
     ) {
         let is_current = |keyring: &Keyring| {
-            is_complete(keyring, resources, host) && !has_surplus(keyring, resources, host)
+            has_current_versions(keyring, resources)
+                && is_complete(keyring, resources, host)
+                && !has_surplus(keyring, resources, host)
         };
         if self.get().is_some_and(is_current) {
             return;
@@ -82,6 +90,15 @@ impl KeyringFile {
             .json()
             .await
             .map_err(|error| KeyringError::Control(Box::new(error)))?;
+
+        // The databases may already have passwords that only this file knows.
+        if self
+            .get()
+            .is_some_and(|keyring| keyring.secret_version() > keys.secret_version)
+        {
+            return Err(KeyringError::Outdated(keys.secret_version));
+        }
+
         let path = self.path.clone();
         let write = tokio::task::spawn_blocking(move || {
             files::write_durably(&path, &serde_json::to_vec(&keys)?, files::MODE_SECRET)?;
@@ -95,11 +112,33 @@ impl KeyringFile {
     }
 }
 
+/// Reads or creates the secret from which the credentials between the host's programs and their sidecars are derived.
+///
+/// It never leaves the host and opens nothing elsewhere, so no rotation has to restart a program.
+pub(crate) fn instance_key(options: &Options) -> io::Result<Secret> {
+    let path = options.dir().join("instance.key");
+    if let Some(key) = files::if_exists(std::fs::read_to_string(&path))? {
+        return Ok(Secret(key));
+    }
+
+    let key = format!("{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple());
+    files::write_durably(&path, key.as_bytes(), files::MODE_SECRET)?;
+    Ok(Secret(key))
+}
+
+/// Whether the keyring has the versions of the platform secret that the assignment announces, as far as that is known.
+pub(crate) fn has_current_versions(keyring: &Keyring, resources: &ResourceCache) -> bool {
+    let announced = resources.platform.key_stamps.get(&KeyName::PlatformSecret);
+    !resources.synced || keyring.listed().map(|keys| &keys.stamp) == announced
+}
+
 /// Whether the keyring has the keys of the host's applications, and the passwords of its replicas and sidecars.
 fn is_complete(keyring: &Keyring, resources: &ResourceCache, host: &HostId) -> bool {
-    let has_keys = resources
-        .applications_on(host)
-        .all(|(_, application)| keyring.application_key(&application.metadata.uid).is_some());
+    let has_keys = resources.applications_on(host).all(|(_, application)| {
+        keyring
+            .application_keys(&application.metadata.uid)
+            .is_some()
+    });
     let covers_replicas = resources
         .units_on(host)
         .all(|(name, _)| keyring.covers(name));

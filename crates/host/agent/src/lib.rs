@@ -23,6 +23,7 @@ mod host_stats;
 mod instances;
 mod join;
 mod jwks;
+mod key_delivery;
 mod keyring;
 mod loaded_keys;
 mod losses;

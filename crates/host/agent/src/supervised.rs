@@ -87,6 +87,13 @@ impl ProcessSet {
         }
     }
 
+    /// Stops a process. The next [`Self::apply`] starts it again.
+    pub(crate) async fn stop_until_applied(&mut self, name: &str) {
+        if let Some((_, supervisor)) = self.running.remove(name) {
+            supervisor.stop(GRACE).await;
+        }
+    }
+
     /// The status of each process, by name.
     pub(crate) fn report(&self) -> BTreeMap<String, InstanceReport> {
         let report = |(process, supervisor): &(DesiredProcess, ProcessSupervisor)| {

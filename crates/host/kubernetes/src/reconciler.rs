@@ -36,6 +36,7 @@ type Reports = BTreeMap<String, InstanceReport>;
 pub struct KubernetesRuntime {
     desired: watch::Sender<DesiredState>,
     reports: watch::Receiver<Reports>,
+    is_applied: watch::Receiver<bool>,
     task: JoinHandle<()>,
 }
 
@@ -44,6 +45,7 @@ impl KubernetesRuntime {
     pub fn start(state: DesiredState, client: reqwest::Client, logs: PathBuf) -> Self {
         let (desired, states) = watch::channel(state);
         let (sender, reports) = watch::channel(Reports::new());
+        let (applied, is_applied) = watch::channel(false);
         let reconciler = Reconciler {
             client,
             logs,
@@ -60,7 +62,8 @@ impl KubernetesRuntime {
         Self {
             desired,
             reports,
-            task: tokio::spawn(reconciler.run(states, sender)),
+            is_applied,
+            task: tokio::spawn(reconciler.run(states, sender, applied)),
         }
     }
 
@@ -69,6 +72,11 @@ impl KubernetesRuntime {
         self.desired.send_if_modified(|old| {
             *old != *state && std::mem::replace(old, state.clone()) != *state
         });
+    }
+
+    /// Whether the cluster has accepted all objects at the last attempt.
+    pub fn is_applied(&self) -> bool {
+        *self.is_applied.borrow()
     }
 
     /// The status of each instance, by name.
@@ -119,11 +127,13 @@ impl Reconciler {
         mut self,
         mut states: watch::Receiver<DesiredState>,
         reports: watch::Sender<Reports>,
+        is_applied: watch::Sender<bool>,
     ) {
         let mut last_error = None;
         loop {
             let state = states.borrow_and_update().clone();
             let result = self.reconcile(&state).await;
+            is_applied.send_replace(result.is_ok() && self.errors.is_empty());
             if let Some(error) = result
                 .as_ref()
                 .err()

@@ -5,6 +5,7 @@
 
 use dujiang_api::Epoch;
 use dujiang_api::unit::SyncSet;
+use dujiang_service::lock;
 use jiff::Timestamp;
 
 use crate::config::{READ_ONLY_CONNECTIONS, sync_names};
@@ -64,7 +65,7 @@ impl Replica {
              REVOKE ALL ON DATABASE {app} FROM PUBLIC; GRANT ALL ON DATABASE {app} TO {app};
              GRANT TEMPORARY ON DATABASE {app} TO {ROLE_DECLARED};
              GRANT CONNECT ON DATABASE {app} TO {ROLE_READ_ONLY}, {ROLE_REPLICATION};\n\n",
-            self.roles().map(|role| self.role_sql(role)).join(" "),
+            self.all_roles_sql(self.due_secret_version()),
         )
     }
 
@@ -97,12 +98,24 @@ impl Replica {
         self.writer_roles().map(alter).concat()
     }
 
-    /// Gives the roles with which clients can write their passwords of a generation. Open sessions continue.
+    /// The version of the platform secret that passwords are set to. A host whose keyring lags never reverts a rotation.
+    pub(crate) fn due_secret_version(&self) -> u32 {
+        let active = self.settings.keyring().secret_version();
+        active.max(self.secret_version().unwrap_or_default())
+    }
+
+    /// Whether the passwords are from before the active version of the platform secret.
+    pub fn has_outdated_passwords(&self) -> bool {
+        self.secret_version()
+            .is_some_and(|version| version < self.settings.keyring().secret_version())
+    }
+
+    /// Gives all roles their passwords of the active platform secret, and those with which clients can write of a generation.
+    /// Open sessions continue.
     pub async fn set_passwords(&self, generation: u32) -> Result<(), PostgresError> {
         if self
             .settings
-            .secret
-            .reloaded()
+            .keyring()
             .generation(&self.settings.unit, ROLE_DBA)
             != generation
         {
@@ -112,24 +125,26 @@ impl Replica {
         }
 
         let session = self.new_session().await?;
-        let alter = self.writer_roles().map(|role| self.role_sql(role));
+        let version = self.due_secret_version();
+        let sql = self.all_roles_sql(version) + &self.login_sql();
         session
             .rows("configure the session", UNLOGGED_STATEMENTS)
             .await?;
-        session
-            .commit_replicated("set the passwords", &(alter.concat() + &self.login_sql()))
-            .await
+        session.commit_replicated("set the passwords", &sql).await?;
+
+        *lock(&self.secret_version) = Some(version);
+        Ok(())
+    }
+
+    fn all_roles_sql(&self, secret_version: u32) -> String {
+        self.roles()
+            .map(|role| self.role_sql(role, secret_version))
+            .join(" ")
     }
 
     /// SQL that sets a role's attributes and password.
-    fn role_sql(&self, role: &str) -> String {
-        let password = literal(
-            &self
-                .settings
-                .secret
-                .reloaded()
-                .current_password(&self.settings.unit, role),
-        );
+    fn role_sql(&self, role: &str, secret_version: u32) -> String {
+        let password = literal(&self.settings.password(role, Some(secret_version)).0);
         let row_security = if [ROLE_REPLICATION, ROLE_MAINTENANCE].contains(&role) {
             "BYPASSRLS"
         } else {
@@ -301,8 +316,16 @@ impl Replica {
                 self.files
                     .drift()
                     .record(&format!("role {role}"), "ALTER ROLE");
+
+                // The agent's password shows the version of all, so it never changes alone.
+                let version = self.due_secret_version();
+                let restore = if role == ROLE_AGENT {
+                    self.all_roles_sql(version)
+                } else {
+                    self.role_sql(role, version)
+                };
                 session
-                    .rows("restore a role", &(self.role_sql(role) + &self.login_sql()))
+                    .rows("restore a role", &(restore + &self.login_sql()))
                     .await?;
             }
         }

@@ -40,6 +40,8 @@ pub(crate) struct ConfigFiles {
     auto: PathBuf,
     written: Arc<Mutex<WrittenConfig>>,
     drift: Arc<Mutex<DriftLog>>,
+    /// The version of the password that the upstream has last accepted. libpq can try only one.
+    upstream_version: Arc<Mutex<Option<u32>>>,
 }
 
 /// The configuration that this agent process has written.
@@ -61,6 +63,7 @@ impl ConfigFiles {
         let serving = state.primary_epoch.filter(|_| state.open);
         Self {
             dir: settings.dir.join("conf"),
+            upstream_version: Arc::default(),
             auto: settings.dir.join("pgdata/postgresql.auto.conf"),
             written: Arc::new(Mutex::new(WrittenConfig {
                 custom: settings.parameters.clone(),
@@ -122,7 +125,7 @@ impl ConfigFiles {
         installation.write_private(
             &self.upstream_password(),
             &upstream
-                .map(|upstream| password_line(settings, upstream))
+                .map(|upstream| self.password_line(settings, upstream))
                 .unwrap_or_default(),
         )?;
 
@@ -252,6 +255,21 @@ impl ConfigFiles {
             .collect()
     }
 
+    /// Selects the password for the next write of a password file.
+    pub(crate) fn set_upstream_version(&self, version: u32) {
+        *lock(&self.upstream_version) = Some(version);
+    }
+
+    fn password_line(&self, settings: &Settings, upstream: &Upstream) -> String {
+        let version = *lock(&self.upstream_version);
+        let password = settings.password(ROLE_REPLICATION, version).0;
+        format!(
+            "{}:{}:*:{ROLE_REPLICATION}:{password}\n",
+            upstream.address.ip(),
+            upstream.address.port()
+        )
+    }
+
     /// Writes the password file of the tools, for one source.
     pub(crate) fn write_tool_password(
         &self,
@@ -261,7 +279,7 @@ impl ConfigFiles {
         settings.installation.create_dir(&self.dir)?;
         settings
             .installation
-            .write_private(&self.tool_password(), &password_line(settings, from))
+            .write_private(&self.tool_password(), &self.password_line(settings, from))
     }
 }
 
@@ -269,15 +287,6 @@ impl ConfigFiles {
 fn read(path: &Path) -> Result<String, PostgresError> {
     let bytes = files::if_exists(std::fs::read(path)).map_err(file_error("read", path))?;
     Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
-}
-
-fn password_line(settings: &Settings, upstream: &Upstream) -> String {
-    let password = settings.secret.password(&settings.unit, ROLE_REPLICATION);
-    format!(
-        "{}:{}:*:{ROLE_REPLICATION}:{password}\n",
-        upstream.address.ip(),
-        upstream.address.port()
-    )
 }
 
 /// Connection string for the replication role. Credentials come from files that libpq rereads for each

@@ -25,6 +25,7 @@ mod monitor;
 mod observe;
 mod options;
 mod partial_segments;
+mod passwords;
 mod primary;
 mod read_only;
 mod rebuild;

@@ -19,7 +19,7 @@ use crate::error::{PostgresError, file_error};
 use crate::guard::client::Client;
 use crate::monitor::Monitor;
 use crate::settings::{ListenMode, ROLE_AGENT, ROLE_MAINTENANCE, Settings};
-use crate::sql::Session;
+use crate::sql::{Endpoint, Session};
 use crate::state::{self, State, StateFile};
 
 pub(crate) const RELOAD: &str = "SELECT pg_reload_conf()";
@@ -31,6 +31,8 @@ pub struct Replica {
     pub(crate) files: ConfigFiles,
     pub(crate) tls: Tls,
     timing: Mutex<TimingProfile>,
+    /// See [`Self::secret_version`].
+    pub(crate) secret_version: Mutex<Option<u32>>,
     /// Version of the certificate file that PostgreSQL has loaded.
     pub(crate) loaded_certificate: Mutex<Option<FileVersion>>,
     pub(crate) state_file: Arc<StateFile>,
@@ -74,6 +76,7 @@ impl Replica {
             state_file: Arc::new(state_file),
             disk: Arc::default(),
             timing: Mutex::default(),
+            secret_version: Mutex::default(),
             run: Mutex::new(None),
             lease_lost: Mutex::new(None),
             unlogged_tables: Mutex::default(),
@@ -168,49 +171,33 @@ impl Replica {
 
     /// Opens a dedicated superuser connection.
     pub(crate) async fn new_session(&self) -> Result<Session, PostgresError> {
-        let password = self
-            .settings
-            .secret
-            .password(&self.settings.unit, ROLE_AGENT);
-        let database = self.settings.application.as_str();
-        let address = self.settings.address;
+        let settings = &self.settings;
+        let pgdata = self.pgdata();
+        let endpoint = match settings.listen {
+            ListenMode::Network => Endpoint::Network(&self.tls, settings.address),
+            ListenMode::Socket => Endpoint::Socket(&pgdata, settings.address.port()),
+        };
 
-        match self.settings.listen {
-            ListenMode::Network => {
-                Session::connect(&self.tls, address, ROLE_AGENT, &password, database).await
-            }
-            ListenMode::Socket => {
-                Session::connect_unix(
-                    &self.pgdata(),
-                    address.port(),
-                    ROLE_AGENT,
-                    &password,
-                    database,
-                )
-                .await
-            }
-        }
+        let (session, version) = settings
+            .log_in(endpoint, ROLE_AGENT, settings.application.as_str())
+            .await?;
+        *lock(&self.secret_version) = Some(version);
+        Ok(session)
+    }
+
+    /// The version of the platform secret whose password the server has last accepted. `None` before the first login.
+    pub fn secret_version(&self) -> Option<u32> {
+        *lock(&self.secret_version)
     }
 
     /// Opens a connection that has the application's privileges and cannot gain others.
     pub(crate) async fn maintenance_session(&self) -> Result<Session, PostgresError> {
-        let Settings {
-            secret,
-            unit,
-            address,
-            application,
-            ..
-        } = &self.settings;
-        let password = secret.password(unit, ROLE_MAINTENANCE);
-
-        Session::connect(
-            &self.tls,
-            *address,
-            ROLE_MAINTENANCE,
-            &password,
-            application.as_str(),
-        )
-        .await
+        let settings = &self.settings;
+        let endpoint = Endpoint::Network(&self.tls, settings.address);
+        let (session, _) = settings
+            .log_in(endpoint, ROLE_MAINTENANCE, settings.application.as_str())
+            .await?;
+        Ok(session)
     }
 
     /// Drops the cached connections after the server has stopped or stalled.

@@ -39,6 +39,32 @@ const OPTIONS: &str = "-c synchronous_commit=local -c search_path=pg_catalog,pg_
     -c standard_conforming_strings=on -c DateStyle=ISO -c TimeZone=UTC -c jit=off -c exit_on_error=off \
     -c idle_in_transaction_session_timeout=10s -c client_connection_check_interval=500";
 
+/// Where a server listens.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Endpoint<'a> {
+    Network(&'a Tls, SocketAddr),
+    /// The socket's directory, and the port in its name.
+    Socket(&'a Path, u16),
+}
+
+impl Endpoint<'_> {
+    pub(crate) async fn connect(
+        self,
+        role: &str,
+        password: &str,
+        database: &str,
+    ) -> Result<Session, PostgresError> {
+        match self {
+            Self::Network(tls, address) => {
+                Session::connect(tls, address, role, password, database).await
+            }
+            Self::Socket(dir, port) => {
+                Session::connect_unix(dir, port, role, password, database).await
+            }
+        }
+    }
+}
+
 /// A database connection, closed when dropped.
 #[derive(Debug)]
 pub(crate) struct Session {

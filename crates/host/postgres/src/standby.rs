@@ -18,7 +18,7 @@ use crate::exchange;
 use crate::lifecycle::POLL;
 use crate::replica::{RELOAD, Replica};
 use crate::settings::ROLE_REPLICATION;
-use crate::sql::{Session, field, flag, literal};
+use crate::sql::{Endpoint, Session, field, flag, literal};
 use crate::state::Upstream;
 use crate::wal::{self, History};
 
@@ -155,10 +155,6 @@ impl Replica {
         &self,
         upstream: &Upstream,
     ) -> Result<Session, PostgresError> {
-        let password = self
-            .settings
-            .secret
-            .password(&self.settings.unit, ROLE_REPLICATION);
         let as_database = || {
             Tls::new(
                 &Identity::from_file(&self.settings.database_identity)?,
@@ -167,14 +163,12 @@ impl Replica {
         };
 
         let tls = as_database().map_err(PostgresError::Identity)?;
-        let session = Session::connect(
-            &tls,
-            upstream.address,
-            ROLE_REPLICATION,
-            &password,
-            "postgres",
-        )
-        .await?;
+        let endpoint = Endpoint::Network(&tls, upstream.address);
+        let (session, version) = self
+            .settings
+            .log_in(endpoint, ROLE_REPLICATION, "postgres")
+            .await?;
+        self.files.set_upstream_version(version);
 
         self.check_major_version(&session).await?;
         Ok(session)

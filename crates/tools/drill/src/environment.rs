@@ -215,8 +215,6 @@ fn units(
     application: &str,
     files: Vec<UnitsFile>,
 ) -> Result<BTreeMap<UnitId, UnitEndpoints>, Failure> {
-    let path = key_dir(data).join("secret");
-    let secret = Keyring::read(&path).map_err(Failure::file("read", &path))?;
     let mut units = BTreeMap::<UnitId, UnitEndpoints>::new();
     for file in files {
         for entry in file
@@ -224,12 +222,14 @@ fn units(
             .into_iter()
             .filter(|entry| entry.application.as_str() == application)
         {
+            let path = data.join(format!("dc/{}/keyring.json", file.dc));
+            let keyring = Keyring::read(&path).map_err(Failure::file("read", &path))?;
             let replica = ReplicaEndpoint {
                 host: entry.host,
                 port: entry.port,
                 database: entry.database,
                 user: SUPERUSER.to_owned(),
-                password: Secret(secret.password(&entry.unit, SUPERUSER)),
+                password: Secret(keyring.password(&entry.unit, SUPERUSER)),
                 certificate: data.join(format!("dc/{}/identity/agent.pem", file.dc)),
             };
             let unit = units.entry(entry.unit).or_default();
@@ -323,6 +323,7 @@ mod tests {
                 "role": "shop", "slots": ["0-5460"]});
             let file = json!({"dc": dc, "gateway": format!("http://{host}:8080"), "mesh": "", "units": [unit]});
             fs::create_dir_all(data.join("dc").join(dc)).unwrap();
+            fs::write(data.join("dc").join(dc).join("keyring.json"), "s3cret\n").unwrap();
             fs::write(
                 data.join("dc").join(dc).join("units.json"),
                 file.to_string(),
@@ -331,7 +332,6 @@ mod tests {
         }
 
         fs::create_dir(data.join("dc/b")).unwrap();
-        fs::write(data.join("secret"), "s3cret\n").unwrap();
 
         let units = |application| units(data, application, units_files(data).unwrap()).unwrap();
         assert_eq!((units("shop").len(), units("other").len()), (1, 0));

@@ -30,6 +30,7 @@ impl Environment {
         let key = SigningRequest::new().map_err(failed)?;
         let request = DatabaseCredentialsRequest {
             request: key.pem().to_owned(),
+            secret_version: None,
         };
         let DatabaseCredentials {
             certificate,

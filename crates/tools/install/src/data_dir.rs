@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use dujiang_api::DcId;
+use dujiang_pki::KeyStore;
 use dujiang_postgres::{Installation, shared_memory};
 use dujiang_service::layout::{HOSTS_DIR, MARKER_FILE};
 use dujiang_service::{control_servers, files};
@@ -40,7 +41,6 @@ const PURGING: &str = "purging";
 const FORMAT: u32 = 6;
 /// The PostgreSQL user must be able to traverse the directory; secret files have their own modes.
 const MODE_DIR: u32 = 0o755;
-const SECRET_BYTES: usize = 32;
 
 /// Path of the local operator's certificate, which the CLI uses by default.
 pub fn operator_file(data: &Path) -> PathBuf {
@@ -170,37 +170,10 @@ pub struct Lock {
 }
 
 impl DataDir {
-    /// Like [`Self::create`], and generates the platform secret if it is missing.
+    /// Like [`Self::create`], for a directory that gets new root keys unless it has some.
     pub fn prepare(path: &Path) -> Result<Self, Failure> {
         let data = Self::create(path)?;
-        data.ensure_secret().map(|()| data)
-    }
-
-    /// Gives a new platform the secret of an earlier one, so that it can decrypt that platform's backups. Fails if the
-    /// directory has another secret.
-    pub fn import_secret(path: &Path, file: &Path) -> Result<(), Failure> {
-        let secret = fs::read(file).map_err(io_error("read", file))?;
-        if !data_encoding::HEXLOWER
-            .decode(secret.trim_ascii())
-            .is_ok_and(|bytes| bytes.len() == SECRET_BYTES)
-        {
-            return Err(Failure::usage(format!(
-                "{} is not a platform secret",
-                file.display()
-            )));
-        }
-
-        let target = Self::create(path)?.join("secret");
-        match files::if_exists(fs::read(&target)).map_err(io_error("read", &target))? {
-            None => files::write_durably(&target, &secret, files::MODE_SECRET)
-                .map_err(io_error("write", &target)),
-            Some(existing) if existing.trim_ascii() == secret.trim_ascii() => Ok(()),
-            Some(_) => Err(Failure::usage(format!(
-                "the platform in {} has another secret",
-                path.display()
-            ))
-            .hint("select an empty directory with --data DIR")),
-        }
+        data.check_root_keys().map(|()| data)
     }
 
     /// Opens the directory, initializing it if it is missing or empty. Rejects foreign files and other formats.
@@ -434,26 +407,17 @@ impl DataDir {
         })
     }
 
-    /// Generates the platform secret, from which database passwords are derived.
-    fn ensure_secret(&self) -> Result<(), Failure> {
-        let path = self.join("secret");
-        if path.exists() {
+    /// New root keys would not yield the passwords of existing databases.
+    fn check_root_keys(&self) -> Result<(), Failure> {
+        if KeyStore::exists(self.path()) || self.replica_dirs().next().is_none() {
             return Ok(());
         }
 
-        if self.replica_dirs().next().is_some() {
-            return Err(Failure::failed(format!(
-                "{} is missing, and database passwords depend on it",
-                path.display()
-            ))
-            .hint(
-                "restore the file from a backup, or copy it from a control host of this platform",
-            ));
-        }
-
-        let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; SECRET_BYTES]>());
-        files::write_durably(&path, secret.as_bytes(), files::MODE_SECRET)
-            .map_err(io_error("write", &path))
+        Err(Failure::failed(format!(
+            "{} has databases, but their platform secret is missing",
+            self.path().display()
+        ))
+        .hint("restore the file keys/root.json"))
     }
 }
 
@@ -484,7 +448,6 @@ fn io_error(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
 
@@ -504,14 +467,7 @@ pub(crate) mod tests {
     fn creates_reopens_and_locks() {
         let (_dir, path) = scratch();
         let data = DataDir::prepare(&path).unwrap();
-        let secret = fs::read_to_string(path.join("secret")).unwrap();
-        assert_eq!(secret.len(), 2 * SECRET_BYTES);
-        assert_eq!(
-            fs::metadata(path.join("secret")).unwrap().mode() & 0o777,
-            0o600
-        );
         assert_eq!(DataDir::prepare(&path).unwrap(), data);
-        assert_eq!(fs::read_to_string(path.join("secret")).unwrap(), secret);
 
         let lock = data.lock().unwrap().unwrap();
         assert_eq!(data.lock().unwrap().unwrap_err(), std::process::id());
@@ -538,9 +494,9 @@ pub(crate) mod tests {
         fs::write(path.join("dujiang.json.new"), "{").unwrap();
         DataDir::prepare(&path).unwrap();
         fs::remove_dir_all(path.join("run")).unwrap();
-        fs::remove_file(path.join("secret")).unwrap();
+
         DataDir::prepare(&path).unwrap();
-        assert!(path.join("secret").exists());
+        assert!(path.join("run").exists());
     }
 
     #[test]
@@ -548,7 +504,7 @@ pub(crate) mod tests {
         let (_dir, path) = scratch();
         DataDir::prepare(&path).unwrap();
         fs::create_dir_all(path.join("dc/chengdu-1/units/unit-1")).unwrap();
-        fs::remove_file(path.join("secret")).unwrap();
+
         assert_rejected(&path, "secret is missing");
     }
 

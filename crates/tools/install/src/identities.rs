@@ -8,12 +8,12 @@ use dujiang_agent::IdentityDir;
 use dujiang_api::HostId;
 use dujiang_api::host::HostSpec;
 use dujiang_pki::{
-    Bundle, CertificateAuthority, Error, Identity, IssuancePolicy, KeyName, KeyStore, Role,
-    SpiffeId, write_ca_file,
+    Bundle, CertificateAuthority, Error, Identity, KeyName, KeyStore, Role, SpiffeId, write_ca_file,
 };
 
 use crate::data_dir::{DataDir, operator_file};
 use crate::failure::Failure;
+use crate::initial_keys;
 use crate::manifest::Manifest;
 use crate::os_user::{certificate_name, current_user};
 
@@ -33,12 +33,7 @@ pub(crate) struct Issuer {
 impl Issuer {
     /// Loads the root keys, creating them on the first start.
     pub(crate) fn prepare(data: &DataDir, manifest: &Manifest) -> Result<Self, Failure> {
-        let policy = IssuancePolicy {
-            lifetime_s: manifest.settings.certificates.lifetime_s,
-        };
-        KeyStore::create(data.path(), &manifest.platform, policy)
-            .map_err(|error| Failure::because("cannot create the root keys", &error))?;
-
+        initial_keys::create(data, manifest, None)?;
         Self::open(data)
     }
 

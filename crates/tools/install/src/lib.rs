@@ -4,11 +4,11 @@
 mod batch;
 pub mod data_dir;
 mod duration;
-pub mod evidence_key;
 mod failure;
 pub mod first_user;
 pub mod host;
 mod identities;
+pub mod initial_keys;
 pub mod manifest;
 mod merge;
 mod os_user;

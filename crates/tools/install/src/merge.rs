@@ -21,7 +21,6 @@ use serde_json::{Value, json};
 
 use crate::batch::validate_batch;
 use crate::data_dir::{ACCESS_FILE, DataDir, MANIFEST_FILE, OIDC_FILE, is_installed_host};
-use crate::evidence_key;
 use crate::failure::Failure;
 use crate::manifest::Manifest;
 
@@ -237,7 +236,6 @@ async fn stored<I: Clone + Display + Ord, S: Kind>(
 
 /// Writes the manifest's settings that control servers read from files.
 pub(crate) fn write_settings(manifest: &Manifest, data: &DataDir) -> Result<(), Failure> {
-    evidence_key::load_or_generate(data.path(), Some(manifest.evidence))?;
     manifest.oidc.as_ref().map_or_else(
         || data.remove(OIDC_FILE),
         |oidc| data.write(OIDC_FILE, oidc),

@@ -24,6 +24,8 @@ pub(crate) struct Gateway {
     /// The UID of the store, which names the bucket of the probe objects.
     pub(crate) uid: String,
     pub(crate) dir: PathBuf,
+    /// The versions of the store's key that it was started with.
+    pub(crate) key_versions: Vec<u32>,
     /// The report without its buckets.
     pub(crate) health: Mutex<StorageReport>,
     buckets: Mutex<(Option<FileVersion>, Arc<Buckets>)>,
@@ -41,6 +43,7 @@ impl Gateway {
         Ok(Self {
             upstream: Upstream::new(&assignment, address)?,
             address,
+            key_versions: assignment.key.numbers(),
             uid: assignment.uid,
             dir,
             health: Mutex::new(StorageReport::failed("starting".to_owned())),

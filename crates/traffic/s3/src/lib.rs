@@ -5,11 +5,12 @@
 //! ```
 //!
 //! It alone has the store's credentials. The sidecar's certificate selects the bucket, and the program's signature must
-//! match that bucket's key. A request is never passed on as it came: the gateway builds a new one from the parts that it
+//! match the sidecar's key. A request is never passed on as it came: the gateway builds a new one from the parts that it
 //! understands. It also creates, measures and erases buckets, as its agent's file tells it, and needs no control plane.
 
 mod bucket;
 mod chunked;
+mod connection_key;
 mod error;
 mod gateway;
 mod monitor;
@@ -30,6 +31,7 @@ use dujiang_service::http::{Limits, Server};
 use futures_util::future::LocalBoxFuture;
 use tokio::net::TcpListener;
 
+use crate::connection_key::KeyedListener;
 use crate::gateway::Gateway;
 
 const LIMITS: Limits = Limits {
@@ -64,7 +66,7 @@ pub fn run(
         let server = Server::new(proxy::router(Arc::clone(&gateway)), LIMITS);
 
         tokio::select! {
-            () = server.serve(listener, shutdown) => {}
+            () = server.serve(KeyedListener(listener), shutdown) => {}
             () = monitor::probe_store(&gateway) => {}
             () = monitor::maintain_buckets(&gateway) => {}
         }

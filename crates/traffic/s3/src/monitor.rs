@@ -76,6 +76,7 @@ pub(crate) async fn maintain_buckets(gateway: &Arc<Gateway>) {
     loop {
         tasks.retain(|_, task| !task.is_finished());
         let mut report = lock(&gateway.health).clone();
+        report.key_versions.clone_from(&gateway.key_versions);
 
         for (assigned, bucket) in gateway.buckets().values() {
             report

@@ -16,6 +16,7 @@ use jiff::Timestamp;
 
 use crate::bucket::Bucket;
 use crate::chunked::Decoder;
+use crate::connection_key::ConnectionKey;
 use crate::error::Error;
 use crate::gateway::Gateway;
 use crate::request::{DECODED_LENGTH, Operation, S3Request, check_key, parse_query};
@@ -29,7 +30,10 @@ const DELETIONS_MAX: usize = 1_000;
 const CONCURRENT_DELETIONS: usize = 16;
 
 pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
-    let readiness = |State(gateway): State<Arc<Gateway>>| {
+    let readiness = |State(gateway): State<Arc<Gateway>>,
+                     Extension(key): Extension<ConnectionKey>,
+                     headers: HeaderMap| {
+        key.set_from(&headers);
         std::future::ready(if gateway.is_ready() {
             StatusCode::OK
         } else {
@@ -47,6 +51,7 @@ pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
 async fn serve(
     State(gateway): State<Arc<Gateway>>,
     Extension(peer): Extension<Peer>,
+    Extension(key): Extension<ConnectionKey>,
     request: Request,
 ) -> Result<Response, Error> {
     let buckets = gateway.buckets();
@@ -72,7 +77,9 @@ async fn serve(
     };
     let credentials = Credentials {
         access_key: assigned.id.clone(),
-        secret_key: assigned.secret_key.clone(),
+        secret_key: key
+            .get()
+            .ok_or(Error::AccessDenied("connect through AWS_ENDPOINT_URL"))?,
     };
     message.verify(&credentials, Timestamp::now())?;
 

@@ -12,6 +12,7 @@ use deadpool::managed::{
     self, Metrics, Object, PoolError, QueueMode, RecycleError, RecycleResult, TimeoutType, Timeouts,
 };
 use dujiang_api::units_file::LocalUnit;
+use dujiang_api::versioned_secret::VersionedSecret;
 use dujiang_api::{Code, UnitId};
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::{Keyring, credential_name};
@@ -22,6 +23,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_postgres::Config;
+use tokio_postgres::error::SqlState;
 
 use crate::failure::Failure;
 use crate::session::Session;
@@ -152,11 +154,9 @@ pub(crate) struct SessionManager {
 
 impl SessionManager {
     /// Reads the password for each connection, because a rotation can reach the units file before the keyring's file.
-    fn config(&self) -> Config {
+    fn passwords(&self) -> VersionedSecret {
         let (unit, name) = &self.credential;
-        let mut config = self.config.clone();
-        config.password(self.keyring.reloaded().password(unit, name));
-        config
+        self.keyring.reloaded().passwords(unit, name)
     }
 
     async fn open_socket(&self) -> io::Result<(TcpStream, IpAddr)> {
@@ -179,17 +179,29 @@ impl SessionManager {
         Ok((stream, address))
     }
 
+    /// While the platform secret is rotated, the database may have the password of any trusted version.
     async fn connect(&self) -> Result<Session, Failure> {
-        let (stream, address) = self.open_socket().await.map_err(|error| {
-            Failure::unavailable(
-                &format!("the unit's database cannot be reached: {}", error.kind()),
-                None,
-            )
-        })?;
+        let passwords = self.passwords();
+        let mut fallbacks = passwords.fallbacks().into_iter();
+        let mut config = self.config.clone();
+        config.password(passwords.active().value.0);
 
-        Session::connect(stream, address, &self.config(), &self.tls)
-            .await
-            .map_err(not_connected)
+        loop {
+            let (stream, address) = self.open_socket().await.map_err(|error| {
+                Failure::unavailable(
+                    &format!("the unit's database cannot be reached: {}", error.kind()),
+                    None,
+                )
+            })?;
+
+            let result = Session::connect(stream, address, &config, &self.tls).await;
+            match (result, fallbacks.next()) {
+                (Err(error), Some(next)) if error.code() == Some(&SqlState::INVALID_PASSWORD) => {
+                    config.password(next.value.0);
+                }
+                (result, _) => return result.map_err(not_connected),
+            }
+        }
     }
 }
 
@@ -356,11 +368,8 @@ mod tests {
         );
         write(1);
 
-        let expected = master.password(&entry.unit, "app/1");
-        assert_eq!(
-            pool.sessions.manager().config().get_password(),
-            Some(expected.as_bytes())
-        );
+        let expected = master.passwords(&entry.unit, "app/1");
+        assert_eq!(pool.sessions.manager().passwords(), expected);
     }
 
     #[tokio::test]

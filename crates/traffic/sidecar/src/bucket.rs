@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::object_store::READINESS_PATH;
+use dujiang_api::object_store::{READINESS_PATH, SECRET_KEY_HEADER};
 use dujiang_pki::{AllowedPeers, Connector, Role};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional_with_sizes};
 use tokio::net::{TcpListener, TcpStream};
@@ -39,11 +39,13 @@ async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
     let connector = Connector::new(&context.identity, AllowedPeers::roles(&[Role::Gateway]))
         .map_err(io::Error::other)?;
 
+    let secret_key = context.key.bucket_secret().0;
+
     // If none is ready, the nearest is used: a store that cannot be written can often still be read.
     let mut chosen = None;
     for address in context.bindings()?.s3_gateways {
         let Ok(Ok((stream, is_ready))) =
-            timeout(CONNECT_TIMEOUT, connect(&connector, address)).await
+            timeout(CONNECT_TIMEOUT, connect(&connector, address, &secret_key)).await
         else {
             continue;
         };
@@ -60,16 +62,19 @@ async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// A connection to a gateway, and whether that is ready.
+/// A connection to a gateway, and whether that is ready. Every later request on it must be signed with `secret_key`.
 async fn connect(
     connector: &Connector,
     address: SocketAddr,
+    secret_key: &str,
 ) -> io::Result<(TlsStream<TcpStream>, bool)> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
 
     let mut stream = connector.connect(address.ip(), stream).await?;
-    let probe = format!("HEAD {READINESS_PATH} HTTP/1.1\r\nHost: {address}\r\n\r\n");
+    let probe = format!(
+        "HEAD {READINESS_PATH} HTTP/1.1\r\nHost: {address}\r\n{SECRET_KEY_HEADER}: {secret_key}\r\n\r\n"
+    );
     stream.write_all(probe.as_bytes()).await?;
     stream.flush().await?;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::bindings::cache_generation;
-use dujiang_pki::{AllowedPeers, Connector, Role};
+use dujiang_pki::{AllowedPeers, ApplicationKey, Connector, Role};
 use dujiang_redis::Relay;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -36,6 +36,9 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
                     identity: context.identity.clone(),
                     key: context.key.clone(),
                     routes: context.cache_route.subscribe(),
+                    cache_key: Arc::new(move || {
+                        Some(ApplicationKey(context.bindings().ok()?.cache_key))
+                    }),
                 };
                 durable.serve(client).await;
             } else if let Err(error) = relay(&context, &mut client).await {

@@ -14,7 +14,7 @@ use super::local_units::LocalUnits;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  dujiang-bank audit --units DATA/dc/DC/units.json --secret DATA/secret --identity DATA/dc/DC/identity/application-bank.pem")]
+  dujiang-bank audit --units DATA/dc/DC/units.json --secret DATA/dc/DC/keyring.json --identity DATA/dc/DC/identity/application-bank.pem")]
 pub(crate) struct Args {
     /// The units file written by the agent. Repeat the three options for each data center with a part of a split unit.
     #[arg(long, value_name = "FILE", required = true)]

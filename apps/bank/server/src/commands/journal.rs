@@ -20,7 +20,7 @@ pub(crate) enum Command {
     /// Prints a checkpoint for each journal. Store it outside the bank's control and pass it next time to
     /// detect a rewritten or truncated chain.
     #[command(after_help = "Examples:
-  dujiang-bank journal verify --units DATA/dc/DC/units.json --secret DATA/secret --identity DATA/dc/DC/identity/application-bank.pem
+  dujiang-bank journal verify --units DATA/dc/DC/units.json --secret DATA/dc/DC/keyring.json --identity DATA/dc/DC/identity/application-bank.pem
   dujiang-bank journal verify --file journals.jsonl --checkpoint 5f0c…:1200:9a3e…")]
     Verify(VerifyArgs),
     /// Prints the journals of the local units as JSON Lines.

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dujiang_api::HostId;
@@ -31,6 +32,11 @@ pub(crate) struct Member {
     dir: TempDir,
     /// Keeps the port from other tests while the server is down.
     _reservation: TcpSocket,
+}
+
+/// A version of the application's key.
+pub(crate) fn version(number: u32) -> ApplicationKey {
+    ApplicationKey(Secret(format!("version {number}")))
 }
 
 fn spawn_server(dir: &Path) -> Child {
@@ -94,6 +100,8 @@ pub(crate) struct Fixture {
     pub(crate) members: Vec<Member>,
     pub(crate) status: CacheStatus,
     pub(crate) key: ApplicationKey,
+    /// The trusted versions of the application's key, the active one first.
+    pub(crate) keys: watch::Sender<Vec<ApplicationKey>>,
     /// The relay's port.
     pub(crate) port: u16,
     pub(crate) has_leader: bool,
@@ -112,6 +120,7 @@ impl Fixture {
         let mut cache = Self {
             members: vec![Member::start(&ca, &key, "a"), Member::start(&ca, &key, "b")],
             status: CacheStatus::default(),
+            keys: watch::Sender::new(vec![version(1)]),
             key: key.clone(),
             port: listener.local_addr().unwrap().port(),
             has_leader: true,
@@ -121,7 +130,9 @@ impl Fixture {
             started: Instant::now(),
         };
 
+        let keys = cache.keys.subscribe();
         let relay = Relay {
+            cache_key: Arc::new(move || keys.borrow().first().cloned()),
             identity: ca.identity("dc/b/application/shop"),
             key,
             routes: cache.routes.subscribe(),
@@ -139,7 +150,9 @@ impl Fixture {
     /// Runs each driver, and then the election.
     pub(crate) async fn step(&mut self) {
         let now_ms = 2 * LEASE_MS + u64::try_from(self.started.elapsed().as_millis()).unwrap();
+        let keys = self.keys.borrow().clone();
         let directive = Directive {
+            keys: &keys,
             status: &self.status,
             is_current: true,
             memory_mib: 16,
@@ -190,6 +203,22 @@ impl Fixture {
             cache.status.meets(READY) && cache.status.is_primary(&cache.members[index].host)
         })
         .await;
+    }
+
+    /// Whether the primary admits a client with this version of the key, according to its own ACL.
+    pub(crate) async fn admits(&self, number: u32) -> bool {
+        let route = self.status.route().unwrap();
+        let password = version(number).cache_password(&format!("durable/client/{}", route.epoch));
+        let identity = self.members[0].dir.path().join(IDENTITY_FILE);
+
+        let mut client = Command::new(executable().replace("-server", "-cli"));
+        client.args(["--tls", "-p", &route.address.port().to_string()]);
+        for option in ["--cert", "--key", "--cacert"] {
+            client.arg(option).arg(&identity);
+        }
+        client.args(["AUTH", &format!("client-{}", route.epoch), &password]);
+
+        client.output().await.unwrap().stdout.starts_with(b"OK")
     }
 
     /// Sends commands whose replies have one line through the relay.

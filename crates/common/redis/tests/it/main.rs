@@ -10,7 +10,7 @@ use dujiang_api::cache::REPLICATED;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, version};
 
 #[tokio::test]
 async fn switchovers_fail_no_command_and_lose_nothing() {
@@ -25,6 +25,17 @@ async fn switchovers_fail_no_command_and_lose_nothing() {
         .unwrap();
     let mut output = BufReader::new(client.stdout.take().unwrap()).lines();
     assert_eq!(output.next_line().await.unwrap().unwrap(), "ready");
+
+    // The application's key is rotated, so the open connections need another password at the next primary.
+    for trusted in [vec![1, 2], vec![2, 1], vec![2]] {
+        cache
+            .keys
+            .send_replace(trusted.iter().copied().map(version).collect());
+        cache.step().await;
+        for number in [1, 2] {
+            assert_eq!(cache.admits(number).await, trusted.contains(&number));
+        }
+    }
 
     // The primary's host is drained.
     cache.members[0].state.is_leaving = true;

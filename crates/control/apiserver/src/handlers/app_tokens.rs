@@ -16,7 +16,7 @@ pub(super) async fn jwks(State(app): State<App>) -> ApiResult<axum::Json<Jwks>> 
     let keys = if is_production(&app)? {
         Jwks::default()
     } else {
-        app.trust.token_issuer.jwks()
+        app.trust.keys.current().token_keys(app.now())
     };
     Ok(axum::Json(keys))
 }
@@ -60,7 +60,8 @@ pub fn issue(app: &App, application: &Application, request: &AppTokenRequest) ->
         return Err(ApiError::new(Code::Forbidden, detail));
     }
 
-    let token = app.trust.token_issuer.issue(name, request);
+    let issuer = app.trust.keys.current().token_issuer();
+    let token = issuer.and_then(|issuer| issuer.issue(name, request));
     token.map_err(ApiError::internal)
 }
 

@@ -2,11 +2,9 @@
 
 use axum::extract::{Extension, State};
 use dujiang_api::host::HostSpec;
-use dujiang_api::protocol::{
-    Certificate, CertificatesReply, CertificatesRequest, HostKeys, Secret,
-};
+use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest, HostKeys};
 use dujiang_api::{AppId, Code, HostId};
-use dujiang_pki::{ApplicationKey, Keyring, Peer, Role, SpiffeId, credential_name};
+use dujiang_pki::{ApplicationKeys, KeyName, Peer, Role, SpiffeId, credential_name};
 
 use crate::body::Json;
 use crate::error::{ApiError, ApiResult};
@@ -98,7 +96,9 @@ pub(super) async fn keyring(
         .units
         .iter()
         .filter(|(_, unit)| unit.status.placement_on(&host).is_some());
-    let master = Keyring::new(app.trust.secret.0.as_bytes());
+    let root = app.trust.keys.current();
+    let secret = root.secret(KeyName::PlatformSecret);
+    let master = root.keyring();
     let mut keys = master.export(local.map(|(name, unit)| {
         (
             name,
@@ -120,7 +120,7 @@ pub(super) async fn keyring(
             keys.passwords
                 .entry(name.clone())
                 .or_default()
-                .insert(role.clone(), Secret(master.password(name, &role)));
+                .insert(role.clone(), master.passwords(name, &role));
         }
     }
 
@@ -129,11 +129,12 @@ pub(super) async fn keyring(
         .values()
         .filter(|application| application.runs_on(&host))
     {
-        let key = ApplicationKey::of(&app.trust.secret, &application.metadata);
+        let key = ApplicationKeys::of(&secret, &application.metadata);
         keys.application_keys
             .insert(application.metadata.uid.clone(), key.0);
     }
 
+    keys.stamp = root.stamp(KeyName::PlatformSecret);
     Ok(axum::Json(keys))
 }
 

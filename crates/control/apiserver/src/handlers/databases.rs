@@ -12,9 +12,8 @@ use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsReque
 use dujiang_api::host::HostSpec;
 use dujiang_api::loss::{LossManifest, UnitLosses};
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::protocol::Secret;
 use dujiang_api::unit::UnitSpec;
-use dujiang_pki::{Keyring, READ_ONLY_DATABASE_ROLE, SpiffeId};
+use dujiang_pki::{READ_ONLY_DATABASE_ROLE, SpiffeId};
 use futures_util::future::join_all;
 
 use crate::body::Json;
@@ -37,7 +36,7 @@ pub(super) async fn credentials(
 ) -> ApiResult<axum::Json<DatabaseCredentials>> {
     require_live(&app.require::<ApplicationSpec>(&name).await?.metadata)?;
     let ca = app.trust.ca();
-    let keyring = Keyring::new(app.trust.secret.0.as_bytes());
+    let keyring = app.trust.keys.current().keyring();
     let cache = app.cache();
     let certificate = ca.sign_for(
         &body.request,
@@ -50,17 +49,27 @@ pub(super) async fn credentials(
         .units
         .iter()
         .filter(|(_, unit)| unit.spec.application.as_str() == name);
-    let passwords = units.map(|(id, _)| {
-        (
+    let number = body
+        .secret_version
+        .unwrap_or_else(|| keyring.secret_version());
+    let unknown = || {
+        ApiError::invalid(format!(
+            "secret_version: the platform secret has no version {number}"
+        ))
+    };
+    let mut passwords = BTreeMap::new();
+    for (id, _) in units {
+        let versions = keyring.passwords(id, READ_ONLY_DATABASE_ROLE);
+        passwords.insert(
             id.clone(),
-            Secret(keyring.password(id, READ_ONLY_DATABASE_ROLE)),
-        )
-    });
+            versions.get(number).ok_or_else(unknown)?.value.clone(),
+        );
+    }
 
     Ok(axum::Json(DatabaseCredentials {
         certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
         ca_certificate: ca.certificate().to_owned(),
-        passwords: passwords.collect(),
+        passwords,
     }))
 }
 

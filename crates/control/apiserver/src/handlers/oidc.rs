@@ -44,7 +44,7 @@ pub(super) async fn complete(
 ) -> ApiResult<Response> {
     let config = load_config(&app)?;
     let store = app.audit_log.store();
-    let known_device = devices::user_of(store, &app.trust.secret, &headers)
+    let known_device = devices::user_of(store, &app.trust.secret().active().value, &headers)
         .await?
         .is_some();
     let action = Action::SessionsCreate;

@@ -66,7 +66,12 @@ pub(super) async fn login(
     Json(request): Json<Credentials>,
 ) -> ApiResult<Response> {
     let name = request.user.trim().to_owned();
-    let device_user = devices::user_of(app.audit_log.store(), &app.trust.secret, &headers).await?;
+    let device_user = devices::user_of(
+        app.audit_log.store(),
+        &app.trust.secret().active().value,
+        &headers,
+    )
+    .await?;
     let known_device = device_user.as_ref() == Some(&name);
     let attempt = Attempt {
         action: Action::SessionsCreate,
@@ -383,7 +388,11 @@ pub(super) fn no_session() -> ApiError {
 
 pub(super) async fn login_response(app: &App, active: &ActiveSession) -> ApiResult<Response> {
     let session = session(app, &active.name, active.grants(), Some(active)).await?;
-    let browser = devices::cookie(&app.trust.secret, &active.name, &active.user.value);
+    let browser = devices::cookie(
+        &app.trust.secret().active().value,
+        &active.name,
+        &active.user.value,
+    );
     Ok((
         with_cookies(&[sessions::cookie(&active.token), browser]),
         axum::Json(session),

@@ -118,3 +118,15 @@ async fn deleted_bucket_is_restored_by_declaring_it() {
     until(&server, &hosts, &[True, True]).await;
     assert_eq!(server.get(BUCKET).await["metadata"]["uid"], uid);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rotation_reaches_every_host_of_the_store() {
+    let (server, hosts) = start().await;
+    let rotation = json!({"keys": ["object-store"], "overlap_s": 0});
+    hosts.run(&server, "rotate-keys", rotation).await;
+
+    for name in ["a", "b", "c"] {
+        let assignment = hosts.assignment(name).await;
+        assert_eq!(assignment.object_stores[OBJECT_STORE].key.numbers(), [2]);
+    }
+}

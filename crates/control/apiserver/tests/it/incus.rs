@@ -263,6 +263,19 @@ impl Cloud {
 fn incus_conforms() {
     with_cluster(async |cloud| {
         run(&mut Command::new(cloud.dir.join("join")));
+        let before = cloud.query("/1.0/certificates");
+        let rotation = json!({"keys": ["engine-client"], "overlap_s": 0});
+        cloud
+            .finish(cloud.request("rotate-keys", rotation).await)
+            .await;
+
+        // The suite then runs with the certificate that has replaced the first one.
+        let after = cloud.query("/1.0/certificates");
+        assert_ne!(after, before);
+        assert_eq!(
+            after.as_array().unwrap().len(),
+            before.as_array().unwrap().len()
+        );
         crate::incus_conformance::check(&cloud.server).await;
     });
 }

@@ -1,10 +1,11 @@
 //! The behavior of Incus on which the cloud service relies. The fake must show it here, and the real one in `incus.rs`.
 
+use dujiang_pki::KeyName;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::fake_incus::{self, VOLUMES};
-use crate::server::{ENGINE_IDENTITY, TestServer};
+use crate::server::TestServer;
 use crate::tenants::make_cloud;
 
 const INSTANCE: &str = "/instances/web";
@@ -20,7 +21,11 @@ pub(crate) struct Engine {
 impl Engine {
     pub(crate) async fn connect(server: &TestServer) -> Self {
         let incus = server.get("/v1/pools/dev-test").await["spec"]["incus"].take();
-        let http = ENGINE_IDENTITY.http_client(incus["fingerprint"].as_str().unwrap());
+        let keys = server.ca.keys().current();
+        let identity = keys
+            .engine_identity(keys.active(KeyName::EngineClient).number)
+            .unwrap();
+        let http = identity.http_client(incus["fingerprint"].as_str().unwrap());
         Self {
             http: http.unwrap().build().unwrap(),
             url: incus["url"].as_str().unwrap().to_owned(),

@@ -3,20 +3,17 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Problem;
 use dujiang_api::platform::TimingProfile;
-use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Extensions, Server, Trust};
 use dujiang_cluster::clock::Clock;
 use dujiang_cluster::controller;
 use dujiang_delivery::ArtifactStore;
-use dujiang_evidence::{SignatureAlgorithm, Signer};
-use dujiang_failover::Signing;
 use dujiang_pki::testing::TestCa;
-use dujiang_pki::{AllowedPeers, Connector, EngineIdentity, ReleaseKey, Role, http_client};
+use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
 use dujiang_store::Store;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
@@ -32,16 +29,6 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) const TIME_STEP: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ANY_PORT: &str = "127.0.0.1:0";
-
-pub(crate) static ENGINE_IDENTITY: LazyLock<EngineIdentity> =
-    LazyLock::new(|| EngineIdentity::generate().unwrap());
-
-fn signing() -> Signing {
-    Signing {
-        key: Signer::generate(SignatureAlgorithm::Ed25519),
-        platform: "test".to_owned(),
-    }
-}
 
 pub(crate) struct TestServer {
     control: Option<Server>,
@@ -213,8 +200,8 @@ impl TestServer {
             self.open_store().await,
             Arc::clone(&self.listed_prefixes),
         ));
-        let mut extensions = dujiang_failover::extensions(signing());
-        dujiang_cloud::register(&mut extensions, ENGINE_IDENTITY.clone());
+        let mut extensions = dujiang_failover::extensions(self.ca.keys().clone());
+        dujiang_cloud::register(&mut extensions, self.ca.keys().clone());
         dujiang_applications::register(&mut extensions);
         dujiang_databases::register(&mut extensions);
         dujiang_billing::register(&mut extensions);
@@ -223,19 +210,14 @@ impl TestServer {
         let artifacts = self.oidc_file.with_file_name("artifacts");
         dujiang_delivery::register(
             &mut extensions,
-            ArtifactStore::new(artifacts, ReleaseKey::generate().unwrap()),
+            ArtifactStore::new(artifacts, self.ca.keys().clone()),
         );
         extensions.state(self.clock.clone());
         (self.extend)(&mut extensions);
 
-        let secret = Secret("a secret".to_owned());
         let trust = Trust {
             identity: self.ca.identity("control"),
             keys: self.ca.keys().clone(),
-            token_issuer: Arc::new(
-                dujiang_pki::TokenIssuer::generate("urn:dujiang:test".to_owned()).unwrap(),
-            ),
-            secret,
             oidc_file: self.oidc_file.clone(),
             access_file: self.access_file.clone(),
         };

@@ -50,10 +50,7 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
 async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
     let server = incus.get("").await?;
     if server["auth"] != "trusted" {
-        let remedy = "pipe `dujiang pool certificate` into `incus config trust add-certificate -`";
-        return Err(Error::failed(format!(
-            "Incus does not trust the platform; {remedy}"
-        )));
+        return Err(Error::untrusted());
     }
 
     let storage = format!("/storage-pools/{}", spec.incus.storage_pool);

@@ -41,6 +41,7 @@ use super::steps::{
 use super::transfer_plan::{Transfer, TransferRequest, preflight, slot_owner};
 use crate::agents::{self, Poll, rejected};
 use crate::lineage;
+use crate::secret_rotation::check_may_link;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TransferStep {
@@ -478,6 +479,8 @@ impl Attempt<'_> {
     }
 
     fn link(&mut self) -> ApiResult<Progress> {
+        check_may_link(&self.ctx.app, &self.source)?;
+
         let app = &self.ctx.app;
         let name = &self.transfer.target;
         let version_of = |unit: &Unit| agents::current_report(app, unit)?.version;

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::steps::check_unlinked;
 use super::update::check_installed;
 use crate::agents::{self, rejected};
+use crate::secret_rotation::check_may_link;
 
 /// The result of a transfer's operation. In an upgrade or a rollback, the target is the source's shadow.
 #[derive(Debug, Serialize, Deserialize)]
@@ -121,6 +122,7 @@ pub(super) async fn upgrade_peer(app: &App, unit: &Unit) -> ApiResult<Unit> {
 /// Plans a transfer, and checks on the hosts that it is possible. Changes nothing.
 pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiResult<Transfer> {
     let source = slot_owner(app, request.unit()).await?;
+    check_may_link(app, &source)?;
     let transfer = request.plan(app, &source).await?;
     if source.status.phase != Phase::Serving {
         return Err(rejected(format!(

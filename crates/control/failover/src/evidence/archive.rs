@@ -1,7 +1,6 @@
 //! Stores signed reports as an append-only hash chain, and prunes the oldest.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,10 +9,12 @@ use dujiang_api::{Code, Revision};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON};
-use dujiang_evidence::{Envelope, Kind, Link, Outcome, Report, Signer};
+use dujiang_evidence::{Envelope, Kind, Link, Outcome, Report};
 use dujiang_store::{Entry, Txn, TxnOutcome};
 use serde::de::DeserializeOwned;
 use serde_json::json;
+
+use super::signing::EvidenceKey;
 
 /// Reports are not resources, so the API cannot modify or delete them.
 pub(super) const PREFIX: &str = "evidence/";
@@ -26,27 +27,14 @@ const PRUNE_DELAY: Duration = Duration::from_secs(60);
 /// Attempts to append under contention.
 const ATTEMPTS: usize = 8;
 
-/// The identity under which reports are signed.
-#[derive(Debug)]
-pub struct Signing {
-    /// The platform's private key.
-    pub key: Signer,
-    /// The platform's name.
-    pub platform: String,
-}
-
-pub(super) fn signing(cluster: &Cluster) -> &Signing {
-    cluster.extension::<Arc<Signing>>()
-}
-
 pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
     ApiError::new(Code::Internal, format!("invalid evidence: {error}"))
 }
 
 /// Adds the platform's name and versions to a report, signs it and appends it to the chain.
 pub(super) async fn append(cluster: &Cluster, mut report: Report) -> ApiResult<Envelope> {
-    let signing = signing(cluster);
-    report.platform.clone_from(&signing.platform);
+    let signing = EvidenceKey::of(cluster);
+    report.platform = signing.platform();
     report.versions.extend(cluster.observed().versions());
     report.versions.insert(
         "dujiang@control".to_owned(),
@@ -58,10 +46,12 @@ pub(super) async fn append(cluster: &Cluster, mut report: Report) -> ApiResult<E
         let head = cluster.store().get(HEAD_KEY).await?;
         report.previous = head.as_ref().map(decode).transpose()?;
 
-        let envelope = Envelope::sign(&report, &signing.key).map_err(internal)?;
+        let envelope = signing.sign(&report).await?;
         let link = Link {
             id: report.id.clone(),
-            digest: envelope.digest(signing.key.algorithm()).map_err(internal)?,
+            digest: envelope
+                .digest(signing.public()?.algorithm())
+                .map_err(internal)?,
         };
         let txn = Txn::new()
             .check(&key, Revision(0))

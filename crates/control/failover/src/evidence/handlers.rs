@@ -15,6 +15,7 @@ use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Re
 use utoipa_axum::routes;
 
 use super::archive::{self, internal};
+use super::signing::EvidenceKey;
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::EvidenceRead, routes!(list_evidence));
@@ -25,7 +26,7 @@ pub(crate) fn routes(routes: &mut Routes) {
 /// Lists reports. Clients should verify signatures with an independently obtained key.
 #[utoipa::path(get, path = "/v1/evidence", tag = "evidence", responses((status = 200, body = EvidenceList)))]
 async fn list_evidence(State(app): State<App>) -> ApiResult<Json<EvidenceList>> {
-    let key = archive::signing(&app).key.public();
+    let key = EvidenceKey::of(&app).public()?;
     let mut items = Vec::new();
     for (id, envelope) in archive::list(&app).await? {
         let digest = envelope.digest(key.algorithm()).map_err(internal)?;

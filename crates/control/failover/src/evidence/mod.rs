@@ -4,3 +4,4 @@ pub(crate) mod archive;
 mod compose;
 pub(crate) mod handlers;
 pub(crate) mod recorder;
+pub(crate) mod signing;

@@ -88,6 +88,7 @@ impl Maintenance {
             .as_ref()
             .map(|archiver| archiver.status());
         Some(DatabaseReport {
+            secret_version: self.replica.secret_version(),
             backups,
             copies: lock(&self.copies).clone(),
             ..inspection

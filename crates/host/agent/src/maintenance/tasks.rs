@@ -189,7 +189,7 @@ impl Maintenance {
 
         let take_backups = async {
             loop {
-                sleep(SCHEDULE_INTERVAL).await;
+                let _ = timeout(SCHEDULE_INTERVAL, archiver.key_changed()).await;
                 match archiver.back_up_if_due().await {
                     Ok(None) => {}
                     Ok(Some(backup)) => {

@@ -9,7 +9,7 @@ use dujiang_api::{Epoch, Revision};
 use dujiang_database::command::TransferCommand;
 use dujiang_postgres::PostgresError;
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::state::Maintenance;
 use crate::cache::ResourceCache;
@@ -18,6 +18,8 @@ use crate::cache::ResourceCache;
 const ENFORCE_INTERVAL: Duration = Duration::from_secs(10);
 /// Short, because requests may be waiting for the fence to open.
 const ENFORCE_RETRY: Duration = Duration::from_millis(50);
+/// How soon a primary notices that the keyring has a new active version.
+const KEYRING_POLL: Duration = Duration::from_millis(500);
 /// Allows for the agent's watch to lag behind the control plane.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,10 +66,24 @@ impl Maintenance {
                 ENFORCE_INTERVAL
             };
 
-            if matches!(
-                timeout(pause, resources.wait_for(|cache| revision(cache) != before)).await,
-                Ok(Err(_))
-            ) {
+            let is_closed = async {
+                let changed = resources.wait_for(|cache| revision(cache) != before);
+                changed.await.is_err()
+            };
+            tokio::select! {
+                is_closed = is_closed => if is_closed {
+                    return;
+                },
+                () = sleep(pause) => {}
+                () = self.passwords_outdated(), if before.is_some() => {}
+            }
+        }
+    }
+
+    async fn passwords_outdated(&self) {
+        loop {
+            sleep(KEYRING_POLL).await;
+            if self.replica.has_outdated_passwords() {
                 return;
             }
         }
@@ -87,7 +103,9 @@ impl Maintenance {
         // After an exchange, the database may still have revoked passwords, so they change before its fence opens. A failure
         // must not keep the fence from closing or opening.
         let mut rotated = Ok(());
-        if status.password_generation != before.map_or(0, |before| before.password_generation) {
+        if status.password_generation != before.map_or(0, |before| before.password_generation)
+            || self.replica.has_outdated_passwords()
+        {
             rotated = self.replica.set_passwords(status.password_generation).await;
         }
 

@@ -2,14 +2,16 @@
 //!
 //! It follows the assignment itself, because fencing must not wait for the agent's main loop.
 
-use std::sync::Arc;
+use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::AppId;
 use dujiang_api::cache::CacheReport;
 use dujiang_api::platform::TimingProfile;
-use dujiang_redis::{Directive, Server};
+use dujiang_pki::ApplicationKey;
+use dujiang_redis::{Directive, Error, Server};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
 use dujiang_unit::Timing;
@@ -36,18 +38,37 @@ pub(crate) struct DriverContext {
     report_now: Arc<Notify>,
 }
 
+/// The trusted versions of the application's key.
+#[derive(Debug)]
+struct DriverKeys {
+    desired: Vec<ApplicationKey>,
+    /// Those that the server has, or will get before it admits anybody.
+    loaded: Vec<ApplicationKey>,
+}
+
 #[derive(Debug)]
 pub(super) struct CacheDriver {
+    keys: Arc<Mutex<DriverKeys>>,
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl CacheDriver {
-    pub(super) fn start(mut context: DriverContext, id: AppId, mut server: Server) -> Self {
+    pub(super) fn start(
+        mut context: DriverContext,
+        id: AppId,
+        mut server: Server,
+        desired: Vec<ApplicationKey>,
+    ) -> Self {
+        let keys = Arc::new(Mutex::new(DriverKeys {
+            desired,
+            loaded: Vec::new(),
+        }));
+        let task_keys = Arc::clone(&keys);
         let (stop, stopped) = oneshot::channel::<()>();
         let task = tokio::spawn(async move {
             tokio::select! {
-                () = Box::pin(context.drive(&id, &mut server)) => {}
+                () = Box::pin(context.drive(&id, &mut server, &task_keys)) => {}
                 _ = stopped => {}
             }
 
@@ -57,7 +78,14 @@ impl CacheDriver {
             sleep(STOP_DELAY).await;
         });
 
-        Self { stop, task }
+        Self { keys, stop, task }
+    }
+
+    /// Sets the keys that the server should accept. Returns whether it does.
+    pub(super) fn set_keys(&self, desired: &[ApplicationKey]) -> bool {
+        let mut keys = lock(&self.keys);
+        keys.desired = desired.to_vec();
+        keys.loaded == desired
     }
 
     /// Seals the server if it is the primary. Call it before the process is stopped.
@@ -76,13 +104,19 @@ impl DriverContext {
         }
     }
 
-    async fn drive(&mut self, id: &AppId, server: &mut Server) {
+    async fn drive(&mut self, id: &AppId, server: &mut Server, keys: &Mutex<DriverKeys>) {
         let mut last_error = String::new();
         loop {
             let resources = self.resources.borrow_and_update().clone();
-            if let Some(directive) = self.directive(&resources, id) {
+            let desired = lock(keys).desired.clone();
+            if let Some(directive) = self.directive(&resources, id, &desired) {
                 let step = timeout(STEP_TIMEOUT, server.reconcile(directive)).await;
                 let result = step.unwrap_or_else(|elapsed| Err(elapsed.into()));
+
+                let is_down = matches!(&result, Err(Error::Io(error)) if error.kind() == ErrorKind::ConnectionRefused);
+                if result.is_ok() || is_down {
+                    lock(keys).loaded.clone_from(&desired);
+                }
 
                 match &result {
                     Ok(_) => last_error.clear(),
@@ -104,12 +138,18 @@ impl DriverContext {
         }
     }
 
-    fn directive<'a>(&self, resources: &'a ResourceCache, id: &AppId) -> Option<Directive<'a>> {
+    fn directive<'a>(
+        &self,
+        resources: &'a ResourceCache,
+        id: &AppId,
+        keys: &'a [ApplicationKey],
+    ) -> Option<Directive<'a>> {
         let profile = TimingProfile::of(resources.data_centers.values().map(AsRef::as_ref));
 
         Some(Directive {
             status: resources.caches.get(id)?.as_ref(),
             is_current: resources.synced,
+            keys,
             memory_mib: resources.applications.get(id)?.spec.cache?.memory_mib,
             now_ms: boottime_ms(),
             leader_seen_ms: self.shared.leader_seen_ms.load(Ordering::Relaxed),

@@ -1,6 +1,6 @@
 //! Runs a Redis or Valkey server in a sandbox for each application that declares a cache.
 //!
-//! A volatile cache is restarted, and thus emptied, when its generation or its certificate changes. The data of a durable one
+//! A volatile cache is restarted, and thus emptied, when its generation changes. The data of a durable one
 //! stays on the host until its application is purged.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use dujiang_api::protocol::Secret;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::workload::CacheSpec;
 use dujiang_pki::{ApplicationKey, Identity};
-use dujiang_redis::{IDENTITY_FILE, Server, durable_config, executable, volatile_config};
+use dujiang_redis::{IDENTITY_FILE, Server, VolatileCache, durable_config, executable};
 use dujiang_service::files::{self, MODE_PUBLIC};
 use dujiang_service::process::{Priority, Spec};
 use dujiang_service::sandbox::{self, Limits, Mount, NetworkMode};
@@ -28,6 +28,7 @@ use nix::unistd::geteuid;
 use super::cache_driver::{CacheDriver, DriverContext};
 use super::dependencies::cache_process;
 use super::processes::{UID_BASE, create_group_dir, remove_others, update_file};
+use super::workloads::HostCredentials;
 use super::{HostView, sandboxed};
 use crate::supervised::{DesiredProcess, ProcessSet};
 
@@ -44,6 +45,8 @@ pub(crate) struct Caches {
     context: DriverContext,
     /// The driver of each durable cache, with the process that it drives.
     drivers: BTreeMap<AppId, (Spec, CacheDriver)>,
+    /// Whether every server had the keys of the last [`Self::apply`].
+    pub(crate) has_loaded_keys: bool,
 }
 
 impl Caches {
@@ -52,6 +55,7 @@ impl Caches {
             processes: ProcessSet::new(client),
             context,
             drivers: BTreeMap::new(),
+            has_loaded_keys: false,
         }
     }
 
@@ -60,11 +64,33 @@ impl Caches {
             .applications()
             .filter_map(|(id, application)| LocalCache::of(view, id, application))
             .collect();
-        let desired = servers.iter().map(|server| server.prepare(view)).collect();
+        let outdated: Vec<&LocalCache> = servers
+            .iter()
+            .filter(|server| server.needs_reload())
+            .collect();
+        let desired: Vec<_> = servers.iter().map(|server| server.prepare(view)).collect();
+        self.has_loaded_keys = desired.iter().all(|process| process.can_start);
         self.replace(desired).await;
 
+        let mut reloads = Vec::new();
+        for server in &outdated {
+            reloads.push(Box::pin(server.reload(view)));
+        }
+        let results = join_all(reloads).await;
+        for (server, result) in outdated.into_iter().zip(results) {
+            if let Err(error) = result {
+                tracing::warn!(application = %server.id, %error, "restarting a cache that cannot reload its credentials");
+                self.processes
+                    .stop_until_applied(&cache_process(&server.id))
+                    .await;
+            }
+        }
+
         for server in &servers {
-            if server.spec.durable && !self.drivers.contains_key(&server.id) {
+            if let Some((_, driver)) = self.drivers.get(&server.id) {
+                self.has_loaded_keys &= driver.set_keys(&server.keys);
+            } else if server.spec.durable {
+                self.has_loaded_keys = false;
                 self.start_driver(view, server);
             }
         }
@@ -119,9 +145,14 @@ impl Caches {
                     view.options.host.clone(),
                     cache.address,
                     identity,
-                    cache.key.clone(),
+                    cache.local_key.clone(),
                 );
-                let driver = CacheDriver::start(self.context.clone(), id.clone(), server);
+                let driver = CacheDriver::start(
+                    self.context.clone(),
+                    id.clone(),
+                    server,
+                    cache.keys.clone(),
+                );
                 self.drivers
                     .insert(id.clone(), (cache.process(view), driver));
             }
@@ -137,8 +168,12 @@ struct LocalCache {
     id: AppId,
     spec: CacheSpec,
     address: SocketAddr,
-    key: ApplicationKey,
+    local_key: ApplicationKey,
+    /// The trusted versions of the application's key.
+    keys: Vec<ApplicationKey>,
     identity: Secret,
+    /// `None` for a durable cache.
+    volatile: Option<VolatileCache>,
     config: String,
     /// Holds the configuration, the certificate and [`DATA_DIR`].
     dir: PathBuf,
@@ -155,33 +190,44 @@ impl LocalCache {
         }
 
         let address = view.host.socket(view.placement(id)?.cache_port);
-        let (key, identity) = view.keys(id)?;
+        let HostCredentials {
+            keys,
+            local_key,
+            identity,
+        } = view.keys(id)?;
+        let keys = keys.trusted();
         let scratch = view.options.dir().join(SCRATCH_DIR).join(id.as_str());
 
-        let (config, dir) = if spec.durable {
+        let (config, dir, volatile) = if spec.durable {
             let dir = view
                 .options
                 .durable_caches_dir()
                 .join(&application.metadata.uid);
-            (durable_config(address, host, &key), dir)
+            (durable_config(address, host, &local_key), dir, None)
         } else {
             let units = view.resources.units.iter().filter(|(_, unit)| {
                 unit.spec.application == *id && unit.status.host_in(&unit.status.home) == Some(host)
             });
             let generation =
                 cache_generation(host, units.map(|(id, unit)| (id, unit.status.epoch)));
-            (
-                volatile_config(address, spec.memory_mib, &key, &generation),
-                scratch.join("server"),
-            )
+            let cache = VolatileCache {
+                address,
+                memory_mib: spec.memory_mib,
+                generation,
+                local_key: local_key.clone(),
+                keys: keys.clone(),
+            };
+            (cache.config(), scratch.join("server"), Some(cache))
         };
 
         Some(Self {
             id: id.clone(),
             spec,
             address,
-            key,
+            local_key,
+            keys,
             identity,
+            volatile,
             config,
             dir,
             sandbox_dir: scratch.join("sandbox"),
@@ -191,6 +237,28 @@ impl LocalCache {
     /// The server has a user of its own, because the program must not read the certificate's key.
     fn uid(&self) -> u32 {
         UID_BASE + u32::from(self.address.port())
+    }
+
+    /// Whether the files of a volatile cache are about to change in a way that does not restart it.
+    fn needs_reload(&self) -> bool {
+        let Some(cache) = &self.volatile else {
+            return false;
+        };
+
+        let read = |name| std::fs::read_to_string(self.dir.join(name)).unwrap_or_default();
+        let config = read(CONFIG_FILE);
+        config.starts_with(&cache.static_config())
+            && (config != self.config || read(IDENTITY_FILE) != self.identity.0)
+    }
+
+    async fn reload(&self, view: &HostView<'_>) -> Result<(), dujiang_redis::Error> {
+        let Some(cache) = &self.volatile else {
+            return Ok(());
+        };
+
+        let identity = Identity::from_file(&view.options.application_identity_file(&self.id))
+            .map_err(io::Error::other)?;
+        cache.reload(&identity).await
     }
 
     fn prepare(&self, view: &HostView<'_>) -> DesiredProcess {
@@ -263,11 +331,11 @@ impl LocalCache {
             Priority::Serving,
         );
 
-        // The driver of a durable cache reloads its certificate without a restart.
+        // Certificates and rotated passwords are loaded without a restart.
         let mut version = DefaultHasher::new();
-        self.config.hash(&mut version);
-        if !self.spec.durable {
-            self.identity.0.hash(&mut version);
+        match &self.volatile {
+            Some(cache) => cache.static_config().hash(&mut version),
+            None => self.config.hash(&mut version),
         }
         process.env.insert(
             "DUJIANG_CACHE_VERSION".to_owned(),

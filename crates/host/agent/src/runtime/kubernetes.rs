@@ -35,6 +35,13 @@ impl Pods {
             refused: BTreeMap::new(),
         }
     }
+
+    /// Whether the cluster has the current credentials of all Pods.
+    pub(crate) fn is_applied(&self) -> bool {
+        self.runtime
+            .as_ref()
+            .is_none_or(KubernetesRuntime::is_applied)
+    }
 }
 
 impl Runtime for Pods {

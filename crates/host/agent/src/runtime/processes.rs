@@ -77,6 +77,8 @@ pub(crate) struct Processes {
     commands: Preparations,
     /// The directory of the process records, once the instances that an earlier agent has left are stopping.
     records: Option<PathBuf>,
+    /// Whether the last [`Runtime::apply`] has written every application's credentials.
+    pub(crate) has_written_files: bool,
 }
 
 impl Processes {
@@ -89,6 +91,7 @@ impl Processes {
             stopping: BTreeMap::new(),
             commands: Preparations::new(),
             records: None,
+            has_written_files: false,
         }
     }
 
@@ -115,6 +118,7 @@ impl Processes {
         }
 
         let written = write_files(view, dir, workload, *uid);
+        self.has_written_files &= written.is_ok();
         if let Some(refusal) = sandboxed::refusal(view.resources) {
             return Some((Dependency::Sandbox, Some(refusal)));
         }
@@ -225,6 +229,7 @@ impl Runtime for Processes {
         let mut desired = Vec::new();
         let mut used = Vec::new();
         let mut reservations = BTreeMap::new();
+        self.has_written_files = true;
         self.waiting.clear();
         self.commands.clear();
         self.stopping

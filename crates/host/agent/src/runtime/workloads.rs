@@ -14,12 +14,13 @@ use dujiang_api::units_file::UnitsFile;
 use dujiang_api::{AppId, UnitId};
 use dujiang_assignment::Work;
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
-use dujiang_pki::{ApplicationKey, Bundle, Keyring};
+use dujiang_pki::{ApplicationKey, ApplicationKeys, Bundle, Keyring};
 use serde::Serialize;
 use serde_json::json;
 
 use super::dependencies::{LocalServices, pending_binding};
 use crate::cache::ResourceCache;
+use crate::keyring::has_current_versions;
 use crate::options::Options;
 
 /// What the host knows at one moment.
@@ -29,7 +30,19 @@ pub(crate) struct HostView<'a> {
     pub(crate) dc: &'a DataCenterSpec,
     pub(crate) resources: &'a ResourceCache,
     pub(crate) keyring: Option<&'a Keyring>,
+    /// The secret behind the credentials of the host's programs.
+    pub(crate) instance_key: Option<&'a Secret>,
     pub(crate) units: &'a UnitsFile,
+}
+
+/// What a host holds on behalf of one application.
+#[derive(Clone)]
+pub(super) struct HostCredentials {
+    pub(super) keys: ApplicationKeys,
+    /// The source of the credentials in a program's environment. They are valid only on this host, and outlast rotations.
+    pub(super) local_key: ApplicationKey,
+    /// The content of its certificate file.
+    pub(super) identity: Secret,
 }
 
 fn json_file(value: impl Serialize) -> Secret {
@@ -52,16 +65,33 @@ impl HostView<'_> {
             .get(&self.options.host)
     }
 
-    /// The application's key and the content of its certificate file, once the host has both.
-    pub(super) fn keys(&self, name: &AppId) -> Option<(ApplicationKey, Secret)> {
+    /// The application's keys and certificate, once the host has them.
+    pub(super) fn keys(&self, name: &AppId) -> Option<HostCredentials> {
         let identity =
             std::fs::read_to_string(self.options.application_identity_file(name)).ok()?;
-        let uid = &self.resources.applications.get(name)?.metadata.uid;
+        let metadata = &self.resources.applications.get(name)?.metadata;
+        let uid = &metadata.uid;
         if Bundle::from_pem(&identity).ok()?.name().ok()?.uid() != uid {
             return None;
         }
 
-        Some((self.keyring?.application_key(uid)?, Secret(identity)))
+        Some(HostCredentials {
+            keys: self.keyring?.application_keys(uid)?,
+            local_key: ApplicationKey::of(self.instance_key?, metadata),
+            identity: Secret(identity),
+        })
+    }
+
+    /// The application's secrets; `None` if one may need a version of its key that the host has yet to obtain.
+    fn secrets(&self, name: &AppId, keys: &ApplicationKeys) -> Option<BTreeMap<String, Secret>> {
+        let Some(stored) = self.resources.secrets.get(name) else {
+            return Some(BTreeMap::new());
+        };
+
+        let secrets = keys.decrypt_all(&stored.secrets);
+        (secrets.len() == stored.secrets.len()
+            || has_current_versions(self.keyring?, self.resources))
+        .then_some(secrets)
     }
 
     fn has_password(&self, application: &AppId, unit: &UnitId) -> bool {
@@ -75,8 +105,12 @@ impl HostView<'_> {
         let mut workloads = Vec::new();
         for (name, application) in self.applications() {
             let keys = self.keys(name);
+            let secrets = keys
+                .as_ref()
+                .and_then(|held| self.secrets(name, &held.keys));
             let credentials = keys
                 .clone()
+                .filter(|_| secrets.is_some())
                 .and_then(|keys| self.credentials(name, application, keys))
                 .unwrap_or_default();
             let waits_for = if credentials.is_empty() {
@@ -93,12 +127,6 @@ impl HostView<'_> {
                 .get(name)
                 .map(|config| config.values.clone())
                 .unwrap_or_default();
-            let secrets = self
-                .resources
-                .secrets
-                .get(name)
-                .zip(keys.as_ref())
-                .map(|(secret, (key, _))| key.decrypt_all(&secret.secrets));
 
             let settings = BTreeMap::from([
                 (CONFIG_FILE, json_file(config)),
@@ -117,11 +145,11 @@ impl HostView<'_> {
                 settings,
                 bucket_secret: keys
                     .as_ref()
-                    .map(|(key, _)| key.bucket_secret())
+                    .map(|held| held.local_key.bucket_secret())
                     .unwrap_or_default(),
                 token: Secret(
                     keys.as_ref()
-                        .map(|(key, _)| key.token())
+                        .map(|held| held.local_key.token())
                         .unwrap_or_default(),
                 ),
             };
@@ -202,7 +230,7 @@ impl HostView<'_> {
         &self,
         name: &AppId,
         application: &Application,
-        (key, identity): (ApplicationKey, Secret),
+        held: HostCredentials,
     ) -> Option<BTreeMap<&'static str, Secret>> {
         let spec = &application.spec;
         let units = self.resources.units_of(name);
@@ -212,10 +240,10 @@ impl HostView<'_> {
 
         if spec.sdk {
             self.units.issuers.get(name.as_str())?;
-            keys.message_key = key.message_key();
+            keys.message_key = held.keys.message_key();
             return Some(
                 [
-                    (IDENTITY_FILE, identity),
+                    (IDENTITY_FILE, held.identity),
                     (KEYRING_FILE, json_file(keys)),
                     (UNITS_FILE, json_file(self.units)),
                 ]
@@ -228,7 +256,8 @@ impl HostView<'_> {
             .into_iter()
             .filter_map(|(unit, roles)| Some((unit, roles.into_values().next()?)));
         let bindings = Bindings {
-            key: key.0,
+            key: held.local_key.0,
+            cache_key: held.keys.active().0,
             passwords: passwords.collect(),
             gateway: self.host.gateway_admin_address(),
             mesh: self.host.mesh_address(),
@@ -250,7 +279,7 @@ impl HostView<'_> {
 
         Some(
             [
-                (IDENTITY_FILE, identity),
+                (IDENTITY_FILE, held.identity),
                 (BINDINGS_FILE, json_file(bindings)),
             ]
             .into(),

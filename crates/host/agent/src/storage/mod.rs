@@ -48,8 +48,14 @@ impl Storage {
     /// Starts and stops processes to match the assignment of the host at `address`. It never removes data.
     pub(crate) async fn apply(&mut self, resources: &ResourceCache, address: IpAddr) {
         let assigned = resources.object_stores.get(OBJECT_STORE);
-        self.failure = None;
+        let has_failed = self.failure.take().is_some();
         if resources.synced && assigned != self.prepared.as_ref() {
+            // Another key restarts all servers. The gateway first finishes its requests, and sidecars turn to other hosts.
+            let versions = assigned.zip(self.prepared.as_ref());
+            if versions.is_some_and(|(new, old)| new.key != old.key) && !has_failed {
+                self.processes.stop_until_applied(GATEWAY).await;
+            }
+
             let result = match assigned {
                 Some(assignment) => self.prepare(assignment, address),
                 None => files::remove_file(&self.dir.join(StorageAssignment::FILE)),
@@ -70,6 +76,14 @@ impl Storage {
                     assignment,
                     address,
                 ));
+            }
+
+            // SeaweedFS and etcd read their CAs only when they start.
+            for (spec, _) in &mut servers {
+                spec.env.insert(
+                    "DUJIANG_STORAGE_KEYS".to_owned(),
+                    format!("{:?}", assignment.key.numbers()),
+                );
             }
         }
 

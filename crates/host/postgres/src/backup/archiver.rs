@@ -4,19 +4,21 @@
 //! replication slot retains the WAL meanwhile. If PostgreSQL has removed it nevertheless, the gap is recorded in the
 //! repository before archiving continues.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use dujiang_api::{Lsn, Position};
 use dujiang_database::report::BackupStatus;
 use dujiang_database::series::{BackupSet, BackupType, Series};
-use dujiang_service::process::Priority;
 use dujiang_service::{files, lock};
 use jiff::Timestamp;
+use tokio::sync::Notify;
 
 use super::copies::ACTIVATED_FILE;
 use super::info::{GAP, VERIFIED};
-use super::pgbackrest::{LONG_TIMEOUT, Repository, display};
+use super::pgbackrest::{Repository, display};
+use super::stanzas::{parse_stanza_name, stanza_name};
 use crate::error::{PostgresError, file_error};
 use crate::primary::CHECKPOINT_TIMEOUT;
 use crate::replica::Replica;
@@ -41,13 +43,23 @@ pub struct Archiver {
     /// Held by every command that rewrites pgBackRest's list of backups.
     catalog: tokio::sync::Mutex<()>,
     progress: Mutex<ArchiveProgress>,
+    key_changed: Notify,
 }
 
 #[derive(Debug)]
 struct Cursor {
     session: Session,
-    stanza: String,
+    series: String,
+    /// The version of the platform secret under which backups are taken.
+    secret_version: u32,
     history: History,
+    /// The stanzas that get the WAL, oldest first. There are several from a rotation until the next full backup.
+    destinations: Vec<Destination>,
+}
+
+#[derive(Debug)]
+struct Destination {
+    stanza: String,
     /// Number of the first segment that is not archived.
     next: u64,
     /// The timeline whose history file was pushed last.
@@ -57,6 +69,10 @@ struct Cursor {
 #[derive(Debug, Default)]
 struct ArchiveProgress {
     series: Option<Series>,
+    /// The part of it to which backups are added.
+    newest_part: Option<Series>,
+    /// That of the oldest destination.
+    secret_version: Option<u32>,
     /// A time that an archived commit follows.
     until: Option<Timestamp>,
     archive_error: Option<String>,
@@ -72,6 +88,7 @@ impl Archiver {
             backup: tokio::sync::Mutex::default(),
             catalog: tokio::sync::Mutex::default(),
             progress: Mutex::default(),
+            key_changed: Notify::new(),
         }
     }
 
@@ -93,6 +110,7 @@ impl Archiver {
 
         BackupStatus {
             series: progress.series.clone(),
+            secret_version: progress.secret_version,
             windows: progress
                 .series
                 .as_ref()
@@ -107,13 +125,19 @@ impl Archiver {
     }
 
     /// Archives all complete segments. With `flush`, it first completes the current one, which makes the present restorable.
-    /// Returns the name of the series.
+    /// Returns the name of the stanza for new backups.
     pub async fn archive(&self, flush: bool) -> Result<String, PostgresError> {
         let mut slot = self.cursor.lock().await;
+        let in_force = self.repository.replica.secret_version();
+        let is_rotated = slot
+            .take_if(|cursor| Some(cursor.secret_version) < in_force)
+            .is_some();
+        let flush = flush || is_rotated;
+
         let result = async {
             let mut cursor = match slot.take() {
                 Some(cursor) => cursor,
-                None => self.connect().await?,
+                None => Box::pin(self.connect()).await?,
             };
             let until = if flush {
                 Some(switch_segment(&cursor.session).await?)
@@ -123,13 +147,14 @@ impl Archiver {
             self.push_segments(&mut cursor).await?;
 
             if flush {
-                let series = self.repository.series(&cursor.stanza).await?;
-                let mut progress = lock(&self.progress);
-                progress.series = Some(series);
-                progress.until = until;
+                Box::pin(self.read_progress(&cursor, until)).await?;
             }
 
-            Ok(slot.insert(cursor).stanza.clone())
+            let cursor = slot.insert(cursor);
+            let oldest = cursor.destinations.first();
+            lock(&self.progress).secret_version =
+                oldest.map(|oldest| parse_stanza_name(&oldest.stanza).1);
+            Ok(stanza_name(&cursor.series, cursor.secret_version))
         };
 
         let result: Result<_, PostgresError> = result.await;
@@ -140,11 +165,40 @@ impl Archiver {
         result
     }
 
+    async fn read_progress(
+        &self,
+        cursor: &Cursor,
+        until: Option<Timestamp>,
+    ) -> Result<(), PostgresError> {
+        let parts = self.repository.parts(&cursor.series).await?;
+        if parts.0.is_empty() {
+            return Err(PostgresError::State(format!(
+                "the repository has no series {}",
+                cursor.series
+            )));
+        }
+
+        let mut progress = lock(&self.progress);
+        progress.series = Some(parts.merge(&cursor.series));
+        progress.newest_part = parts.0.into_iter().next().map(|part| part.series);
+        progress.until = until;
+
+        if cursor.destinations.len() > 1 {
+            self.key_changed.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Returns when a rotation of the platform secret may be waiting for a backup.
+    pub async fn key_changed(&self) {
+        self.key_changed.notified().await;
+    }
+
     /// Takes a backup, archives its WAL and then applies the retention. Without a usable full backup, it is a full one.
     pub async fn back_up(&self, kind: BackupType) -> Result<BackupSet, PostgresError> {
         let _running = self.backup.lock().await;
         let stanza = self.archive(true).await?;
-        let result = self.take_backup(&stanza, kind).await;
+        let result = Box::pin(self.take_backup(&stanza, kind)).await;
         lock(&self.progress).backup_error = result
             .as_ref()
             .err()
@@ -158,7 +212,7 @@ impl Archiver {
         let due = {
             let progress = lock(&self.progress);
             let series = progress
-                .series
+                .newest_part
                 .as_ref()
                 .filter(|_| progress.archive_error.is_none());
             series.and_then(|series| series.due(&self.repository.spec.schedule, Timestamp::now()))
@@ -177,8 +231,9 @@ impl Archiver {
         let repository = &self.repository;
         let catalog = self.catalog.lock().await;
         let due = repository
-            .series(stanza)
+            .part(stanza)
             .await?
+            .series
             .due(&repository.spec.schedule, Timestamp::now());
         let kind = if [Some(kind), due].contains(&Some(BackupType::Full)) {
             "--type=full"
@@ -186,15 +241,7 @@ impl Archiver {
             "--type=diff"
         };
 
-        let env = repository.environment(Some(stanza))?;
-        repository
-            .run_with(
-                env.clone(),
-                &["backup", kind],
-                LONG_TIMEOUT,
-                Priority::Rebuild,
-            )
-            .await?;
+        repository.run_long(stanza, &["backup", kind]).await?;
 
         let label = repository
             .stanza(stanza)
@@ -216,29 +263,46 @@ impl Archiver {
             PostgresError::State("its WAL is missing from the archive".to_owned())
         })?;
 
-        // A damaged backup must not displace an intact one.
-        if !backup.has_checksum_errors {
-            let _catalog = self.catalog.lock().await;
-            repository
-                .run_with(env, &["expire"], LONG_TIMEOUT, Priority::Rebuild)
-                .await?;
-        }
-
         // A recovery window opens at the backup's end, which is rounded up, and needs an archived commit after that.
         let rounding = Duration::try_from(Timestamp::now().duration_until(backup.finished_at))
             .unwrap_or_default();
         tokio::time::sleep(rounding.min(ROUNDING_MAX)).await;
 
-        self.archive(true).await.map(|_| backup)
+        self.archive(true).await?;
+
+        // A damaged backup must not displace an intact one.
+        if !backup.has_checksum_errors {
+            self.supersede(stanza).await?;
+        }
+        Ok(backup)
+    }
+
+    /// Ends archiving under the keys before that of `stanza`, which has a new backup, and applies the retention.
+    async fn supersede(&self, stanza: &str) -> Result<(), PostgresError> {
+        let (_, version) = parse_stanza_name(stanza);
+        if let Some(cursor) = self.cursor.lock().await.as_mut() {
+            cursor
+                .destinations
+                .retain(|destination| parse_stanza_name(&destination.stanza).1 >= version);
+        }
+
+        let catalog = self.catalog.lock().await;
+        self.repository.expire(stanza).await?;
+        drop(catalog);
+
+        self.archive(true).await.map(drop)
     }
 
     /// Records that a test restore of a backup has just succeeded.
     pub async fn mark_verified(&self, label: &str) -> Result<(), PostgresError> {
-        let stanza = self.archive(false).await?;
+        let newest = self.archive(false).await?;
+        let parts = self.repository.parts(parse_stanza_name(&newest).0).await?;
+        let stanza = parts.holding(label).map_or(&newest, |part| &part.name);
+
         let catalog = self.catalog.lock().await;
         self.repository
             .annotate(
-                &stanza,
+                stanza,
                 label,
                 &format!("{VERIFIED}={:.0}", Timestamp::now()),
             )
@@ -248,7 +312,7 @@ impl Archiver {
         self.archive(true).await.map(drop)
     }
 
-    /// Reserves WAL, creates the series if necessary, and finds the first segment that the archive lacks.
+    /// Reserves WAL, creates the series if necessary, and selects the stanzas that need the WAL.
     async fn connect(&self) -> Result<Cursor, PostgresError> {
         let repository = &self.repository;
         let replica = &self.repository.replica;
@@ -263,10 +327,48 @@ impl Archiver {
         let marker = replica.pgdata().join(ACTIVATED_FILE);
         let activated = files::if_exists(std::fs::read_to_string(&marker))
             .map_err(file_error("read", &marker))?;
-        let stanza = format!("{system}-{}", activated.as_deref().unwrap_or("0"));
+        let series = format!("{system}-{}", activated.as_deref().unwrap_or("0"));
         let pg_wal = replica.pg_wal();
         let history =
             wal::read_history(&pg_wal, current.timeline).map_err(file_error("read", &pg_wal))?;
+
+        let parts = repository.parts(&series).await?;
+        let mut versions = BTreeSet::new();
+        for part in parts.split_after(1).0 {
+            versions.insert(parse_stanza_name(&part.series.name).1);
+        }
+
+        // An earlier primary may have learned of a rotation before this host.
+        let secret_version = replica
+            .due_secret_version()
+            .max(versions.last().copied().unwrap_or_default());
+        versions.insert(secret_version);
+
+        let mut destinations = Vec::new();
+        for version in versions {
+            destinations.push(
+                self.open_stanza(stanza_name(&series, version), current, &history)
+                    .await?,
+            );
+        }
+
+        Ok(Cursor {
+            session,
+            series,
+            secret_version,
+            history,
+            destinations,
+        })
+    }
+
+    /// Creates a stanza if necessary, and finds the first segment that it lacks.
+    async fn open_stanza(
+        &self,
+        stanza: String,
+        current: Position,
+        history: &History,
+    ) -> Result<Destination, PostgresError> {
+        let repository = &self.repository;
         let mut info = repository.stanza(&stanza).await?;
         if info.archived().is_none() {
             repository.run(Some(&stanza), &["stanza-create"]).await?;
@@ -282,17 +384,15 @@ impl Archiver {
                 )));
             }
             Some(end) if history.contains(end.timeline) => {
-                history.fork(end, &history).unwrap_or(end.flushed)
+                history.fork(end, history).unwrap_or(end.flushed)
             }
             Some(end) => history
                 .fork(end, &repository.history(&info, end.timeline).await?)
                 .unwrap_or(end.flushed),
         };
 
-        Ok(Cursor {
-            session,
+        Ok(Destination {
             stanza,
-            history,
             next: resume_at.0 / SEGMENT_BYTES,
             announced: 1,
         })
@@ -304,52 +404,89 @@ impl Archiver {
             .prepared_row("read the WAL position", "SELECT pg_current_wal_flush_lsn()")
             .await?;
         let current = field::<Lsn>(&row, 0).ok_or_else(no_position)?.0 / SEGMENT_BYTES;
-        let pg_wal = self.repository.replica.pg_wal();
 
-        while cursor.next < current {
-            let timeline = cursor.history.timeline_of_segment(cursor.next);
-            let file = pg_wal.join(wal::file_name(timeline, cursor.next));
-            if file.try_exists().map_err(file_error("find", &file))? {
-                // A restore targets the timeline of the last segment, so it ignores a history without segments.
-                if timeline > cursor.announced {
-                    let history = display(&pg_wal.join(format!("{timeline:08X}.history")));
-                    self.repository
-                        .run(Some(&cursor.stanza), &["archive-push", &history])
+        let oldest = |cursor: &Cursor| {
+            let segments = cursor
+                .destinations
+                .iter()
+                .map(|destination| destination.next);
+            segments.min().unwrap_or(current)
+        };
+
+        let mut next = oldest(cursor);
+        while next < current {
+            for destination in &mut cursor.destinations {
+                if destination.next == next {
+                    self.push_segment(destination, &cursor.history, current)
                         .await?;
-                    cursor.announced = timeline;
                 }
-
-                self.repository
-                    .run(
-                        Some(&cursor.stanza),
-                        &["archive-push", "--compress-level=1", &display(&file)],
-                    )
-                    .await?;
-                cursor.next += 1;
-            } else {
-                self.record_gap(cursor, current).await?;
-                cursor.next = current;
             }
 
-            if cursor.next == current || cursor.next.is_multiple_of(SEGMENTS_PER_ADVANCE) {
-                advance_slot(&cursor.session, cursor.next).await?;
+            next = oldest(cursor);
+            if next == current || next.is_multiple_of(SEGMENTS_PER_ADVANCE) {
+                advance_slot(&cursor.session, next).await?;
             }
         }
 
         Ok(())
     }
 
+    /// Archives a destination's next segment. If that is gone, archiving resumes at the segment `current`.
+    async fn push_segment(
+        &self,
+        destination: &mut Destination,
+        history: &History,
+        current: u64,
+    ) -> Result<(), PostgresError> {
+        let pg_wal = self.repository.replica.pg_wal();
+        let timeline = history.timeline_of_segment(destination.next);
+        let file = pg_wal.join(wal::file_name(timeline, destination.next));
+        if !file.try_exists().map_err(file_error("find", &file))? {
+            self.record_gap(destination, current).await?;
+            destination.next = current;
+            return Ok(());
+        }
+
+        // A restore targets the timeline of the last segment, so it ignores a history without segments.
+        let stanza = Some(destination.stanza.as_str());
+        if timeline > destination.announced {
+            let history = display(&pg_wal.join(format!("{timeline:08X}.history")));
+            self.repository
+                .run(stanza, &["archive-push", &history])
+                .await?;
+            destination.announced = timeline;
+        }
+
+        self.repository
+            .run(
+                stanza,
+                &["archive-push", "--compress-level=1", &display(&file)],
+            )
+            .await?;
+        destination.next += 1;
+        Ok(())
+    }
+
     /// Annotates the newest backup. It expires last, so the record outlives every backup that the gap affects.
-    async fn record_gap(&self, cursor: &Cursor, resume: u64) -> Result<(), PostgresError> {
-        let start = cursor.next * SEGMENT_BYTES;
+    async fn record_gap(
+        &self,
+        destination: &Destination,
+        resume: u64,
+    ) -> Result<(), PostgresError> {
+        let start = destination.next * SEGMENT_BYTES;
         let end = resume * SEGMENT_BYTES;
         let unit = &self.repository.replica.settings.unit;
         tracing::error!(%unit, start = %Lsn(start), end = %Lsn(end), "WAL was removed before it was archived");
 
         let _catalog = self.catalog.lock().await;
-        if let Some(label) = self.repository.stanza(&cursor.stanza).await?.newest_label() {
+        if let Some(label) = self
+            .repository
+            .stanza(&destination.stanza)
+            .await?
+            .newest_label()
+        {
             self.repository
-                .annotate(&cursor.stanza, label, &format!("{GAP}{start}={end}"))
+                .annotate(&destination.stanza, label, &format!("{GAP}{start}={end}"))
                 .await?;
         }
 

@@ -109,6 +109,7 @@ impl CopyServer {
             dc: dc.clone(),
             address: *address,
             recovered_until: self.recovered_until,
+            secret_version: self.replica.secret_version(),
         }
     }
 

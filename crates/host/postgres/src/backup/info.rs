@@ -130,6 +130,12 @@ impl Stanza {
         })
     }
 
+    /// The end of the WAL that the backup with this label needs.
+    pub(super) fn backup_end(&self, label: &str) -> Option<Lsn> {
+        let backup = self.backup.iter().find(|backup| backup.label == label)?;
+        Some(backup.lsn.stop)
+    }
+
     /// The label of the newest backup, whether or not it is restorable.
     pub(super) fn newest_label(&self) -> Option<&str> {
         Some(&self.backup.last()?.label)

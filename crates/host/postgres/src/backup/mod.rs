@@ -8,6 +8,7 @@ mod copies;
 mod info;
 mod pgbackrest;
 mod restore;
+mod stanzas;
 
 pub use archiver::{Archiver, drop_archive_slot};
 pub use copies::{CopyServer, delete_copy, install_activated_copy, list_copies};

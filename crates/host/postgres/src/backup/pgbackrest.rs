@@ -1,7 +1,7 @@
 //! Runs pgBackRest on one unit's part of a repository. All options are passed in the environment, so no secret is on disk
 //! or in a command line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::info::Stanza;
+use super::stanzas::{SeriesPart, SeriesParts, parse_stanza_name, stanza_name};
 use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
 use crate::replica::Replica;
@@ -77,35 +78,99 @@ impl Repository {
     /// Every series of the unit, including those of earlier databases. An unreadable one has an `error`.
     pub async fn list_series(&self) -> Result<Vec<Series>, PostgresError> {
         let mut all = Vec::new();
-        for stanza in self.info(None).await? {
-            let failed = |error: PostgresError| Series {
-                name: stanza.name.clone(),
-                error: Some(error.chain()),
-                ..Series::default()
-            };
-            all.push(self.resolve(&stanza).await.unwrap_or_else(failed));
+        for (name, versions) in self.secret_versions().await? {
+            all.push(match self.read_parts(&name, versions).await {
+                Ok(parts) => parts.merge(&name),
+                Err(error) => Series {
+                    name,
+                    error: Some(error.chain()),
+                    ..Series::default()
+                },
+            });
         }
 
         Ok(all)
     }
 
-    pub(super) async fn series(&self, name: &str) -> Result<Series, PostgresError> {
-        self.resolve(&self.stanza(name).await?).await
+    /// For each series, the versions of the platform secret for which it has a stanza.
+    async fn secret_versions(&self) -> Result<BTreeMap<String, BTreeSet<u32>>, PostgresError> {
+        let listing = self.run(None, &["repo-ls", "backup"]).await?;
+        let mut all = BTreeMap::<String, BTreeSet<u32>>::new();
+        for (series, version) in listing.lines().map(parse_stanza_name) {
+            all.entry(series.to_owned()).or_default().insert(version);
+        }
+
+        Ok(all)
     }
 
-    async fn resolve(&self, stanza: &Stanza) -> Result<Series, PostgresError> {
+    /// The parts of a series; none if it does not exist.
+    pub(super) async fn parts(&self, series: &str) -> Result<SeriesParts, PostgresError> {
+        let versions = self.secret_versions().await?.remove(series);
+        self.read_parts(series, versions.unwrap_or_default()).await
+    }
+
+    async fn read_parts(
+        &self,
+        series: &str,
+        versions: BTreeSet<u32>,
+    ) -> Result<SeriesParts, PostgresError> {
+        let mut parts = Vec::new();
+        for version in versions.into_iter().rev() {
+            let stanza = stanza_name(series, version);
+            match Box::pin(self.part(&stanza)).await {
+                Ok(part) => parts.push(part),
+                Err(error) if parts.is_empty() => return Err(error),
+                // Damage to old backups must stop neither archiving nor a restore from newer ones.
+                Err(error) => {
+                    tracing::warn!(stanza, error = error.chain(), "cannot read earlier backups")
+                }
+            }
+        }
+
+        Ok(SeriesParts(parts))
+    }
+
+    pub(super) async fn part(&self, name: &str) -> Result<SeriesPart, PostgresError> {
+        let stanza = self.stanza(name).await?;
         stanza.check()?;
+
         let timeline = stanza.archived().map_or(1, |end| end.timeline);
-        Ok(stanza.to_series(&self.history(stanza, timeline).await?))
+        let series = stanza.to_series(&self.history(&stanza, timeline).await?);
+        let starts_at = series
+            .backups
+            .first()
+            .and_then(|backup| stanza.backup_end(&backup.label));
+        Ok(SeriesPart { series, starts_at })
+    }
+
+    /// Applies the retention to a series after a backup into `stanza`. An earlier stanza expires as a whole.
+    pub(super) async fn expire(&self, stanza: &str) -> Result<(), PostgresError> {
+        let parts = self.parts(parse_stanza_name(stanza).0).await?;
+        let (_, expired) = parts.split_after(self.spec.schedule.retention.into());
+        for part in expired {
+            self.run(Some(&part.series.name), &["stop"]).await?;
+            self.run_long(&part.series.name, &["stanza-delete", "--force"])
+                .await?;
+        }
+
+        self.run_long(stanza, &["expire"]).await
+    }
+
+    /// Runs a command whose duration depends on the size of the database.
+    pub(super) async fn run_long(&self, stanza: &str, args: &[&str]) -> Result<(), PostgresError> {
+        let env = self.environment(Some(stanza))?;
+        self.run_with(env, args, LONG_TIMEOUT, Priority::Rebuild)
+            .await
+            .map(drop)
     }
 
     pub(super) async fn stanza(&self, name: &str) -> Result<Stanza, PostgresError> {
-        let stanza = self.info(Some(name)).await?.pop();
+        let stanza = self.info(name).await?.pop();
         stanza.ok_or_else(|| PostgresError::State(format!("the repository has no series {name}")))
     }
 
-    async fn info(&self, stanza: Option<&str>) -> Result<Vec<Stanza>, PostgresError> {
-        let output = self.run(stanza, &["info", "--output=json"]).await?;
+    async fn info(&self, stanza: &str) -> Result<Vec<Stanza>, PostgresError> {
+        let output = self.run(Some(stanza), &["info", "--output=json"]).await?;
         serde_json::from_str(&output).map_err(|error| {
             PostgresError::State(format!("cannot parse the output of pgBackRest: {error}"))
         })
@@ -121,8 +186,11 @@ impl Repository {
         let mut text = String::new();
         if timeline > 1 {
             let path = format!("{}/{name}", stanza.archive_path());
+            // The path names the stanza, which only selects the passphrase here.
+            let mut env = self.environment(Some(&stanza.name))?;
+            env.remove("PGBACKREST_STANZA");
             text = self
-                .run(None, &["repo-get", &path])
+                .run_with(env, &["repo-get", &path], SHORT_TIMEOUT, Priority::Serving)
                 .await
                 .map_err(|error| {
                     PostgresError::State(format!(
@@ -212,12 +280,15 @@ impl Repository {
     pub(super) fn environment(&self, stanza: Option<&str>) -> Result<Environment, PostgresError> {
         let settings = &self.replica.settings;
         let conf = &self.replica.files;
-        let passphrase = settings.secret.backup_passphrase(&settings.unit);
-        if passphrase.is_empty() {
-            return Err(PostgresError::Missing(
-                "the host's keyring lacks the backup passphrase".to_owned(),
-            ));
-        }
+        let passphrases = settings.keyring().backup_passphrases(&settings.unit);
+        let version = stanza.map_or(passphrases.active().number, |name| {
+            parse_stanza_name(name).1
+        });
+        let passphrase = passphrases.get(version).ok_or_else(|| {
+            PostgresError::Missing(format!(
+                "the backups need version {version} of the platform secret; see `dujiang keys list`"
+            ))
+        })?;
 
         let path = self.spec.path.join(principal_id(settings.unit.as_str()));
         settings.installation.create_dir(&self.work_dir())?;
@@ -231,7 +302,7 @@ impl Repository {
             ("PGBACKREST_LOCK_PATH", display(&self.work_dir())),
             ("PGBACKREST_PG1_PATH", display(&self.replica.pgdata())),
             ("PGBACKREST_PG1_PORT", settings.address.port().to_string()),
-            ("PGBACKREST_REPO1_CIPHER_PASS", passphrase),
+            ("PGBACKREST_REPO1_CIPHER_PASS", passphrase.value.0.clone()),
             ("PGBACKREST_REPO1_PATH", display(&path)),
             (
                 "PGBACKREST_REPO1_RETENTION_FULL",
@@ -241,7 +312,9 @@ impl Repository {
             ("PGHOST", settings.address.ip().to_string()),
             (
                 "PGPASSWORD",
-                settings.secret.password(&settings.unit, ROLE_REPLICATION),
+                settings
+                    .password(ROLE_REPLICATION, self.replica.secret_version())
+                    .0,
             ),
             ("PGSSLCERT", display(&conf.identity())),
             ("PGSSLKEY", display(&conf.identity())),

@@ -55,10 +55,12 @@ impl Repository {
             None => delete_copy(owner, name).await?,
         }
 
-        let series = self.series(series).await?;
-        let backup = series
+        let parts = self.parts(series).await?;
+        let whole = parts.merge(series);
+        let backup = whole
             .base_backup(target)
             .map_err(|error| PostgresError::State(error.to_string()))?;
+        let series = parts.holding(&backup.label).unwrap_or(&whole);
         let version = owner.installation.version().await?;
         if version.split('.').next() != Some(&series.major_version) {
             let major = &series.major_version;

@@ -16,6 +16,7 @@ mod metrics;
 mod read_only;
 mod rejoin;
 mod replica;
+mod rotation;
 mod shared_memory;
 mod stats;
 mod support;

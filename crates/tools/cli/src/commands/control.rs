@@ -2,15 +2,12 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use dujiang_api::DcId;
-use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Options, Trust};
 use dujiang_delivery::ArtifactStore;
-use dujiang_failover::Signing;
+use dujiang_install::Failure;
 use dujiang_install::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
-use dujiang_install::{Failure, evidence_key};
 use dujiang_pki::{Identity, KeyName, KeyStore, Role, SpiffeId};
 use dujiang_service::logging;
 
@@ -51,7 +48,7 @@ fn default_store(context: &Context) -> Result<String, Failure> {
 }
 
 /// Loads the platform's CAs and issues the server's own certificate.
-fn trust(args: &Args, context: &Context, secret: Secret) -> Result<Trust, dujiang_pki::Error> {
+fn trust(args: &Args, context: &Context) -> Result<Trust, dujiang_pki::Error> {
     let keys = KeyStore::open(context.data())?;
     let ca = keys.platform_ca();
     let name = match &args.dc {
@@ -60,13 +57,10 @@ fn trust(args: &Args, context: &Context, secret: Secret) -> Result<Trust, dujian
     };
     let identity = Identity::from_keys(&keys, KeyName::PlatformCa, &name, &[args.listen.ip()])?;
     let [oidc_file, access_file] = [OIDC_FILE, ACCESS_FILE].map(|file| context.data().join(file));
-    let token_issuer = Arc::new(keys.current().token_issuer()?);
 
     Ok(Trust {
         identity,
         keys,
-        token_issuer,
-        secret,
         oidc_file,
         access_file,
     })
@@ -81,20 +75,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         .store
         .clone()
         .map_or_else(|| default_store(context), Ok)?;
-    let file = context.data().join("secret");
-    let secret = std::fs::read_to_string(&file).map_err(|error| {
-        Failure::because(
-            format!("cannot read the platform's secret {}", file.display()),
-            &error,
-        )
-    })?;
-
-    let key = evidence_key::load_or_generate(context.data(), None)?;
-    let trust = trust(args, context, Secret(secret.trim().to_owned()))
+    let trust = trust(args, context)
         .map_err(|error| Failure::because("cannot load the platform CA", &error))?;
-    let keys = trust.keys.current();
-    let platform = trust.ca().platform().to_string();
-    let signing = Signing { key, platform };
+    let keys = trust.keys.clone();
 
     let options = Options {
         trust,
@@ -104,23 +87,16 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         certificate: args.console_certificate.clone(),
         store,
     };
-    let engine_identity = keys.engine_identity(keys.active(KeyName::EngineClient).number);
-    let mut extensions = dujiang_failover::extensions(signing);
-    dujiang_cloud::register(
-        &mut extensions,
-        engine_identity.ok_or_else(|| Failure::failed("the engine certificate is missing"))?,
-    );
+    let mut extensions = dujiang_failover::extensions(keys.clone());
+    dujiang_cloud::register(&mut extensions, keys.clone());
     dujiang_applications::register(&mut extensions);
     dujiang_databases::register(&mut extensions);
     dujiang_billing::register(&mut extensions);
     dujiang_waves::register(&mut extensions);
 
-    let release_key = keys
-        .release_key()
-        .map_err(|error| Failure::because("cannot load the release key", &error))?;
     dujiang_delivery::register(
         &mut extensions,
-        ArtifactStore::new(context.data().join("artifacts"), release_key),
+        ArtifactStore::new(context.data().join("artifacts"), keys),
     );
 
     context.block_on(async {

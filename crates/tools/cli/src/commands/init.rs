@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use dujiang_api::HostId;
 use dujiang_install::data_dir::DataDir;
+use dujiang_install::initial_keys::import_secret;
 use dujiang_install::manifest::{Checks, Manifest};
 use dujiang_install::{Failure, first_user, host};
 use serde_json::json;
@@ -29,7 +30,7 @@ pub struct Args {
     /// The manifest's control host that this machine is
     #[arg(long)]
     host: HostId,
-    /// The file `secret` of an earlier platform, whose backups this one can then restore
+    /// The file `keys/root.json` of an earlier platform, whose backups this one can then restore
     #[arg(long, value_name = "FILE")]
     secret: Option<PathBuf>,
     #[command(flatten)]
@@ -48,7 +49,7 @@ pub fn run(
 ) -> Result<(), Failure> {
     let manifest = Manifest::read(file, Checks::Host)?;
     if let Some(file) = secret {
-        DataDir::import_secret(context.data(), file)?;
+        import_secret(context.data(), &manifest, file)?;
     }
 
     let progress = Progress::new();

@@ -112,7 +112,7 @@ async fn join_token_admits_one_agent() {
     let agent = Agent::start(host.path());
     let joined = joining.wait_with_output().await.unwrap();
     assert!(joined.status.success(), "{joined:?}");
-    assert!(!host.path().join("secret").exists() && !host.path().join("ca").exists());
+    assert!(!dujiang_pki::KeyStore::exists(host.path()));
     let identity = host.path().join("identity/agent.pem");
     let name = Bundle::read(&identity).unwrap().name().unwrap().to_string();
     assert_eq!(

@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) const EXAMPLE: &str = include_str!("../../../../../examples/two-regions.yaml");
 pub(crate) const PLATFORM: &str = "test";
-pub(crate) const SECRET: &str = "0123456789abcdef";
 
 /// The CLI, without the global options from the environment.
 pub(crate) fn dujiang() -> Command {
@@ -56,7 +55,7 @@ impl TestServer {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path();
         KeyStore::create(data, &PLATFORM.parse().unwrap(), IssuancePolicy::default()).unwrap();
-        fs::write(data.join("secret"), SECRET).unwrap();
+
         let create = [
             "operator",
             "create",

@@ -26,6 +26,7 @@ use crate::data_dir::{
 use crate::failure::Failure;
 use crate::host::{self, HostConfig};
 use crate::identities::{Issuer, RENEWAL_INTERVAL};
+use crate::initial_keys::import_secret;
 use crate::manifest::{Checks, ControlPlane, Manifest};
 use crate::readiness::{self, WaitError};
 use crate::reporter::Reporter;
@@ -161,7 +162,7 @@ impl Supervisor {
             |(_, spec)| self.data.host_dir(&spec.dc),
         );
         if let Some(file) = &self.secret {
-            DataDir::import_secret(&dir, file)?;
+            import_secret(&dir, &self.manifest, file)?;
         }
 
         if founder.is_none() || self.installed.is_empty() {

@@ -61,32 +61,7 @@ impl ServerSession {
         options: &[u8],
     ) -> Result<Self, Fatal> {
         let open = async {
-            let mut session = Self::connect(context, primary).await?;
-            let name = &context.name;
-            let login = format!("user\0{name}\0database\0{name}\0");
-            session
-                .send(&frame(
-                    None,
-                    &[
-                        &PROTOCOL_VERSION.to_be_bytes(),
-                        login.as_bytes(),
-                        options,
-                        b"\0",
-                    ]
-                    .concat(),
-                ))
-                .await?;
-            session
-                .authenticate(
-                    &context
-                        .bindings()?
-                        .passwords
-                        .remove(&primary.unit)
-                        .unwrap_or_default()
-                        .0,
-                )
-                .await?;
-
+            let mut session = Self::log_in(context, primary, options).await?;
             session.enter(primary).await?;
 
             Ok(session)
@@ -94,6 +69,43 @@ impl ServerSession {
         tokio::time::timeout(CONNECT_TIMEOUT, open)
             .await
             .map_err(io::Error::from)?
+    }
+
+    /// While the platform secret is rotated, the database may have the password of any trusted version.
+    async fn log_in(context: &Context, primary: &Primary, options: &[u8]) -> Result<Self, Fatal> {
+        let name = &context.name;
+        let login = format!("user\0{name}\0database\0{name}\0");
+        let startup = frame(
+            None,
+            &[
+                &PROTOCOL_VERSION.to_be_bytes(),
+                login.as_bytes(),
+                options,
+                b"\0",
+            ]
+            .concat(),
+        );
+
+        let passwords = context
+            .bindings()?
+            .passwords
+            .remove(&primary.unit)
+            .unwrap_or_default();
+        let mut password = passwords.active();
+        let mut fallbacks = passwords.fallbacks().into_iter();
+
+        loop {
+            let mut session = Self::connect(context, primary).await?;
+            session.send(&startup).await?;
+
+            let result = session.authenticate(&password.value.0).await;
+            match (result, fallbacks.next()) {
+                (Err(error), Some(next)) if error.sqlstate == sqlstate::INVALID_PASSWORD => {
+                    password = next;
+                }
+                (result, _) => return result.map(|()| session),
+            }
+        }
     }
 
     async fn enter(&mut self, primary: &Primary) -> Result<(), Fatal> {

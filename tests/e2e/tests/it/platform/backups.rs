@@ -304,7 +304,7 @@ async fn rebuilds_platform_from_s3_and_secret() {
     // The idle databases are destroyed as soon as their backups have succeeded.
     db(&cluster, "backup --all").await;
     let old = json_of(&cluster, "db list").await;
-    fs::copy(cluster.data().join("secret"), &secret).unwrap();
+    fs::copy(cluster.data().join("keys/root.json"), &secret).unwrap();
     cluster
         .dujiang(&["down", "--purge", "--yes"])
         .await

@@ -287,7 +287,7 @@ async fn hosts_join_drain_fail_and_are_replaced() {
 
     // A host without a control server has the passwords of its own replica, and no key.
     let worker = platform.others["chengdu-1b"].dir.data().to_owned();
-    assert!(!worker.join("secret").exists() && !worker.join("ca").exists());
+    assert!(!dujiang_pki::KeyStore::exists(&worker));
     let keys: HostKeys =
         serde_json::from_slice(&std::fs::read(worker.join("keyring.json")).unwrap()).unwrap();
     assert_eq!(keys.passwords.into_keys().collect::<Vec<_>>(), [unit(2)]);

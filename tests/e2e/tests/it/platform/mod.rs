@@ -24,6 +24,7 @@ mod readiness;
 mod rebuild;
 mod region;
 mod renewal;
+mod rotation;
 mod runtimes;
 mod shared;
 mod signals;

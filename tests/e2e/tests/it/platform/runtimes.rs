@@ -164,6 +164,13 @@ async fn django_serves_through_failed_deployments_and_rollback() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: needs root, SeaweedFS and PyPI"]
+async fn django_keeps_its_bucket_and_queue_through_a_rotation() {
+    let cluster = empty_platform().await;
+    run(python(&cluster, "existing.py").args(["django", "--phases", "deploy", "rotation"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: needs root, PyPI and npm"]
 async fn other_stacks_run_unmodified() {
     let cluster = empty_platform().await;

@@ -67,7 +67,6 @@ impl ControlPlane {
         let platform = PlatformId::new("fleet")?;
         let data = dir.path();
         let authorities = KeyStore::create(data, &platform, IssuancePolicy::default())?;
-        std::fs::write(data.join("secret"), "5".repeat(64))?;
 
         let member = SpiffeId::in_dc(&platform, &DcId::new("a")?, Role::Store);
         let bundle = data.join("store.pem");

@@ -26,7 +26,13 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         config,
         secrets,
     } = client
-        .post(&path, &DatabaseCredentialsRequest { request })
+        .post(
+            &path,
+            &DatabaseCredentialsRequest {
+                request,
+                secret_version: None,
+            },
+        )
         .await?;
 
     let bundle = Bundle::from_response(&key, certificate.certificate, certificate.ca_certificate)

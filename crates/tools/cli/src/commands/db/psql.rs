@@ -59,7 +59,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             .resources::<UnitSpec>()
             .get(args.unit.as_str())
             .await?;
-        let address = match copy {
+        let address = match &copy {
             Some(copy) => copy.address,
             None => {
                 replica_address(
@@ -76,6 +76,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let application = &unit.spec.application;
         let request = DatabaseCredentialsRequest {
             request: key.pem().to_owned(),
+            secret_version: copy.and_then(|copy| copy.secret_version),
         };
         let (role, path) = if args.write {
             (

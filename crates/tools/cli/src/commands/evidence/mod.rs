@@ -1,5 +1,6 @@
 //! `dujiang evidence`: lists, shows, exports and verifies signed reports.
 
+mod keys;
 mod print;
 mod verify;
 
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use dujiang_drill::export_report;
 use dujiang_evidence::{Envelope, EvidenceList, html};
-use dujiang_install::{Failure, evidence_key};
+use dujiang_install::Failure;
 use dujiang_service::files;
 
 use crate::context::Context;
@@ -58,7 +59,8 @@ enum Command {
     },
     /// Verify the signatures of files, or the signatures and chain of all stored reports
     #[command(after_help = "\
-Exits with 1 if verification fails. Without --key, the public keys in the data directory are trusted.
+Exits with 1 if verification fails. Without --key, all versions of the evidence key are trusted, as this
+control host has them or else as the API lists them.
 An auditor passes the key obtained from `dujiang evidence key`.
 
 Examples:
@@ -100,7 +102,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             output,
         } => verify::run(
             files,
-            &trusted_keys(context, keys)?,
+            &keys::trusted_keys(context, keys)?,
             || fetch_all(context),
             *output,
         ),
@@ -201,17 +203,4 @@ fn write_page(path: &Path, envelope: &Envelope) -> Result<(), Failure> {
         .map_err(|error| Failure::because("cannot render the report", &error))?;
     files::write_atomically(path, page.as_bytes(), files::MODE_PUBLIC)
         .map_err(Failure::file("write", path))
-}
-
-/// Loads the given public keys or, if there are none, those in the data directory.
-fn trusted_keys(
-    context: &Context,
-    keys: &[PathBuf],
-) -> Result<Vec<dujiang_evidence::PublicKey>, Failure> {
-    if keys.is_empty() {
-        return evidence_key::public_keys(context.data());
-    }
-    keys.iter()
-        .map(|path| evidence_key::read_public(path))
-        .collect()
 }

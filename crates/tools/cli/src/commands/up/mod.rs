@@ -47,7 +47,7 @@ pub struct Args {
     /// Deploy this project once the platform serves, and apply the other YAML files in its directory
     #[arg(long, value_name = "DIR")]
     deploy: Vec<PathBuf>,
-    /// The file `secret` of an earlier platform, whose backups this one can then restore
+    /// The file `keys/root.json` of an earlier platform, whose backups this one can then restore
     #[arg(long, value_name = "FILE")]
     secret: Option<PathBuf>,
     /// Output format

@@ -1,0 +1,89 @@
+//! A host's own cache, which evicts keys and admits only the sidecars that know its generation.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+
+use dujiang_api::protocol::Secret;
+use dujiang_pki::{ApplicationKey, Identity};
+
+use crate::config::{IDENTITY_FILE, common_config};
+use crate::connection::Connection;
+use crate::credentials::{Login, replace_passwords};
+use crate::error::Error;
+
+/// The settings of a volatile cache.
+#[derive(Debug, Clone)]
+pub struct VolatileCache {
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// The memory limit in MiB.
+    pub memory_mib: u32,
+    /// Identifies its content by the units whose home the host is.
+    pub generation: String,
+    /// The application's key on this host.
+    pub local_key: ApplicationKey,
+    /// The trusted versions of the application's own key, with which `dujiang app run` connects.
+    pub keys: Vec<ApplicationKey>,
+}
+
+impl VolatileCache {
+    /// It depends on the generation, so that a reload never admits sidecars to the content of an earlier one.
+    fn agent_key(&self) -> ApplicationKey {
+        let label = format!("volatile/agent/{}", self.generation);
+        ApplicationKey(Secret(self.local_key.cache_password(&label)))
+    }
+
+    /// The part of the configuration whose change needs a restart.
+    pub fn static_config(&self) -> String {
+        format!(
+            "{common}\
+             maxmemory {memory_mib}mb\n\
+             maxmemory-policy allkeys-lru\n\
+             user {user} on >{password} -@all +config|set +acl|setuser\n",
+            common = common_config(self.address),
+            memory_mib = self.memory_mib,
+            user = Login::Agent.user(),
+            password = Login::Agent.password(&self.agent_key()),
+        )
+    }
+
+    /// The names and ACL rules of the program's and the sidecar's users.
+    fn users(&self) -> [String; 2] {
+        let keys = || self.keys.iter().chain([&self.local_key]);
+        let tokens = replace_passwords(keys().map(ApplicationKey::token));
+        let passwords = replace_passwords(keys().map(|key| key.cache_password(&self.generation)));
+
+        [
+            format!("default on {tokens} allkeys allchannels +@all -@admin -migrate"),
+            format!("sidecar on {passwords} -@all"),
+        ]
+    }
+
+    /// The configuration file.
+    pub fn config(&self) -> String {
+        let users = self.users().map(|user| format!("user {user}\n"));
+        self.static_config() + &users.concat()
+    }
+
+    /// Gives the server its current passwords and certificate, and keeps its connections and content. A server that does
+    /// not run reads them when it starts.
+    ///
+    /// # Errors
+    /// If the server hangs or no longer trusts `identity`. It must be restarted then.
+    pub async fn reload(&self, identity: &Identity) -> Result<(), Error> {
+        let opened =
+            Connection::open(identity, &self.agent_key(), self.address, Login::Agent).await;
+        let mut connection = match opened {
+            Err(Error::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => return Ok(()),
+            opened => opened?,
+        };
+
+        for user in self.users() {
+            connection.run(&format!("ACL SETUSER {user}")).await?;
+        }
+        connection
+            .run(&format!("CONFIG SET tls-cert-file ../{IDENTITY_FILE}"))
+            .await
+            .map(drop)
+    }
+}

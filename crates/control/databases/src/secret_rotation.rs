@@ -1,0 +1,122 @@
+//! What a rotation of the platform secret waits for in the databases: new passwords, and a full backup under the new key.
+//!
+//! Primaries do both by themselves when their keyring changes, so one that was off catches up when it returns.
+
+use async_trait::async_trait;
+use dujiang_api::keys::{KeyName, RotateKeys};
+use dujiang_api::unit::Unit;
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::keys::{KeyConsumer, Stage};
+use dujiang_apiserver::operations::Context;
+use dujiang_database::report::DatabaseView;
+
+use crate::agents::{self, rejected};
+
+pub(crate) struct DatabaseSecrets;
+
+#[async_trait]
+impl KeyConsumer for DatabaseSecrets {
+    fn key(&self) -> KeyName {
+        KeyName::PlatformSecret
+    }
+
+    async fn converge(
+        &self,
+        ctx: &mut Context,
+        stage: Stage,
+        rotation: &RotateKeys,
+    ) -> ApiResult<Vec<String>> {
+        let active = ctx.app.trust.keys.current().active(self.key()).number;
+        let cache = ctx.app.cache();
+
+        let mut pending = Vec::new();
+        for (id, unit) in &cache.units {
+            let home = unit.status.host_in(&unit.status.home);
+            let is_excused = home.is_none_or(|host| rotation.without.contains(host));
+            let obstacle = match stage {
+                Stage::Trust if unit.status.link().is_some() => Some(
+                    "its upgrade or split must end first; see `dujiang db finalize`".to_owned(),
+                ),
+                Stage::Use if !is_excused => outdated_part(&agents::view(&ctx.app, unit), active),
+                _ => None,
+            };
+            pending.extend(obstacle.map(|obstacle| format!("{id}: {obstacle}")));
+        }
+
+        Ok(pending)
+    }
+}
+
+/// What of a database is not known to use the `active` version.
+fn outdated_part(view: &DatabaseView, active: u32) -> Option<String> {
+    let Some(primary) = view.replicas.get(&view.home) else {
+        return Some("its primary does not report".to_owned());
+    };
+    if primary.secret_version < Some(active) {
+        return Some("its primary has the old passwords".to_owned());
+    }
+
+    view.repository.as_ref()?;
+    let backups = view.backups();
+    if backups.and_then(|status| status.secret_version) >= Some(active) {
+        return None;
+    }
+
+    let error = backups.and_then(|status| status.error.clone());
+    Some(error.unwrap_or_else(|| "it has no full backup under the new key yet".to_owned()))
+}
+
+/// Refuses to link a unit with another during a rotation, because a subscription knows only one password of its publisher.
+pub(crate) fn check_may_link(app: &App, source: &Unit) -> ApiResult<()> {
+    let is_rotating = app
+        .trust
+        .keys
+        .current()
+        .trusted(KeyName::PlatformSecret)
+        .len()
+        > 1;
+    if is_rotating && source.status.link().is_none() {
+        return Err(rejected(
+            "a rotation of the platform secret is unfinished; try again after it",
+        ));
+    }
+
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_database::report::{BackupStatus, DatabaseReport};
+
+    use super::*;
+
+    #[test]
+    fn rotation_waits_for_observed_passwords_and_backups() {
+        for (passwords, archive, is_done) in [
+            (None, Some(2), false),
+            (Some(1), Some(2), false),
+            (Some(2), None, false),
+            (Some(2), Some(1), false),
+            (Some(2), Some(2), true),
+        ] {
+            let report = DatabaseReport {
+                secret_version: passwords,
+                backups: Some(BackupStatus {
+                    secret_version: archive,
+                    ..BackupStatus::default()
+                }),
+                ..DatabaseReport::default()
+            };
+            let view = DatabaseView {
+                application: "shop".parse().unwrap(),
+                home: "a".parse().unwrap(),
+                slots: Vec::new(),
+                peer: None,
+                repository: Some("default".to_owned()),
+                replicas: [("a".parse().unwrap(), report)].into(),
+            };
+            assert_eq!(outdated_part(&view, 2).is_none(), is_done, "{view:?}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Signs reports with the active evidence key, which is in memory or in an HSM.
+
+use async_trait::async_trait;
+use dujiang_api::keys::{KeyName, RotateKeys};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::keys::{KeyConsumer, Stage};
+use dujiang_apiserver::operations::Context;
+use dujiang_cluster::Cluster;
+use dujiang_evidence::{Envelope, PublicKey, Report, SignatureAlgorithm, Signer};
+use dujiang_pki::{HsmAlgorithm, KeyMaterial, KeyStore};
+
+/// The platform's evidence key, as an extension of the cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct EvidenceKey(pub(crate) KeyStore);
+
+impl EvidenceKey {
+    pub(super) fn of(cluster: &Cluster) -> &Self {
+        cluster.extension::<Self>()
+    }
+
+    pub(super) fn platform(&self) -> String {
+        self.0.current().platform.to_string()
+    }
+
+    pub(super) fn public(&self) -> ApiResult<PublicKey> {
+        PublicKey::from_pem(&self.0.current().active(KeyName::Evidence).public)
+            .map_err(ApiError::internal)
+    }
+
+    pub(super) async fn sign(&self, report: &Report) -> ApiResult<Envelope> {
+        let keys = self.0.current();
+        let version = keys.active(KeyName::Evidence);
+        let private = keys.active_private(KeyName::Evidence).0.clone();
+        if !version.in_hsm {
+            let signer = Signer::from_pem(&private).map_err(ApiError::internal)?;
+            return Envelope::sign(report, &signer).map_err(ApiError::internal);
+        }
+
+        let public = PublicKey::from_pem(&version.public).map_err(ApiError::internal)?;
+        let hsm = self.0.hsm();
+        let report = report.clone();
+        let task = tokio::task::spawn_blocking(move || {
+            Envelope::sign_with(&report, &public, &|message| {
+                Ok(hsm.sign(HsmAlgorithm::Ed25519, &private, message)?)
+            })
+        });
+        task.await
+            .map_err(ApiError::internal)?
+            .map_err(ApiError::internal)
+    }
+}
+
+#[async_trait]
+impl KeyConsumer for EvidenceKey {
+    fn key(&self) -> KeyName {
+        KeyName::Evidence
+    }
+
+    fn generate(&self, app: &App) -> ApiResult<Option<KeyMaterial>> {
+        let algorithm = app.cache().settings().evidence.signature_algorithm;
+        if algorithm == SignatureAlgorithm::Ed25519 {
+            return Ok(None);
+        }
+
+        let (public, private) = Signer::generate_pem(algorithm).map_err(ApiError::internal)?;
+        Ok(Some(KeyMaterial::new(public, private)))
+    }
+
+    /// Only control servers have the key, and they read it for each report.
+    async fn converge(&self, _: &mut Context, _: Stage, _: &RotateKeys) -> ApiResult<Vec<String>> {
+        Ok(Vec::new())
+    }
+}

@@ -1,0 +1,25 @@
+//! Makes a rotation wait for the hosts, whose agents pass new versions on to instances and caches.
+
+use async_trait::async_trait;
+use dujiang_api::keys::{KeyName, RotateKeys};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::keys::{KeyConsumer, Stage, pending_hosts};
+use dujiang_apiserver::operations::Context;
+
+pub(crate) struct KeyDelivery(pub(crate) KeyName);
+
+#[async_trait]
+impl KeyConsumer for KeyDelivery {
+    fn key(&self) -> KeyName {
+        self.0
+    }
+
+    async fn converge(
+        &self,
+        ctx: &mut Context,
+        _: Stage,
+        rotation: &RotateKeys,
+    ) -> ApiResult<Vec<String>> {
+        Ok(pending_hosts(&ctx.app, self.0, rotation))
+    }
+}

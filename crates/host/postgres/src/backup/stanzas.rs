@@ -1,0 +1,166 @@
+//! The stanzas of one series: one for each version of the platform secret under which it was written.
+//!
+//! pgBackRest cannot change the key of a stanza. After a rotation, WAL goes to both the old and the new one until that has a
+//! full backup, so together they have one recovery window.
+
+use dujiang_api::Lsn;
+use dujiang_api::versioned_secret::FIRST_VERSION;
+use dujiang_database::series::{BackupSet, BackupType, Series};
+
+const VERSION_SEPARATOR: &str = "-k";
+
+pub(super) fn stanza_name(series: &str, secret_version: u32) -> String {
+    if secret_version == FIRST_VERSION {
+        series.to_owned()
+    } else {
+        format!("{series}{VERSION_SEPARATOR}{secret_version}")
+    }
+}
+
+/// Reverses [`stanza_name`].
+pub(super) fn parse_stanza_name(stanza: &str) -> (&str, u32) {
+    stanza
+        .rsplit_once(VERSION_SEPARATOR)
+        .and_then(|(series, version)| Some((series, version.parse().ok()?)))
+        .unwrap_or((stanza, FIRST_VERSION))
+}
+
+/// The part of a series that one stanza holds.
+#[derive(Debug)]
+pub(super) struct SeriesPart {
+    /// Named after the stanza.
+    pub(super) series: Series,
+    /// The end of its first backup, up to which the WAL of the part before it must reach.
+    pub(super) starts_at: Option<Lsn>,
+}
+
+impl SeriesPart {
+    fn intact_full_backups(&self) -> usize {
+        let is_counted =
+            |backup: &&BackupSet| backup.kind == BackupType::Full && !backup.has_checksum_errors;
+        self.series.backups.iter().filter(is_counted).count()
+    }
+}
+
+/// The parts of a series, newest first.
+#[derive(Debug)]
+pub(super) struct SeriesParts(pub(super) Vec<SeriesPart>);
+
+impl SeriesParts {
+    /// The whole series.
+    pub(super) fn merge(&self, name: &str) -> Series {
+        let mut merged = Series {
+            name: name.to_owned(),
+            ..Series::default()
+        };
+        let mut continued_at = None;
+
+        for SeriesPart { series, starts_at } in &self.0 {
+            let ends_early = series.archived.map(|end| end.flushed) < continued_at;
+            let later_gaps =
+                merged.backups.first().map_or(0, |next| next.later_gaps) + usize::from(ends_early);
+            let backups = series.backups.iter().map(|backup| BackupSet {
+                later_gaps: backup.later_gaps + later_gaps,
+                ..backup.clone()
+            });
+
+            merged.backups.splice(..0, backups);
+            merged.archived = merged.archived.or(series.archived);
+            merged.major_version.clone_from(&series.major_version);
+            continued_at = starts_at.or(continued_at);
+        }
+
+        merged
+    }
+
+    /// The part that has the backup with this label.
+    pub(super) fn holding(&self, label: &str) -> Option<&Series> {
+        let mut all = self.0.iter().map(|part| &part.series);
+        all.find(|series| series.backups.iter().any(|backup| backup.label == label))
+    }
+
+    /// Splits the parts into the newest ones that together have this many intact full backups, and the rest.
+    pub(super) fn split_after(&self, full_backups: usize) -> (&[SeriesPart], &[SeriesPart]) {
+        let mut found = 0;
+        let last = self.0.iter().position(|part| {
+            found += part.intact_full_backups();
+            found >= full_backups
+        });
+
+        self.0.split_at(last.map_or(self.0.len(), |last| last + 1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::Position;
+    use dujiang_database::series::RecoveryTarget;
+    use jiff::Timestamp;
+
+    use super::*;
+
+    fn at(second: u32) -> Timestamp {
+        Timestamp::from_second(second.into()).unwrap()
+    }
+
+    /// A part whose WAL grows by one byte per second.
+    fn part(version: u32, backups: &[u32], archived: u64) -> SeriesPart {
+        let backup = |&second: &u32| BackupSet {
+            label: second.to_string(),
+            started_at: at(second),
+            finished_at: at(second),
+            ..BackupSet::default()
+        };
+
+        SeriesPart {
+            series: Series {
+                name: stanza_name("7-0", version),
+                backups: backups.iter().map(backup).collect(),
+                archived: Some(Position {
+                    timeline: 1,
+                    flushed: Lsn(archived),
+                }),
+                ..Series::default()
+            },
+            starts_at: backups.first().map(|&second| Lsn(second.into())),
+        }
+    }
+
+    #[test]
+    fn recovery_window_spans_rotations() {
+        let parts = SeriesParts(vec![
+            part(3, &[], 50),
+            part(2, &[30], 50),
+            part(1, &[10], 31),
+        ]);
+        let series = parts.merge("7-0");
+        assert_eq!(series.windows(Some(at(50))).len(), 1);
+
+        for (second, version) in [(10, 1), (29, 1), (30, 2), (50, 2)] {
+            let backup = series
+                .base_backup(&RecoveryTarget::Time(at(second)))
+                .unwrap();
+            let stanza = &parts.holding(&backup.label).unwrap().name;
+            assert_eq!(parse_stanza_name(stanza), ("7-0", version));
+        }
+    }
+
+    #[test]
+    fn missing_wal_between_stanzas_is_a_gap() {
+        let series = SeriesParts(vec![part(2, &[30], 50), part(1, &[10], 20)]).merge("7-0");
+        assert!(series.base_backup(&RecoveryTarget::Time(at(25))).is_err());
+        assert!(series.base_backup(&RecoveryTarget::Latest).is_ok());
+    }
+
+    #[test]
+    fn stanza_is_needed_until_intact_backups_replace_it() {
+        let mut parts = SeriesParts(vec![part(2, &[30], 50), part(1, &[10], 31)]);
+        assert_eq!(
+            [1, 2, 3].map(|count| parts.split_after(count).0.len()),
+            [1, 2, 2]
+        );
+
+        parts.0[0].series.backups[0].has_checksum_errors = true;
+        assert_eq!(parts.split_after(1).0.len(), 2);
+    }
+}

@@ -1,0 +1,60 @@
+//! The passwords of a unit's roles across rotations of the platform secret.
+//!
+//! A role has one password, and those of all roles change in one transaction. A lagging standby, a copy or a restored backup
+//! can have those of any version, so the agent finds the version by logging in.
+
+use dujiang_api::protocol::Secret;
+use dujiang_api::versioned_secret::VersionedSecret;
+use dujiang_pki::Keyring;
+use tokio_postgres::error::SqlState;
+
+use crate::error::PostgresError;
+use crate::settings::Settings;
+use crate::sql::{Endpoint, Session};
+
+impl Settings {
+    /// The host's current keyring. A replica that has left the host shuts down with the one that it started with.
+    pub fn keyring(&self) -> Keyring {
+        let current = self.secret.reloaded();
+        if current.covers(&self.unit) {
+            current
+        } else {
+            self.secret.clone()
+        }
+    }
+
+    fn passwords(&self, role: &str) -> VersionedSecret {
+        self.keyring().current_passwords(&self.unit, role)
+    }
+
+    /// A role's password under a version of the platform secret, by default the active one.
+    pub(crate) fn password(&self, role: &str, version: Option<u32>) -> Secret {
+        let passwords = self.passwords(role);
+        let chosen = version.and_then(|number| passwords.get(number)).cloned();
+        chosen.unwrap_or_else(|| passwords.active()).value
+    }
+
+    /// Opens a session, and returns it with the version of the password that the server has accepted.
+    pub(crate) async fn log_in(
+        &self,
+        endpoint: Endpoint<'_>,
+        role: &str,
+        database: &str,
+    ) -> Result<(Session, u32), PostgresError> {
+        let passwords = self.passwords(role);
+        let mut password = passwords.active();
+        let mut fallbacks = passwords.fallbacks().into_iter();
+
+        loop {
+            let result = Box::pin(endpoint.connect(role, &password.value.0, database)).await;
+            match (result, fallbacks.next()) {
+                (Err(error), Some(next))
+                    if error.sqlstate() == Some(&SqlState::INVALID_PASSWORD) =>
+                {
+                    password = next;
+                }
+                (result, _) => return Ok((result?, password.number)),
+            }
+        }
+    }
+}

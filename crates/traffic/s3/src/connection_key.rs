@@ -1,0 +1,62 @@
+//! The secret access key of a connection.
+//!
+//! A sidecar states its program's key in the first request, before it relays anything. Whoever reaches the sidecar's port must
+//! therefore know that key, and the control plane need not.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use axum::http::HeaderMap;
+use dujiang_api::object_store::SECRET_KEY_HEADER;
+use dujiang_api::protocol::Secret;
+use dujiang_pki::TlsListener;
+use dujiang_service::http::{Handshake, Listener};
+
+/// An extension that all requests of one connection share.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ConnectionKey(Arc<OnceLock<Option<Secret>>>);
+
+impl ConnectionKey {
+    /// Takes the key from a readiness probe. Only the first call has an effect.
+    pub(crate) fn set_from(&self, headers: &HeaderMap) {
+        self.0.get_or_init(|| {
+            let key = headers.get(SECRET_KEY_HEADER)?.to_str().ok()?;
+            Some(Secret(key.to_owned()))
+        });
+    }
+
+    pub(crate) fn get(&self) -> Option<Secret> {
+        self.0.get()?.clone()
+    }
+}
+
+/// Gives each connection a [`ConnectionKey`].
+pub(crate) struct KeyedListener(pub(crate) TlsListener);
+
+impl Listener for KeyedListener {
+    async fn next_connection(&self) -> io::Result<Handshake> {
+        let handshake = self.0.next_connection().await?;
+        Ok(Box::pin(async move {
+            let mut connection = handshake.await?;
+            connection.extensions.insert(ConnectionKey::default());
+            Ok(connection)
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relayed_request_cannot_replace_the_key() {
+        let key = ConnectionKey::default();
+        for sender in ["sidecar", "intruder"] {
+            let mut headers = HeaderMap::new();
+            headers.insert(SECRET_KEY_HEADER, sender.parse().unwrap());
+            key.set_from(&headers);
+        }
+
+        assert_eq!(key.get().unwrap().0, "sidecar");
+    }
+}
