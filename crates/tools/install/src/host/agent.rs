@@ -1,14 +1,21 @@
 //! The agent service of an installed host.
 
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dujiang_agent::Options;
+use dujiang_service::process::{ENV_RECORD, rotate};
+use tokio::task::spawn_blocking;
 
 use super::config::HostConfig;
 use crate::data_dir::{DataDir, control_urls};
 use crate::failure::Failure;
 use crate::identities::{Issuer, RENEWAL_INTERVAL};
+
+/// The standard error of the packaged systemd unit.
+const LOG_FILE: &str = "log/agent.log";
+const ROTATION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the agent of the host in `data` until `shutdown` or the host's removal.
 pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Result<(), Failure> {
@@ -42,6 +49,11 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
         .map_err(|error| Failure::because("cannot locate the current executable", &error))?;
     options.member = config.spec.is_store_member().then_some(config.spec);
 
+    // Unlike systemd, the supervisor of `dujiang up` rotates the logs of its children.
+    if std::env::var_os(ENV_RECORD).is_none() {
+        tokio::spawn(rotate_log(data.join(LOG_FILE)));
+    }
+
     tokio::select! {
         result = Box::pin(dujiang_agent::run(options, shutdown)) => {
             result.map_err(|error| Failure::because("the agent failed", &error))
@@ -57,5 +69,15 @@ async fn renew_operator(issuer: Option<&Issuer>) -> Infallible {
             tracing::error!(%error, "certificate renewal failed");
         }
         tokio::time::sleep(RENEWAL_INTERVAL).await;
+    }
+}
+
+async fn rotate_log(path: PathBuf) {
+    loop {
+        let file = path.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || rotate(&file)).await {
+            tracing::warn!(%error, "the agent's log cannot be rotated");
+        }
+        tokio::time::sleep(ROTATION_INTERVAL).await;
     }
 }

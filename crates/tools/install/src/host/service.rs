@@ -88,7 +88,7 @@ impl ServiceManager for Service {
 
     fn hint(&self, data: &DataDir) -> String {
         let agent_log = match self {
-            Self::Systemd => "`journalctl -u dujiang`",
+            Self::Systemd => "`systemctl status dujiang`",
             Self::External => "the output of `dujiang agent`",
         };
         format!("see {agent_log} and {}", data.join("log").display())
