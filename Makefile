@@ -2,6 +2,8 @@
 SHELL := /bin/bash
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 MANIFEST ?= examples/two-regions.yaml
+# A file without Settings is added to the default manifest.
+ADD_ON = $(or $(shell grep -Ls '^kind: Settings' $(MANIFEST)),/dev/null)
 # The data center that `make drill` kills.
 DC ?= chengdu-1
 ARGS ?=
@@ -15,10 +17,10 @@ help: ## list the targets
 
 # A file of pools extends the default platform, and needs Incus. So does a file with an object store, which needs SeaweedFS.
 up: build ## build and run examples/two-regions.yaml until Ctrl-C; MANIFEST=examples/cloud.yaml adds Incus, examples/storage.yaml buckets
-ifneq ($(shell grep -ls '^kind: ObjectStore' $(MANIFEST)),)
+ifneq ($(shell grep -ls '^kind: ObjectStore' $(ADD_ON)),)
 	@scripts/install-deps storage
 	@TARGET=$(TARGET) scripts/storage up $(MANIFEST) $(ARGS)
-else ifeq ($(shell grep -ls '^kind: Pool' $(MANIFEST)),)
+else ifeq ($(shell grep -ls '^kind: Pool' $(ADD_ON)),)
 	$(TARGET)/debug/dujiang up -f $(MANIFEST) $(if $(filter examples/two-regions.yaml,$(MANIFEST)),--deploy examples/mobile) $(ARGS)
 else
 	@scripts/install-deps incus

@@ -2,100 +2,132 @@
 #
 #   dujiang init -f hosts.yaml --host chengdu-1a
 
-platform: province
-allow_non_loopback: true
-
-control:
-  store: etcd
-
-regions:
-  - name: chengdu
-    data_centers:
-      - { name: chengdu-1, network: 10.1.0.0/24, gateway: { port: 8443, threads: 2 } }
-      - { name: chengdu-2, network: 10.2.0.0/24, gateway: { port: 8443, threads: 2 } }
-  - name: guiyang
-    data_centers:
-      - { name: guiyang-1, network: 10.3.0.0/24, gateway: { port: 8443, threads: 2 } }
-
+kind: Settings
+metadata: { name: province }
+spec:
+  allow_non_loopback: true
+---
+kind: DataCenter
+metadata: { name: chengdu-1 }
+spec:
+  region: chengdu
+  network: 10.1.0.0/24
+  gateway: { port: 8443, threads: 2 }
+---
+kind: DataCenter
+metadata: { name: chengdu-2 }
+spec:
+  region: chengdu
+  network: 10.2.0.0/24
+  gateway: { port: 8443, threads: 2 }
+---
+kind: DataCenter
+metadata: { name: guiyang-1 }
+spec:
+  region: guiyang
+  network: 10.3.0.0/24
+  gateway: { port: 8443, threads: 2 }
+---
 # Every host runs an agent, a gateway and application instances. A control host also runs etcd and a control server.
-hosts:
-  - { name: chengdu-1a, dc: chengdu-1, address: 10.1.0.11, control: true }
-  - { name: chengdu-1b, dc: chengdu-1, address: 10.1.0.12 }
-  - { name: chengdu-2a, dc: chengdu-2, address: 10.2.0.11, control: true }
-  - { name: chengdu-2b, dc: chengdu-2, address: 10.2.0.12 }
-  - { name: guiyang-1a, dc: guiyang-1, address: 10.3.0.11, control: true }
-  - { name: guiyang-1b, dc: guiyang-1, address: 10.3.0.12 }
+kind: Host
+metadata: { name: chengdu-1a }
+spec: { dc: chengdu-1, address: 10.1.0.11, control: true }
+---
+kind: Host
+metadata: { name: chengdu-1b }
+spec: { dc: chengdu-1, address: 10.1.0.12 }
+---
+kind: Host
+metadata: { name: chengdu-2a }
+spec: { dc: chengdu-2, address: 10.2.0.11, control: true }
+---
+kind: Host
+metadata: { name: chengdu-2b }
+spec: { dc: chengdu-2, address: 10.2.0.12 }
+---
+kind: Host
+metadata: { name: guiyang-1a }
+spec: { dc: guiyang-1, address: 10.3.0.11, control: true }
+---
+kind: Host
+metadata: { name: guiyang-1b }
+spec: { dc: guiyang-1, address: 10.3.0.12 }
+---
+kind: Application
+metadata: { name: bank }
+spec:
+  owner: core-banking
+  command: dujiang-bank
+  sdk: true
+  data_centers: [chengdu-1, chengdu-2, guiyang-1]
+  instances: 1
+  args: [--cut-off, "22:00", --clearing, simulated, --bank-code, "402651000017"]  # cut-off in China Standard Time
+  routes:  # where a request carries its routing key; the first matching prefix wins
+    - prefix: /v1/customers/
+      key: { in: segment, form: hash }
+      deduplicates: true  # by Idempotency-Key, so gateways may resend a write during a failover
+    - prefix: /v1/accounts/
+      key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+      deduplicates: true
+      aliases: true
+    - prefix: /v1/messages/
+      key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+      deduplicates: true
+      aliases: true
+    - prefix: /v1/aliases/  # resolves legacy account and card numbers
+      key: { in: segment, form: hash }
+    - prefix: /v1/imports/
+      key: { in: segment, form: { numeric: { length: 6 } } }
+      deduplicates: true
+    - prefix: /v1/products/
+      key: { in: segment, form: hash }
+      deduplicates: true
+    - prefix: /v1/rates/
+      key: { in: segment, form: hash }
+      deduplicates: true
+    - prefix: /v1/members/
+      key: { in: segment, form: hash }
+      deduplicates: true
+    - prefix: /
+      key: { in: none }
+      deduplicates: true
 
-applications:
-  - name: bank
-    owner: core-banking
-    command: dujiang-bank
-    sdk: true
-    data_centers: [chengdu-1, chengdu-2, guiyang-1]
-    instances: 1
-    args: [--cut-off, "22:00", --clearing, simulated, --bank-code, "402651000017"]  # cut-off in China Standard Time
-    routes:  # where a request carries its routing key; the first matching prefix wins
-      - prefix: /v1/customers/
-        key: { in: segment, form: hash }
-        deduplicates: true  # by Idempotency-Key, so gateways may resend a write during a failover
-      - prefix: /v1/accounts/
-        key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
-        deduplicates: true
-        aliases: true
-      - prefix: /v1/messages/
-        key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
-        deduplicates: true
-        aliases: true
-      - prefix: /v1/aliases/  # resolves legacy account and card numbers
-        key: { in: segment, form: hash }
-      - prefix: /v1/imports/
-        key: { in: segment, form: { numeric: { length: 6 } } }
-        deduplicates: true
-      - prefix: /v1/products/
-        key: { in: segment, form: hash }
-        deduplicates: true
-      - prefix: /v1/rates/
-        key: { in: segment, form: hash }
-        deduplicates: true
-      - prefix: /v1/members/
-        key: { in: segment, form: hash }
-        deduplicates: true
-      - prefix: /
-        key: { in: none }
-        deduplicates: true
-
-    # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
-    hooks:
-      import:
-        token: { scopes: [imports:read, imports:write], claims: { principal_type: channel, member: "0000" } }
-      workload: [dujiang-bank-tools, hook, workload]
-      checker: [dujiang-bank-tools, hook, checker]
-      loss_decoder: [dujiang-bank-tools, hook, loss-decoder]
-      smoke_test: [dujiang-bank-tools, hook, smoke-test]
-      token:
-        scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, holds:write, business-day:write, ledger:read]
-        claims: { principal_type: channel, member: "0000" }
-    reports:
-      token: { scopes: [ledger:read], claims: { principal_type: channel, member: "0000" } }
-      items:
-        - { name: business-days, title: { en: Business days, zh: 营业日 }, path: /v1/reports/business-days }
-        - { name: trial-balance, title: { en: Trial balance, zh: 试算平衡表 }, path: /v1/reports/trial-balance, parameters: [day] }
-
+  # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
+  hooks:
+    import:
+      token: { scopes: [imports:read, imports:write], claims: { principal_type: channel, member: "0000" } }
+    workload: [dujiang-bank-tools, hook, workload]
+    checker: [dujiang-bank-tools, hook, checker]
+    loss_decoder: [dujiang-bank-tools, hook, loss-decoder]
+    smoke_test: [dujiang-bank-tools, hook, smoke-test]
+    token:
+      scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, holds:write, business-day:write, ledger:read]
+      claims: { principal_type: channel, member: "0000" }
+  reports:
+    token: { scopes: [ledger:read], claims: { principal_type: channel, member: "0000" } }
+    items:
+      - { name: business-days, title: { en: Business days, zh: 营业日 }, path: /v1/reports/business-days }
+      - { name: trial-balance, title: { en: Trial balance, zh: 试算平衡表 }, path: /v1/reports/trial-balance, parameters: [day] }
+---
 # Each replica's host and port are chosen by free capacity.
-units:
-  - name: unit-1
-    application: bank
-    home: chengdu-1
-    replicas: [chengdu-1, chengdu-2, guiyang-1]
-    slots: [0-8191]
-    durability: synchronous
-  - name: unit-2
-    application: bank
-    home: guiyang-1
-    replicas: [chengdu-1, chengdu-2, guiyang-1]
-    slots: [8192-16383]
-    durability: synchronous
-    # version: "15.18"        # a PostgreSQL release; see docs/guides/upgrade.md
-    # failure_domain: region  # survives the loss of a region, but blocks commits while the other region is unreachable
+kind: Unit
+metadata: { name: unit-1 }
+spec:
+  application: bank
+  home: chengdu-1
+  replicas: [chengdu-1, chengdu-2, guiyang-1]
+  slots: [0-8191]
+  durability: synchronous
+---
+kind: Unit
+metadata: { name: unit-2 }
+spec:
+  application: bank
+  home: guiyang-1
+  replicas: [chengdu-1, chengdu-2, guiyang-1]
+  slots: [8192-16383]
+  durability: synchronous
+  # version: "15.18"        # a PostgreSQL release; see docs/guides/upgrade.md
+  # failure_domain: region  # survives the loss of a region, but blocks commits while the other region is unreachable
 
 # To expose the DMZ's applications, add `dmz: { port: 9443 }` to each `gateway`. See docs/concepts/traffic.md.

@@ -108,9 +108,12 @@ class ShippedBank(Bank):
     def __init__(self, count):
         super().__init__(example=True)
         self._homes = {f"unit-{index + 1}": DATA_CENTERS[index % len(DATA_CENTERS)] for index in range(count)}
-        units = [{"name": name, "application": "bank", "home": home, "replicas": DATA_CENTERS, "durability": "synchronous", "port": 5401 + index,
-                  "slots": [f"{index * SLOTS // count}-{(index + 1) * SLOTS // count - 1}"]} for index, (name, home) in enumerate(self._homes.items())]
-        self._manifest.write_text(re.sub(r"^units:\n( .*\n)+", f"units: {json.dumps(units)}\n", self._manifest.read_text(), flags=re.MULTILINE))
+        documents = [text for text in self._manifest.read_text().split("\n---\n") if not re.search(r"^kind: Unit$", text, flags=re.MULTILINE)]
+        for index, (name, home) in enumerate(self._homes.items()):
+            spec = {"application": "bank", "home": home, "replicas": DATA_CENTERS, "durability": "synchronous", "port": 5401 + index,
+                    "slots": [f"{index * SLOTS // count}-{(index + 1) * SLOTS // count - 1}"]}
+            documents.append(json.dumps({"kind": "Unit", "metadata": {"name": name}, "spec": spec}))
+        self._manifest.write_text("\n---\n".join(documents))
 
     def _query(self, sql):
         """The single row of each unit, as numbers."""

@@ -22,12 +22,13 @@ use dujiang_drill::environment::Environment;
 use dujiang_drill::health::{self, ClientExt as _, Goal};
 use dujiang_drill::processes::{self, Kind, Process};
 use dujiang_drill::{Failure, LoadSpec, faults, violations};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
 use crate::lists::{self, ListGenerator, ListsReport};
-use crate::manifest::{BANK, LISTS, manifest};
+use crate::manifest::{self, BANK, LISTS, SETTINGS};
 pub use crate::manifest::{DATA_CENTERS, Networks};
 use crate::primaries::PrimaryMonitor;
 
@@ -84,14 +85,12 @@ impl Cluster {
     /// Like [`Self::prepare`] with a witness, for [`Self::up_ha`].
     pub fn prepare_with_witness() -> Result<Self, Failure> {
         let cluster = Self::prepare()?.with_fast_failover()?;
-        let witness = format!(
-            "witness: {{ name: {WITNESS}, network: {}.14.0/24 }}\n",
-            cluster.networks.prefix
-        );
-        let mut text =
-            fs::read_to_string(cluster.manifest()).map_err(failed("read the manifest"))?;
-        text.push_str(&witness);
-        fs::write(cluster.manifest(), text).map_err(failed("write the manifest"))?;
+        let address = format!("{}.14.1", cluster.networks.prefix);
+        cluster.edit_manifest(
+            "Host",
+            WITNESS,
+            json!({"dc": WITNESS, "address": address, "witness": true}),
+        )?;
 
         Ok(cluster)
     }
@@ -124,7 +123,6 @@ impl Cluster {
 
         let data = dir.path().join("data");
         let reaper = reaper(&bin_dir, &data).map_err(failed("start the reaper"))?;
-        let text = manifest(&networks, None);
         let primaries = PrimaryMonitor::start(&data);
         let cluster = Self {
             dir: Some(dir),
@@ -136,31 +134,55 @@ impl Cluster {
             _lock: lock,
         };
 
-        fs::write(cluster.manifest(), text).map_err(failed("write the manifest"))?;
+        manifest::create(&cluster.manifest(), &cluster.networks)
+            .map_err(failed("write the manifest"))?;
         Ok(cluster)
     }
 
     /// Adds the lists application, with `args` and one unit in the first data center, to the manifest.
     pub fn with_lists(self, args: &[&str]) -> Result<Self, Failure> {
-        let text = manifest(&self.networks, Some(args));
-        fs::write(self.manifest(), text).map_err(failed("write the manifest"))?;
+        let route = json!({"prefix": "/v1/lists/", "key": {"in": "segment", "form": "hash"}, "deduplicates": true});
+        let application = json!({"command": "dujiang-lists", "sdk": true, "args": args, "data_centers": DATA_CENTERS,
+            "instances": 1, "routes": [route]});
+        self.edit_manifest("Application", LISTS, application)?;
+
+        let unit = json!({"application": LISTS, "home": DATA_CENTERS[0], "replicas": DATA_CENTERS, "slots": ["0-16383"],
+            "durability": "synchronous", "port": 5404});
+        self.edit_manifest("Unit", "unit-4", unit)?;
         Ok(self)
     }
 
-    /// Removes the applications and their units, which end the generated manifest.
+    /// Removes the applications and their units from the manifest.
     pub fn without_applications(self) -> Result<Self, Failure> {
-        let mut text = fs::read_to_string(self.manifest()).map_err(failed("read the manifest"))?;
-        text.truncate(text.find("applications:").unwrap_or(text.len()));
-        fs::write(self.manifest(), text).map_err(failed("write the manifest"))?;
+        self.remove_from_manifest("Unit")?;
+        self.remove_from_manifest("Application")?;
         Ok(self)
     }
 
     /// Selects the default timing profile, for a test that measures a failover or needs a lease to expire.
     pub fn with_fast_failover(self) -> Result<Self, Failure> {
-        let text = fs::read_to_string(self.manifest()).map_err(failed("read the manifest"))?;
-        fs::write(self.manifest(), text.replace("timing: patient\n", ""))
-            .map_err(failed("write the manifest"))?;
+        self.edit_settings(json!({"timing": "fast"}))?;
         Ok(self)
+    }
+
+    /// The documents of the manifest.
+    pub fn manifest_documents(&self) -> Result<Vec<Value>, Failure> {
+        manifest::read(&self.manifest()).map_err(failed("read the manifest"))
+    }
+
+    /// Applies a JSON Merge Patch to the spec of a document of the manifest, or appends a document with that spec.
+    pub fn edit_manifest(&self, kind: &str, name: &str, patch: Value) -> Result<(), Failure> {
+        manifest::edit(&self.manifest(), kind, name, patch).map_err(failed("edit the manifest"))
+    }
+
+    /// Like [`Self::edit_manifest`], for the platform's settings.
+    pub fn edit_settings(&self, patch: Value) -> Result<(), Failure> {
+        self.edit_manifest(SETTINGS, "", patch)
+    }
+
+    /// Removes all documents of a kind from the manifest.
+    pub fn remove_from_manifest(&self, kind: &str) -> Result<(), Failure> {
+        manifest::remove(&self.manifest(), kind).map_err(failed("edit the manifest"))
     }
 
     /// Starts a platform and waits until it is healthy.

@@ -1,15 +1,17 @@
-//! Generates the manifest of a test platform.
+//! Generates and edits the manifest of a test platform.
 
+use std::collections::BTreeMap;
 use std::net::TcpListener;
+use std::path::Path;
+use std::{fs, io};
 
+use serde_json::{Value, json};
+
+pub(crate) const SETTINGS: &str = "Settings";
 pub(crate) const BANK: &str = "bank";
 pub(crate) const LISTS: &str = "lists";
 /// Data centers of a test platform, the third one in another region.
 pub const DATA_CENTERS: [&str; 3] = ["chengdu-1", "chengdu-2", "guiyang-1"];
-/// The first business day: in the past, so that every drill can close a day, and an interest settlement day.
-pub(crate) const FIRST_DAY: &str = "2025-09-20";
-/// First port of the units' databases.
-const DATABASE_PORT: u16 = 5_401;
 
 /// The networks of a platform's data centers.
 #[derive(Debug)]
@@ -22,126 +24,77 @@ pub struct Networks {
     pub claim: Option<TcpListener>,
 }
 
-/// A manifest with three data centers and three bank units, plus the lists application if it has arguments.
-#[expect(clippy::too_many_lines, reason = "one fixture")]
-pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
-    use std::fmt::Write as _;
+/// Writes a manifest with three data centers and three bank units.
+pub(crate) fn create(path: &Path, networks: &Networks) -> io::Result<()> {
     let prefix = &networks.prefix;
-    let mut text = format!(
-        "platform: test-{}\ntiming: patient\n",
-        prefix.replace('.', "-")
-    );
-    if !prefix.starts_with("127.") {
-        text.push_str("allow_non_loopback: true\n");
+    let text = include_str!("manifest.yaml")
+        .replace("PLATFORM", &format!("test-{}", prefix.replace('.', "-")))
+        .replace("PREFIX", prefix);
+    fs::write(path, text)?;
+    if prefix.starts_with("127.") && networks.launchers.is_empty() {
+        return Ok(());
     }
 
-    let _ = write!(text, "control:\n  listen: {prefix}.1.1:7000\nregions:\n");
-    for (region, dcs) in [("chengdu", 0..2), ("guiyang", 2..3)] {
-        let _ = writeln!(text, "  - name: {region}\n    data_centers:");
-        for dc in dcs {
-            let name = DATA_CENTERS[dc];
-            let _ = writeln!(
-                text,
-                "      - name: {name}\n        network: {prefix}.{}.0/24",
-                11 + dc
-            );
-            let _ = writeln!(text, "        gateway: {{ port: 8080, threads: 1 }}");
+    let launchers: BTreeMap<_, _> = DATA_CENTERS.iter().zip(&networks.launchers).collect();
+    edit(
+        path,
+        SETTINGS,
+        "",
+        json!({"allow_non_loopback": true, "launchers": launchers}),
+    )
+}
 
-            if let Some(launcher) = networks.launchers.get(dc) {
-                let _ = writeln!(text, "        launcher: {launcher:?}");
+pub(crate) fn read(path: &Path) -> io::Result<Vec<Value>> {
+    let text = fs::read_to_string(path)?;
+    serde_saphyr::from_multiple(&text).map_err(|error| io::Error::other(error.to_string()))
+}
+
+fn write(path: &Path, documents: &[Value]) -> io::Result<()> {
+    let texts: Vec<String> = documents.iter().map(Value::to_string).collect();
+    fs::write(path, texts.join("\n---\n") + "\n")
+}
+
+/// Merges `patch` into the spec of a document, which is appended if it is missing. The settings match any name.
+pub(crate) fn edit(path: &Path, kind: &str, name: &str, patch: Value) -> io::Result<()> {
+    let mut documents = read(path)?;
+    let existing = documents.iter_mut().find(|document| {
+        document["kind"] == kind && (kind == SETTINGS || document["metadata"]["name"] == name)
+    });
+    match existing {
+        Some(document) => merge_patch(&mut document["spec"], patch),
+        None => documents.push(json!({"kind": kind, "metadata": {"name": name}, "spec": patch})),
+    }
+
+    write(path, &documents)
+}
+
+/// Removes all documents of a kind.
+pub(crate) fn remove(path: &Path, kind: &str) -> io::Result<()> {
+    let mut documents = read(path)?;
+    documents.retain(|document| document["kind"] != kind);
+    write(path, &documents)
+}
+
+/// JSON Merge Patch (RFC 7396): objects are merged, and null removes a field.
+fn merge_patch(target: &mut Value, patch: Value) {
+    match (target, patch) {
+        (Value::Object(fields), Value::Object(changes)) => {
+            for (name, change) in changes {
+                merge_patch(fields.entry(name).or_insert(Value::Null), change);
             }
+            fields.retain(|_, value| !value.is_null());
         }
+        (target, patch) => *target = patch,
     }
-
-    let all = DATA_CENTERS.join(", ");
-    let _ = write!(
-        text,
-        "applications:
-  - name: bank
-    command: dujiang-bank
-    sdk: true
-    args: [--first-day, \"{FIRST_DAY}\", --clearing, simulated, --bank-code, \"402651000017\"]
-    data_centers: [{all}]
-    instances: 1
-    routes:
-      - {{ prefix: /v1/customers/, key: {{ in: segment, form: hash }}, deduplicates: true }}
-      - {{ prefix: /v1/accounts/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true, deduplicates: true }}
-      - {{ prefix: /v1/messages/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true, deduplicates: true }}
-      - {{ prefix: /v1/aliases/, key: {{ in: segment, form: hash }} }}
-      - {{ prefix: /v1/imports/, key: {{ in: segment, form: {{ numeric: {{ length: 6 }} }} }}, deduplicates: true }}
-      - {{ prefix: /v1/products/, key: {{ in: segment, form: hash }}, deduplicates: true }}
-      - {{ prefix: /v1/rates/, key: {{ in: segment, form: hash }}, deduplicates: true }}
-      - {{ prefix: /v1/members/, key: {{ in: segment, form: hash }}, deduplicates: true }}
-      - {{ prefix: /, key: {{ in: none }}, deduplicates: true }}
-    hooks:
-      split: {{ prepare: public.prepare_split, cleanup: public.clean_up_split }}
-      import:
-        token: {{ scopes: [imports:read, imports:write, cash:write], claims: {{ principal_type: channel, member: \"0000\" }} }}
-      workload: [dujiang-bank-tools, hook, workload]
-      checker: [dujiang-bank-tools, hook, checker]
-      loss_decoder: [dujiang-bank-tools, hook, loss-decoder]
-      smoke_test: [dujiang-bank-tools, hook, smoke-test]
-      restore_check: SELECT posting FROM public.entries GROUP BY posting, currency HAVING sum(amount_minor) <> 0
-      token:
-        scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, holds:write, business-day:write, ledger:read]
-        claims: {{ principal_type: channel, member: \"0000\" }}
-    reports:
-      token: {{ scopes: [ledger:read], claims: {{ principal_type: channel, member: \"0000\" }} }}
-      items:
-        - {{ name: business-days, title: {{ en: Business days, zh: 营业日 }}, path: /v1/reports/business-days }}
-        - {{ name: trial-balance, title: {{ en: Trial balance, zh: 试算平衡表 }}, path: /v1/reports/trial-balance, parameters: [day] }}
-    dns: {{ zone: bank.example, names: [www], port: 5300, ttl_s: 2 }}
-"
-    );
-
-    if let Some(args) = lists {
-        let _ = write!(
-            text,
-            "  - name: lists
-    command: dujiang-lists
-    sdk: true
-    args: {args:?}
-    data_centers: [{all}]
-    instances: 1
-    routes:
-      - {{ prefix: /v1/lists/, key: {{ in: segment, form: hash }}, deduplicates: true }}
-"
-        );
-    }
-
-    text.push_str("units:\n");
-    let slots = ["0-5460", "5461-10922", "10923-16383"];
-    let bank = DATA_CENTERS
-        .iter()
-        .zip(slots)
-        .map(|(home, slots)| (BANK, *home, slots));
-    let lists = lists.map(|_| (LISTS, DATA_CENTERS[0], "0-16383"));
-
-    for (number, (application, home, slots)) in bank.chain(lists).enumerate() {
-        let port = usize::from(DATABASE_PORT) + number;
-        let _ = write!(
-            text,
-            "  - name: unit-{}
-    application: {application}
-    home: {home}
-    replicas: [{all}]
-    slots: [{slots}]
-    durability: synchronous
-    port: {port}
-",
-            number + 1
-        );
-    }
-
-    text
 }
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
     use std::process::Command;
 
     use super::*;
+
+    const FIRST_DAY: &str = "2025-09-20";
 
     /// Runs `scripts/drill` with a fake `dujiang` that prints the manifest.
     #[test]

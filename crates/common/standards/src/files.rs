@@ -8,7 +8,6 @@ use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::scope::name_of;
 use dujiang_api::{Kind as _, Registry, Scope};
 use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
-use dujiang_yaml::stringify_numbers;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -17,12 +16,6 @@ use crate::input_error::InputError;
 use crate::subject::{RESOURCE_KINDS, Source, Subject};
 
 static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
-/// The lists of a platform manifest, with the kind of their entries.
-const MANIFEST_LISTS: [(&str, Option<&str>); 3] = [
-    ("applications", Some("Application")),
-    ("units", Some("Unit")),
-    ("resources", None),
-];
 
 /// What the files themselves do not say.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -44,7 +37,7 @@ pub(crate) enum FileKind {
     Migration,
     OpenApi,
     Sbom,
-    /// Resources or a platform manifest, if the content says so.
+    /// Resources, if the content says so.
     Yaml,
 }
 
@@ -226,8 +219,7 @@ fn project(text: &str, name: Option<&str>, source: &Source) -> Result<Vec<Subjec
 fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
     let is_marker = |line: &str| {
         let kind = line.strip_prefix("kind:").map(str::trim);
-        line.starts_with("platform:")
-            || RESOURCE_KINDS.iter().any(|(known, _)| Some(*known) == kind)
+        RESOURCE_KINDS.iter().any(|(known, _)| Some(*known) == kind)
     };
     if !source.text.lines().any(is_marker) {
         return Ok(Vec::new());
@@ -252,70 +244,7 @@ fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
                 document,
                 &source,
             )?);
-        } else if document["regions"].is_array() {
-            subjects.extend(manifest(document, &source)?);
         }
-    }
-
-    Ok(subjects)
-}
-
-fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
-    let list = |value: &Value| {
-        value
-            .as_array()
-            .cloned()
-            .unwrap_or_default()
-            .into_iter()
-            .enumerate()
-    };
-    let mut entries = Vec::new();
-
-    for (field, kind) in MANIFEST_LISTS {
-        entries.extend(
-            list(&root[field])
-                .map(|(index, entry)| (format!("{field}[{index}]"), kind, entry, None)),
-        );
-    }
-
-    for (outer, region) in list(&root["regions"]) {
-        let entry = |(index, entry)| {
-            (
-                format!("regions[{outer}].data_centers[{index}]"),
-                Some("DataCenter"),
-                entry,
-                Some(region["name"].clone()),
-            )
-        };
-        entries.extend(list(&region["data_centers"]).map(entry));
-    }
-
-    let mut subjects = Vec::new();
-    for (prefix, kind, entry, region) in entries {
-        let Value::Object(mut spec) = entry else {
-            return Err((None, format!("{prefix} is not a mapping")));
-        };
-
-        let [name, own_kind, ..] = ["name", "kind", "scope", "launcher"]
-            .map(|field| spec.remove(field).unwrap_or_default());
-        spec.extend(region.map(|region| ("region".to_owned(), region)));
-        for field in ["args", "env", "slots"] {
-            spec.entry(field)
-                .and_modify(|value| *value = stringify_numbers(value.take()));
-        }
-
-        let kind = kind.or(own_kind.as_str()).unwrap_or_default();
-        let name = name.as_str().unwrap_or_default();
-        subjects.extend(resource(
-            kind,
-            name,
-            &json!({"spec": spec}),
-            &Source {
-                prefix,
-                is_flat: true,
-                ..source.clone()
-            },
-        )?);
     }
 
     Ok(subjects)

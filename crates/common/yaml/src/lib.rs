@@ -1,9 +1,8 @@
-//! Source positions of YAML fields, and conversions that hand-written files need.
+//! Source positions of YAML fields.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use serde_json::Value;
 use serde_saphyr::granit_parser::{Event, Parser, Span};
 
 /// The byte range of each field of one document, by path such as `units[0].home`.
@@ -19,6 +18,11 @@ impl Positions {
             index_node(&mut events, "", &mut spans).map(|_| Self(spans))
         };
         std::iter::from_fn(next).collect()
+    }
+
+    /// Whether the document has no fields or items, like the one between two adjacent `---`.
+    pub fn is_empty(&self) -> bool {
+        self.0.len() <= 1
     }
 
     /// The range of a field or, if it is absent, of its closest ancestor.
@@ -81,17 +85,4 @@ fn index_node<'a>(
 
     spans.insert(path.to_owned(), range(span));
     Some((text, range(span)))
-}
-
-/// Accepts unquoted numbers where the API expects strings, as in `args: [--workers, 4]`.
-pub fn stringify_numbers(value: Value) -> Value {
-    match value {
-        Value::Number(number) => number.to_string().into(),
-        Value::Array(items) => items.into_iter().map(stringify_numbers).collect(),
-        Value::Object(fields) => fields
-            .into_iter()
-            .map(|(name, value)| (name, stringify_numbers(value)))
-            .collect(),
-        other => other,
-    }
 }

@@ -346,7 +346,11 @@ impl AdmissionStep for Defaulting {
             return Ok(());
         };
 
-        let completed = with_data_centers(app, request, input);
+        let completed = with_data_centers(app, request, input).or_else(|| {
+            app.cache()
+                .settings()
+                .with_defaults(&request.kind.info.kind, input)
+        });
         let input = completed.as_ref().unwrap_or(input);
         let mut new = request
             .kind

@@ -60,13 +60,13 @@ impl Requirement {
 pub async fn is_protected(app: &App, plural: &str, id: &str) -> ApiResult<bool> {
     match app.kinds.get(plural).zip(read(app, plural, id).await?) {
         Some((kind, document)) => protects(app, kind, &document).await,
-        None => Ok(app.policies.spec().production),
+        None => Ok(app.cache().settings().production),
     }
 }
 
 /// Whether this version of a resource is protected.
 pub(crate) async fn protects(app: &App, kind: &DynKind, document: &Document) -> ApiResult<bool> {
-    let is_production = app.policies.spec().production;
+    let is_production = app.cache().settings().production;
 
     // Otherwise one person could turn a zone's approval off.
     if kind.info.plural == ZONES {
@@ -128,7 +128,7 @@ pub async fn works_alone(app: &App, caller: &Caller) -> ApiResult<bool> {
 /// Whether an activated, unscoped approver exists who differs from the caller or from some administrator.
 async fn has_approver(app: &App, caller: &str) -> ApiResult<bool> {
     let listing = app.store().list(users::PREFIX).await?;
-    let production = app.policies.spec().production;
+    let production = app.cache().settings().production;
     let mut requesters = BTreeSet::from([caller]);
     let mut approvers = BTreeSet::new();
     for entry in &listing.entries {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{FromRequest, Request};
 use dujiang_access::policy::Object;
 use dujiang_access::{Action, Grant};
+use dujiang_api::config::SettingsSpec;
 use dujiang_api::operation::Target;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::scope::SCOPE_KINDS;
@@ -23,7 +24,7 @@ use crate::visibility::Visibility;
 
 /// The standards service registers this kind. A waiver can suspend a standard of the whole group.
 const WAIVERS: &str = "waivers";
-const ZONE_LABEL: &str = "zone";
+pub(crate) const ZONE_LABEL: &str = "zone";
 
 /// Why a component's certificate does not permit an action.
 #[derive(Debug, thiserror::Error)]
@@ -348,6 +349,15 @@ impl AuthzRequest {
         }
     }
 
+    /// Whether an operator needs this request to replace the platform's settings, or to approve that.
+    fn repairs_settings(&self, resource: &AuthzResource) -> bool {
+        let target = resource.attributes.target.as_deref().unwrap_or_default();
+        self.caller.has_certificate()
+            && (self.action == Action::DiscoveryRead
+                || self.kind == SettingsSpec::PLURAL
+                || target.starts_with(&SettingsSpec::key("")))
+    }
+
     /// Authorizes the action on an object, in each of its zones.
     pub(crate) async fn authorize(&self, app: &App, resource: AuthzResource) -> ApiResult<()> {
         let Self {
@@ -369,6 +379,12 @@ impl AuthzRequest {
                 .map_err(|denial| ApiError::new(Code::Forbidden, denial.to_string()));
         }
 
+        let policies = if self.repairs_settings(&resource) {
+            app.policies.for_repair()
+        } else {
+            app.policies.get()
+        };
+
         let resource = resource.resolve(app).await?;
         let zones = resource.zones(app).await?;
         let mut object = Object {
@@ -381,7 +397,6 @@ impl AuthzRequest {
             scope: resource.scope_for(*action).clone(),
         };
 
-        let policies = app.policies.get();
         for zone in zones {
             object.zone = zone;
             policies.authorize(&caller.name, &caller.grants, *action, &object)?;

@@ -16,6 +16,7 @@ use crate::keys::{self, KeyConsumer};
 use crate::operations::{self, Workflows};
 use crate::revocation::HostRevocation;
 use crate::router::Routes;
+use crate::settings::SettingsAdmission;
 use crate::state::App;
 use crate::{handlers, host_keys, status, store_size, tasks};
 
@@ -44,7 +45,7 @@ impl Default for Extensions {
         let mut extensions = Self {
             kinds: dujiang_api::kinds::registry(),
             routes: handlers::routes(),
-            admission: vec![Box::new(HostRevocation)],
+            admission: vec![Box::new(HostRevocation), Box::new(SettingsAdmission)],
             workflows: operations::built_in(),
             key_consumers: Vec::new(),
             tasks: Vec::new(),
@@ -59,7 +60,6 @@ impl Default for Extensions {
         extensions.state(handlers::RoutingEvents::default());
 
         let everywhere = |name| Settings::new(name).on_every_server();
-        extensions.controller(everywhere("policy-reload"), tasks::reload_policies);
         extensions.controller(everywhere("audit-summary"), tasks::flush_audit_summaries);
         extensions.controller(everywhere("store-size"), store_size::monitor);
         extensions.controller(everywhere(status::PUBLISHER), |app| {

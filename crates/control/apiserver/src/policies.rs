@@ -1,138 +1,104 @@
-//! Loads the access settings and the custom Cedar policies, and reloads them on change.
+//! The Cedar policies in effect: the built-in ones and those of the platform's settings.
 //!
-//! While they are unreadable or invalid, authorization fails closed for all users.
+//! Admission rejects invalid policies, but stored ones can still be corrupt or written for another version.
+//! Authorization then fails closed, except for operators who repair the settings.
 
-use std::fs;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use dujiang_access::Policies;
-use dujiang_api::config::AccessSpec;
+use dujiang_api::config::SettingsSpec;
+use dujiang_cache::ResourceCache;
 use dujiang_service::lock;
+use tokio::sync::watch;
 
-/// A file of access settings or policies that cannot be used. It is comparable, so that an unchanged failure causes no reload.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{file}: {reason}")]
-pub struct PolicyFileError {
-    file: PathBuf,
-    reason: String,
-}
-
-/// Validates a Cedar policy file. The error gives the file, the line and the cause.
-pub fn check_policies(file: &Path) -> Result<(), PolicyFileError> {
-    compile(file, &read_policies(file)?).map(drop)
-}
-
-fn read_policies(file: &Path) -> Result<String, PolicyFileError> {
-    let text = fs::read_to_string(file).map_err(|error| file_error(file, &error))?;
-    // A file being rewritten is briefly empty, which must not lift its restrictions.
-    if text.trim().is_empty() {
-        Err(file_error(file, &"the file is empty"))
-    } else {
-        Ok(text)
-    }
-}
-
-fn compile(file: &Path, text: &str) -> Result<Policies, PolicyFileError> {
-    Policies::with_custom(text).map_err(|error| file_error(file, &error))
-}
-
-fn file_error(file: &Path, reason: &dyn std::fmt::Display) -> PolicyFileError {
-    PolicyFileError {
-        file: file.to_owned(),
-        reason: reason.to_string(),
-    }
-}
-
-/// The settings and the custom policy text, or the read error.
-type PolicySource = Result<(AccessSpec, Option<String>), PolicyFileError>;
-
-/// Reads the [`AccessSpec`] and its policies. A missing settings file means the defaults.
-fn read(file: &Path) -> PolicySource {
-    let spec: AccessSpec = match fs::read(file) {
-        Ok(json) => serde_json::from_slice(&json).map_err(|error| file_error(file, &error))?,
-        Err(error) if error.kind() == ErrorKind::NotFound => AccessSpec::default(),
-        Err(error) => return Err(file_error(file, &error)),
+/// The text of the custom policies, which may be empty; `None` if the settings are corrupt.
+fn source(cache: &ResourceCache) -> Option<&str> {
+    let Some(record) = cache.settings_record() else {
+        return Some("");
     };
-    let text = spec.policies.as_deref().map(read_policies).transpose()?;
-    Ok((spec, text))
+
+    let settings = record.object::<SettingsSpec>()?;
+    Some(settings.spec.policies.as_deref().unwrap_or_default())
 }
 
-fn policies(source: &PolicySource) -> Policies {
-    let compiled = match source {
-        Ok((
-            AccessSpec {
-                policies: Some(file),
-                ..
-            },
-            Some(text),
-        )) => compile(file, text),
-        Ok(_) => return Policies::built_in(),
-        Err(reason) => Err(reason.clone()),
-    };
-    match compiled {
-        Ok(policies) => {
-            tracing::info!("custom policies loaded");
-            policies
-        }
-        Err(reason) => {
-            tracing::error!(%reason,
-                "cannot load the custom policies; denying all user requests"
+/// The policies for one value of [`source`].
+#[derive(Debug)]
+struct Compiled {
+    source: Option<String>,
+    policies: Arc<Policies>,
+    is_valid: bool,
+}
+
+impl Compiled {
+    fn new(source: Option<&str>) -> Self {
+        let fail_closed = |reason: String| {
+            tracing::error!(
+                reason,
+                "cannot load the custom policies; denying user requests"
             );
-            Policies::fail_closed(reason.to_string())
+            Policies::fail_closed(format!(
+                "{reason}; repair the settings with an operator certificate"
+            ))
+        };
+
+        let parsed = source.map(Policies::with_custom);
+        let is_valid = matches!(parsed, Some(Ok(_)));
+        let policies = match parsed {
+            Some(Ok(policies)) => policies,
+            Some(Err(error)) => fail_closed(format!("spec.policies: {error}")),
+            None => fail_closed("the platform's settings are corrupt".to_owned()),
+        };
+
+        Self {
+            source: source.map(str::to_owned),
+            policies: Arc::new(policies),
+            is_valid,
         }
     }
 }
 
-/// The current policies and access settings.
+/// Compiles the policies on their first use after a change, so that they are never older than the cache.
 #[derive(Debug)]
 pub struct PolicyLoader {
-    file: PathBuf,
-    current: Mutex<(PolicySource, Arc<Policies>)>,
+    snapshots: watch::Receiver<Arc<ResourceCache>>,
+    current: Mutex<Arc<Compiled>>,
 }
 
 impl PolicyLoader {
-    /// Loads the policies before any request is served.
-    pub(crate) fn new(file: PathBuf) -> Self {
-        let source = read(&file);
-        let policies = Arc::new(policies(&source));
+    pub(crate) fn new(snapshots: watch::Receiver<Arc<ResourceCache>>) -> Self {
+        let cache = Arc::clone(&snapshots.borrow());
+        let compiled = Compiled::new(source(&cache));
         Self {
-            file,
-            current: Mutex::new((source, policies)),
+            snapshots,
+            current: Mutex::new(Arc::new(compiled)),
         }
     }
 
-    /// Returns the policies without IO, so that a hung disk cannot block lease renewals.
+    fn compiled(&self) -> Arc<Compiled> {
+        let mut current = lock(&self.current);
+        let cache = Arc::clone(&self.snapshots.borrow());
+        let text = source(&cache);
+        if current.source.as_deref() != text {
+            *current = Arc::new(Compiled::new(text));
+        }
+
+        Arc::clone(&current)
+    }
+
+    /// The current policies. Platform processes are not subject to them, so no lease renewal waits for a compilation.
     pub(crate) fn get(&self) -> Arc<Policies> {
-        Arc::clone(&lock(&self.current).1)
+        Arc::clone(&self.compiled().policies)
     }
 
-    /// The access settings. If they are unreadable, authorization has already denied the request.
-    pub fn spec(&self) -> AccessSpec {
-        let current = lock(&self.current);
-        current
-            .0
-            .as_ref()
-            .map(|(spec, _)| spec.clone())
-            .unwrap_or_default()
-    }
+    /// Like [`Self::get`], but with the built-in policies in place of invalid ones.
+    pub(crate) fn for_repair(&self) -> Arc<Policies> {
+        static BUILT_IN: LazyLock<Arc<Policies>> = LazyLock::new(|| Arc::new(Policies::built_in()));
 
-    /// The manifest's `production` flag, or the reason why it is unknown.
-    pub fn is_production(&self) -> Result<bool, PolicyFileError> {
-        let current = lock(&self.current);
-        current
-            .0
-            .as_ref()
-            .map(|(spec, _)| spec.production)
-            .map_err(Clone::clone)
-    }
-
-    pub(crate) fn reload(&self) {
-        let source = read(&self.file);
-        if lock(&self.current).0 != source {
-            let policies = Arc::new(policies(&source));
-            *lock(&self.current) = (source, policies);
+        let compiled = self.compiled();
+        if compiled.is_valid {
+            Arc::clone(&compiled.policies)
+        } else {
+            Arc::clone(&BUILT_IN)
         }
     }
 }

@@ -8,7 +8,7 @@ use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
 use dujiang_cluster::controller::{Runtime, Statistics};
 use dujiang_cluster::election;
-use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Role, TlsListener};
+use dujiang_pki::{Acceptor, AllowedPeers, Role, TlsListener};
 use dujiang_service::http::{self, Limits, Listener};
 use dujiang_service::lease_thread;
 use dujiang_store::Store;
@@ -23,8 +23,9 @@ use crate::extensions::Extensions;
 use crate::host_keys::PinnedKeys;
 use crate::keys::KeyConsumers;
 use crate::openapi::OpenApiDocument;
+use crate::settings::Follower;
 use crate::state::{App, ServerState, Trust};
-use crate::{console, filters, middleware, scopes};
+use crate::{console_listener, filters, middleware, scopes};
 
 /// Every host keeps about four connections open: a watch and reports, from its agent and from its gateway.
 const API_LIMITS: Limits = Limits {
@@ -45,7 +46,7 @@ pub struct Options {
     pub name: String,
     /// Address of the mTLS listener; port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Address of the console listener.
+    /// Address of the console listener, instead of the one in the settings.
     pub console: Option<SocketAddr>,
     /// PEM file with the console's certificate chain and key. Required outside loopback.
     pub certificate: Option<PathBuf>,
@@ -80,6 +81,7 @@ pub async fn serve(options: Options, extensions: Extensions) -> Result<(), Error
     {
         tracing::error!(error = chain(&error), "cannot start the console");
     }
+    server.follow_settings(console.is_none());
 
     tokio::select! {
         () = signal => {}
@@ -204,33 +206,19 @@ impl Server {
         listen: SocketAddr,
         certificate: Option<PathBuf>,
     ) -> Result<SocketAddr, Error> {
-        if certificate.is_none() && !listen.ip().is_loopback() {
-            return Err(Error::ConsoleExposed(listen));
-        }
-
-        let (listener, address) = bind(listen).await?;
-        let api = self.router.clone();
-        match certificate {
-            None => self.listen(
-                &Handle::current(),
-                listener,
-                console::router(api),
-                Limits::DEFAULT,
-            ),
-            Some(file) => {
-                let reloader = CertificateReloader::open(&[file])?;
-                self.listen(
-                    &Handle::current(),
-                    TlsListener::public(listener, reloader.acceptor()),
-                    console::router_over_tls(api),
-                    Limits::DEFAULT,
-                );
-                self.tasks.spawn(reloader.run().map(|never| match never {}));
-            }
-        }
-
-        tracing::info!(%address, "console listening");
+        let (address, serving) =
+            console_listener::open(&self.app, self.router.clone(), listen, certificate).await?;
+        self.listeners.spawn(serving);
         Ok(address)
+    }
+
+    /// Reports in the status of the settings what is in effect on this server. With `serves_console`, it also serves the
+    /// console as they say.
+    pub fn follow_settings(&mut self, serves_console: bool) {
+        let UnfencedStore(store) = self.app.extension::<UnfencedStore>().clone();
+        let api = serves_console.then(|| self.router.clone());
+        self.listeners
+            .spawn(Follower::new(self.app.clone(), store, api).run());
     }
 
     fn listen(

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,10 +43,6 @@ pub struct Trust {
     pub identity: Identity,
     /// The root keys, which follow rotations.
     pub keys: KeyStore,
-    /// JSON file with an `OidcConfig`; it need not exist.
-    pub oidc_file: PathBuf,
-    /// JSON file with an `AccessSpec`; it need not exist.
-    pub access_file: PathBuf,
 }
 
 impl Trust {
@@ -82,7 +77,7 @@ pub struct ServerState {
     pub cluster: Arc<Cluster>,
     /// Credentials and access configuration.
     pub trust: Trust,
-    /// Authorization policies and access settings.
+    /// Authorization policies.
     pub policies: PolicyLoader,
     pub(crate) address: SocketAddr,
     /// The runtime of everything that must stay off the lease thread.
@@ -124,6 +119,7 @@ impl ServerState {
         let client = |role| http_client(&trust.identity, AllowedPeers::roles(&[role]));
 
         Ok(Arc::new(Self {
+            policies: PolicyLoader::new(cluster.cache.watch()),
             cluster,
             peers: client(Role::Control)?
                 .timeout(FORWARD_TIMEOUT)
@@ -140,8 +136,7 @@ impl ServerState {
                 .build()
                 .map_err(Error::Client)?,
             machine_streams: Arc::new(Semaphore::new(MACHINE_STREAMS_MAX)),
-            oidc: OidcClient::new(trust.oidc_file.clone(), trust.identity.clone()),
-            policies: PolicyLoader::new(trust.access_file.clone()),
+            oidc: OidcClient::new(trust.identity.clone()),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             closing: watch::Sender::new(false),
             size: watch::Sender::new(None),

@@ -1,24 +1,13 @@
-//! Periodic jobs of every server: policy reload and audit summaries.
+//! Periodic jobs of every server: audit summaries.
 
 use std::time::Duration;
 
 use dujiang_cluster::controller::Periodic;
 use jiff::Timestamp;
 
-use crate::error::ApiError;
 use crate::state::App;
 
-const POLICY_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
-
-pub(crate) fn reload_policies(app: &App) -> Periodic {
-    let app = app.clone();
-    Periodic::new(POLICY_RELOAD_INTERVAL, move || {
-        let app = app.clone();
-        let reload = tokio::task::spawn_blocking(move || app.policies.reload());
-        Box::pin(async { reload.await.map_err(ApiError::internal) })
-    })
-}
 
 pub(crate) fn flush_audit_summaries(app: &App) -> Periodic {
     let audit_log = app.audit_log.clone();

@@ -237,7 +237,7 @@ async fn check_program(
             release: Some(_),
             ..
         })
-    ) || app.policies.spec().production;
+    ) || app.cache().settings().production;
     let rollout = app.resources.get::<RolloutSpec>(new.id()).await?;
     let cause = if rollout.is_some() {
         "a rollout is in progress; wait for it, or run `dujiang rollout undo`"

@@ -21,7 +21,7 @@ impl AdmissionStep for GitServers {
         if !is_changed
             || request.approved
             || request.caller.is_staff()
-            || !app.policies.spec().production
+            || !app.cache().settings().production
         {
             return Ok(());
         }

@@ -82,7 +82,7 @@ async fn build_request(
         secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
     }
 
-    let mut mirrors = if app.policies.spec().production {
+    let mut mirrors = if app.cache().settings().production {
         BTreeMap::new()
     } else {
         PackageMirrorSpec::public()

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::operation::{CurrentStep, Operation, OperationSpec, OperationStatus};
 use dujiang_api::platform::DataCenterSpec;
@@ -44,7 +45,7 @@ pub(crate) struct Units(pub(crate) Arc<Cluster>);
 impl Controller for Units {
     fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
         queue.add_all(event.changed::<UnitSpec>());
-        if event.affects(&[DataCenterSpec::PLURAL]) {
+        if event.affects(&[DataCenterSpec::PLURAL, SettingsSpec::PLURAL]) {
             queue.add_all(cluster.cache().units.keys());
         }
 

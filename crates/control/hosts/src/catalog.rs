@@ -41,8 +41,6 @@ pub(crate) struct Catalog {
     pub(crate) cache: Arc<ResourceCache>,
     /// The host of each data center's telemetry collector.
     pub(crate) collectors: BTreeMap<DcId, HostId>,
-    /// See [`PlatformSummary::is_production`].
-    pub(crate) is_production: bool,
     /// The root keys, as of the last [`Self::load_platform`].
     pub(crate) keys: Arc<RootKeys>,
     platform: Arc<PlatformSummary>,
@@ -58,7 +56,6 @@ impl Catalog {
         let mut catalog = Self {
             cache: Arc::clone(cache),
             collectors: BTreeMap::new(),
-            is_production: true,
             keys,
             platform: Arc::default(),
             data_centers: Section::new(),
@@ -92,7 +89,8 @@ impl Catalog {
             key_stamps: KeyName::ALL
                 .map(|name| (name, self.keys.stamp(name)))
                 .into(),
-            is_production: self.is_production,
+            is_production: cache.settings().production,
+            timing: cache.timing(),
         });
         self.storage = storage::assignments(cache, &self.keys);
         self.collectors = cache.datacenters.keys().filter_map(collector).collect();

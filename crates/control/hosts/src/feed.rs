@@ -100,15 +100,6 @@ impl AssignmentFeed {
             let old = std::mem::replace(&mut catalog.cache, subscription.snapshot());
             let mut interest = Interest::of(&mut catalog, &old, &changes);
 
-            // The access settings are a file, so their change is noticed with the next one in the store.
-            if let Ok(is_production) = app.policies.is_production()
-                && is_production != catalog.is_production
-            {
-                catalog.is_production = is_production;
-                catalog.load_platform();
-                interest.is_global = true;
-            }
-
             let keys = app.trust.keys.current();
             if !Arc::ptr_eq(&keys, &catalog.keys) {
                 catalog.keys = keys;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::bucket::BucketSpec;
 use dujiang_api::cache::DurableCacheSpec;
+use dujiang_api::config::SettingsSpec;
 use dujiang_api::deletion::TombstoneSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::object_store::ObjectStoreSpec;
@@ -84,6 +85,7 @@ impl Interest {
             }
             DataCenterSpec::PLURAL
             | HostSpec::PLURAL
+            | SettingsSpec::PLURAL
             | ApiSpec::PLURAL
             | BackupRepositorySpec::PLURAL
             | ObjectStoreSpec::PLURAL

@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use crate::Resource;
 use crate::host::HostSpec;
 use crate::platform::TimingProfile;
 pub use crate::signature_algorithm::SignatureAlgorithm;
+use crate::unit::{FailoverPolicy, UnitSpec};
+use crate::{DcId, Kind as _, Resource};
 
 /// The settings resource.
 pub type Settings = Resource<SettingsSpec, SettingsStatus>;
@@ -35,12 +37,31 @@ pub struct SettingsSpec {
     pub oidc: Option<OidcConfig>,
     /// The control plane of a platform on one machine. Cannot change.
     pub control: ControlSettings,
+    /// Command prefixes with which `up` starts the agents of data centers. Each must `exec` the agent. Cannot change.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub launchers: BTreeMap<DcId, Vec<String>>,
     /// Where and how the control servers serve the console.
     pub console: ConsoleSettings,
     /// The certificates of the platform's own processes.
     pub certificates: CertificateSettings,
     /// The signatures of evidence.
     pub evidence: EvidenceSettings,
+}
+
+impl SettingsSpec {
+    /// Completes a client's document of `kind` with the defaults that depend on the settings; `None` if there are none.
+    pub fn with_defaults(&self, kind: &str, input: &Value) -> Option<Value> {
+        const FAILOVER: &str = "failover";
+
+        let spec = input.get("spec")?.as_object()?;
+        if !self.production || kind != UnitSpec::KIND || spec.contains_key(FAILOVER) {
+            return None;
+        }
+
+        let mut completed = input.clone();
+        completed["spec"][FAILOVER] = json!(FailoverPolicy::Strict);
+        Some(completed)
+    }
 }
 
 /// The control plane of a platform on one machine.

@@ -65,9 +65,6 @@ pub struct DataCenterSpec {
     /// The cluster that runs the applications that have an image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<KubernetesSpec>,
-    /// How long its hosts may stall. The platform uses the most patient profile of any data center.
-    #[serde(default)]
-    pub timing: TimingProfile,
 }
 
 /// The trade-off between failover time and tolerance of stalls, ordered by lease duration.
@@ -86,15 +83,6 @@ pub enum TimingProfile {
 impl TimingProfile {
     /// The profile with the longest lease.
     pub const MAX: Self = Self::Patient;
-
-    /// The profile of a platform with these data centers.
-    pub fn of<'a>(data_centers: impl IntoIterator<Item = &'a DataCenter>) -> Self {
-        data_centers
-            .into_iter()
-            .map(|dc| dc.spec.timing)
-            .max()
-            .unwrap_or_default()
-    }
 }
 
 impl std::fmt::Display for TimingProfile {

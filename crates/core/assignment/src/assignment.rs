@@ -8,7 +8,7 @@ use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::cache::CacheStatus;
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::keys::KeyName;
-use dujiang_api::platform::{Application, DataCenter};
+use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
 use dujiang_api::{AppId, DcId, HostId, Object, Scope, UnitId};
@@ -44,6 +44,8 @@ pub struct PlatformSummary {
     pub purged_units: BTreeSet<String>,
     /// Whether hosts must refuse to run a program that they cannot isolate.
     pub is_production: bool,
+    /// The platform's timing profile.
+    pub timing: TimingProfile,
     /// For each root key, a digest of which versions are active and trusted. A host reports it once it has caught up.
     pub key_stamps: BTreeMap<KeyName, String>,
 }

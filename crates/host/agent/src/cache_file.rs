@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dujiang_api::cache::CacheStatus;
 use dujiang_api::host::Host;
-use dujiang_api::platform::{Application, DataCenter};
+use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
 use dujiang_api::{AppId, HostId, Resource, Scope, UnitId};
@@ -46,6 +46,7 @@ struct CacheFile {
     pod_quotas: Section<Scope, PodQuota>,
     scrape_jobs: Section<AppId, ScrapeJob>,
     is_production: bool,
+    timing: TimingProfile,
 }
 
 impl CacheFile {
@@ -66,6 +67,7 @@ impl CacheFile {
             pod_quotas: assignment.pod_quotas.clone(),
             scrape_jobs: assignment.scrape_jobs.clone(),
             is_production: assignment.platform.is_production,
+            timing: assignment.platform.timing,
         }
     }
 }
@@ -102,6 +104,7 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
         scrape_jobs: file.scrape_jobs,
         platform: Arc::new(PlatformSummary {
             is_production: file.is_production,
+            timing: file.timing,
             ..PlatformSummary::default()
         }),
         ..Assignment::default()

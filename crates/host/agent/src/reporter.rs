@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dujiang_api::error::chain;
-use dujiang_api::platform::TimingProfile;
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
 use dujiang_api::{DcId, Epoch, HostId, UnitId};
 use dujiang_service::clock::boottime_ms;
@@ -120,7 +119,7 @@ impl Reporter {
     /// The least patient profile by which a control server may judge this host or one of its replicas.
     fn timing(&self) -> Timing {
         let resources = self.resources.borrow();
-        let platform = TimingProfile::of(resources.data_centers.values().map(AsRef::as_ref));
+        let platform = resources.platform.timing;
         let units = resources
             .units_on(&self.shared.options.host)
             .map(|(_, unit)| unit.status.timing);

@@ -38,7 +38,7 @@ pub(crate) async fn partition(
     }
 
     let manifest = DataDir::open(&context.environment.data)?.manifest()?;
-    if manifest.access.production {
+    if manifest.settings.production {
         return Err(Failure::rejected(
             "this drill loses acknowledged writes, and the platform is in production",
         )

@@ -9,13 +9,16 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::failure::Failure;
+use crate::manifest::ResourceFile;
 
 /// Runs the API's offline admission on `documents` in order, and fails with all validation errors.
 ///
-/// Returns each admitted document, or `None` for a kind that only the server knows.
+/// Returns each admitted document, or `None` for a kind that only the server knows. Errors name their line in `file`, which must
+/// have the same documents.
 pub async fn validate_batch(
     client: &Client,
     documents: &[Value],
+    file: Option<&ResourceFile>,
 ) -> Result<Vec<Option<Document>>, Failure> {
     let registry = kinds::registry();
     let kind_of = |document: &Value| registry.find(document["kind"].as_str()?);
@@ -45,22 +48,22 @@ pub async fn validate_batch(
     let mut resources =
         live.map_err(|error| Failure::because("cannot decode the live resources", &error))?;
     let mut messages = Vec::new();
-    let admit = |document: &Value| {
+    let admit = |(index, document): (usize, &Value)| {
         let plural = &kind_of(document)?.info.plural;
         let name = document["metadata"]["name"].as_str()?;
         let result = registry.apply(&mut resources, document, Timestamp::now());
-        result
-            .map_err(|errors| {
-                messages.extend(
-                    errors
-                        .iter()
-                        .map(|error| format!("{plural}/{name}: {error}")),
-                );
-            })
-            .ok()
+        for error in result.as_ref().err().into_iter().flatten() {
+            let location = file.map(|file| file.location(index, error) + ": ");
+            messages.push(format!(
+                "{}{plural}/{name}: {error}",
+                location.unwrap_or_default()
+            ));
+        }
+
+        result.ok()
     };
 
-    let admitted = documents.iter().map(admit).collect();
+    let admitted = documents.iter().enumerate().map(admit).collect();
     if messages.is_empty() {
         return Ok(admitted);
     }

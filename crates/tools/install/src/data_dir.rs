@@ -22,10 +22,6 @@ use crate::failure::Failure;
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The last manifest that `dujiang up` has applied, which is the default of the next one.
 pub const MANIFEST_FILE: &str = "manifest.yaml";
-/// The console's OIDC configuration, read by the control servers.
-pub const OIDC_FILE: &str = "oidc.json";
-/// The approval settings and the path of custom policies, read by the control servers.
-pub const ACCESS_FILE: &str = "access.json";
 /// The control store of a single control server.
 pub const REDB_FILE: &str = "control/store.redb";
 /// The configuration of an installed host.

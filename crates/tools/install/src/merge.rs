@@ -4,15 +4,15 @@
 //! applied last, so a restart never reverts a change made through the API. Lists are replaced as a whole.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 
-use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::host::HostSpec;
+use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule, DEFAULT_REPOSITORY};
+use dujiang_api::config::SettingsSpec;
+use dujiang_api::host::{Host, HostSpec, HostStatus};
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::status::Status;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, Kind, Scope};
+use dujiang_api::{Code, Document, Kind as _, Object, PlatformId};
 use dujiang_client::{Client, Error, Precondition};
 use dujiang_service::files;
 use jiff::Timestamp;
@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::batch::validate_batch;
-use crate::data_dir::{ACCESS_FILE, DataDir, MANIFEST_FILE, OIDC_FILE, is_installed_host};
+use crate::data_dir::{DataDir, MANIFEST_FILE, is_installed_host};
 use crate::failure::Failure;
-use crate::manifest::Manifest;
+use crate::manifest::{Manifest, registry, specs};
 
 const LAST_APPLIED_FILE: &str = "last-applied.json";
 /// The default backup repository, unless the manifest defines one.
@@ -33,8 +33,8 @@ const BACKUPS_DIR: &str = "backups";
 struct LastApplied {
     /// When the store that received the manifest had been restored from a backup, if ever.
     restored_at: Option<Timestamp>,
-    /// The manifest's specs by store key.
-    specs: BTreeMap<String, Value>,
+    /// The manifest's resources by store key.
+    resources: BTreeMap<String, Content>,
 }
 
 /// Applies the manifest's changes and reports them. Returns the manifest with the specs that are now in effect.
@@ -46,17 +46,22 @@ pub(crate) async fn apply(
     data: &DataDir,
     report: impl Fn(&str),
 ) -> Result<Manifest, Failure> {
-    let registry = dujiang_iaas::kinds::registry();
-    let others: Vec<_> = manifest
-        .resources
+    let registry = registry();
+    let desired = desired_resources(manifest, data)?;
+    let desired: Vec<(&str, &Document)> = desired
         .iter()
-        .filter_map(|resource| Some((&registry.find(&resource.kind)?.info, resource)))
+        .filter_map(|resource| {
+            Some((
+                registry.find(&resource.kind)?.info.plural.as_str(),
+                resource,
+            ))
+        })
         .collect();
-    let other_plurals = others
-        .iter()
-        .map(|(kind, _)| kind.plural.as_str())
-        .collect();
-    let live = live_specs(client, other_plurals).await?;
+
+    // Kinds that have left the manifest are read too, to report what stays.
+    let mut plurals = BTreeSet::from([ApplicationSpec::PLURAL, UnitSpec::PLURAL]);
+    plurals.extend(desired.iter().map(|(plural, _)| *plural));
+    let live = live_resources(client, &plurals).await?;
     if live.is_empty() {
         data.remove(LAST_APPLIED_FILE)?;
     }
@@ -72,50 +77,13 @@ pub(crate) async fn apply(
         live: &live,
         applied: LastApplied {
             restored_at,
-            specs: BTreeMap::new(),
+            resources: BTreeMap::new(),
         },
         writes: Vec::new(),
         notes: Vec::new(),
     };
-    // Each kind refers to the kinds before it.
-    let data_centers = plan.add(&manifest.data_centers)?;
-    plan.add(&manifest.hosts())?;
-    let (repositories, others): (Vec<_>, Vec<_>) = others
-        .into_iter()
-        .partition(|(kind, _)| kind.kind == BackupRepositorySpec::KIND);
-    let mut repositories: BTreeMap<_, _> = repositories
-        .into_iter()
-        .map(|(_, repository)| (repository.name(), repository.spec.clone()))
-        .collect();
-    // Installed hosts share no directory.
-    if !repositories.contains_key(DEFAULT_REPOSITORY) && !is_installed_host(data.path()) {
-        let path = data.join(BACKUPS_DIR);
-        std::fs::create_dir_all(&path).map_err(Failure::file("create", &path))?;
-        repositories.insert(DEFAULT_REPOSITORY, json!({"path": path}));
-    }
-    for (name, spec) in repositories {
-        plan.add_one(
-            BackupRepositorySpec::KIND,
-            BackupRepositorySpec::PLURAL,
-            &Scope::PLATFORM,
-            name,
-            &spec,
-        );
-    }
-    let effective = Manifest {
-        data_centers,
-        applications: plan.add(&manifest.applications)?,
-        units: plan.add(&manifest.units)?,
-        ..manifest.clone()
-    };
-    for (kind, resource) in others {
-        plan.add_one(
-            &kind.kind,
-            &kind.plural,
-            resource.scope(),
-            resource.name(),
-            &resource.spec,
-        );
+    for (plural, resource) in &desired {
+        plan.add(plural, resource);
     }
     plan.check_omitted()?;
     let documents: Vec<Value> = plan
@@ -123,56 +91,99 @@ pub(crate) async fn apply(
         .iter()
         .map(|write| write.document.clone())
         .collect();
-    validate_batch(client, &documents).await?;
+    validate_batch(client, &documents, None).await?;
 
     if !live.is_empty() {
         for note in &plan.notes {
             report(note);
         }
     }
-    if !send(client, &plan.writes, &report).await? {
-        // The manifest is not recorded as applied, so the next call requests whatever is still missing.
-        return Ok(Manifest {
-            data_centers: stored(client, &manifest.data_centers).await?,
-            applications: stored(client, &manifest.applications).await?,
-            units: stored(client, &manifest.units).await?,
-            ..effective
-        });
+
+    // While changes await approval, the manifest is not recorded as applied, so the next call requests what is missing.
+    if send(client, &plan.writes, &report).await? {
+        data.write(LAST_APPLIED_FILE, &plan.applied)?;
+
+        // Saved only now, so that the next `up` never resumes with a rejected manifest.
+        if !is_installed_host(data.path()) {
+            let path = data.join(MANIFEST_FILE);
+            files::write_durably(&path, manifest.source.as_bytes(), files::MODE_PUBLIC)
+                .map_err(Failure::file("write", &path))?;
+        }
     }
 
-    data.write(LAST_APPLIED_FILE, &plan.applied)?;
-    // Saved only now, so that the next `up` never resumes with a rejected manifest.
-    let path = data.join(MANIFEST_FILE);
-    files::write_durably(&path, manifest.source.as_bytes(), files::MODE_PUBLIC)
-        .map_err(Failure::file("write", &path))?;
-    Ok(effective)
+    let mut stored = live_resources(client, &plurals).await?;
+    let resources: Vec<Document> = desired
+        .iter()
+        .filter_map(|(plural, resource)| stored.remove(&format!("{plural}/{}", resource.id())))
+        .collect();
+    let settings = specs::<PlatformId, SettingsSpec>(&resources).remove(&manifest.platform);
+
+    Ok(Manifest {
+        settings: settings.unwrap_or_else(|| manifest.settings.clone()),
+        data_centers: specs(&resources),
+        applications: specs(&resources),
+        units: specs(&resources),
+        ..manifest.clone()
+    })
 }
 
-/// The stored specs by `PLURAL/ID`, of the kinds of every manifest and of `other_plurals`.
-async fn live_specs(
-    client: &Client,
-    other_plurals: Vec<&str>,
-) -> Result<BTreeMap<String, Value>, Failure> {
-    let plurals = [
-        DataCenterSpec::PLURAL,
-        HostSpec::PLURAL,
-        ApplicationSpec::PLURAL,
-        UnitSpec::PLURAL,
-        BackupRepositorySpec::PLURAL,
-    ]
-    .into_iter();
+/// The manifest's resources and those that `up` adds, each after those that it refers to.
+fn desired_resources(manifest: &Manifest, data: &DataDir) -> Result<Vec<Document>, Failure> {
+    const FIRST_KINDS: [&str; 4] = [
+        SettingsSpec::KIND,
+        DataCenterSpec::KIND,
+        HostSpec::KIND,
+        BackupRepositorySpec::KIND,
+    ];
 
+    let hosts = manifest.hosts();
+    let mut resources = manifest.resources.clone();
+    resources.retain(|resource| {
+        resource.kind != HostSpec::KIND || hosts.keys().any(|name| name.as_str() == resource.id())
+    });
+    for (name, spec) in hosts {
+        if !manifest.declared_hosts.contains_key(&name) {
+            resources.push(Host::new(name.as_str(), spec, HostStatus::default()).to_document());
+        }
+    }
+
+    // Installed hosts share no directory.
+    let has_repository = resources.iter().any(|resource| {
+        resource.kind == BackupRepositorySpec::KIND && resource.id() == DEFAULT_REPOSITORY
+    });
+    if !has_repository && !is_installed_host(data.path()) {
+        let path = data.join(BACKUPS_DIR);
+        std::fs::create_dir_all(&path).map_err(Failure::file("create", &path))?;
+
+        let spec = BackupRepositorySpec {
+            path,
+            s3: None,
+            schedule: BackupSchedule::default(),
+        };
+        let status = spec.initial_status(Timestamp::now());
+        resources.push(
+            Object::<BackupRepositorySpec>::new(DEFAULT_REPOSITORY, spec, status).to_document(),
+        );
+    }
+
+    resources.sort_by_key(|resource| {
+        let rank = FIRST_KINDS.iter().position(|kind| resource.kind == *kind);
+        rank.unwrap_or(FIRST_KINDS.len())
+    });
+    Ok(resources)
+}
+
+/// The stored resources of some kinds, by store key.
+async fn live_resources(
+    client: &Client,
+    plurals: &BTreeSet<&str>,
+) -> Result<BTreeMap<String, Document>, Failure> {
     let mut live = BTreeMap::new();
-    for plural in plurals.chain(other_plurals).collect::<BTreeSet<_>>() {
-        for mut item in client.dynamic(plural).list(None).await? {
-            let key = format!(
-                "{plural}/{}",
-                item["metadata"]["id"]
-                    .as_str()
-                    .or(item["metadata"]["name"].as_str())
-                    .unwrap_or_default()
-            );
-            live.insert(key, item["spec"].take());
+    for plural in plurals {
+        for item in client.dynamic(plural).list(None).await? {
+            let resource: Document = serde_json::from_value(item)
+                .map_err(|error| Failure::because(format!("cannot decode the {plural}"), &error))?;
+            live.insert(format!("{plural}/{}", resource.id()), resource);
         }
     }
 
@@ -219,28 +230,20 @@ async fn send(client: &Client, writes: &[Write], report: &dyn Fn(&str)) -> Resul
     Ok(is_complete)
 }
 
-/// The stored specs of those of the manifest's resources that exist.
-async fn stored<I: Clone + Display + Ord, S: Kind>(
-    client: &Client,
-    specs: &BTreeMap<I, S>,
-) -> Result<BTreeMap<I, S>, Failure> {
-    let mut stored = BTreeMap::new();
-    for id in specs.keys() {
-        if let Some(resource) = client.resources::<S>().get_opt(&id.to_string()).await? {
-            stored.insert(id.clone(), resource.spec);
-        }
-    }
-
-    Ok(stored)
+/// The parts of a resource that are merged.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Content {
+    labels: Value,
+    spec: Value,
 }
 
-/// Writes the manifest's settings that control servers read from files.
-pub(crate) fn write_settings(manifest: &Manifest, data: &DataDir) -> Result<(), Failure> {
-    manifest.oidc.as_ref().map_or_else(
-        || data.remove(OIDC_FILE),
-        |oidc| data.write(OIDC_FILE, oidc),
-    )?;
-    data.write(ACCESS_FILE, &manifest.access)
+impl Content {
+    fn of(resource: &Document) -> Self {
+        Self {
+            labels: json!(resource.metadata.labels),
+            spec: resource.spec.clone(),
+        }
+    }
 }
 
 struct Write {
@@ -252,88 +255,61 @@ struct Write {
 
 struct Plan<'a> {
     base: &'a LastApplied,
-    live: &'a BTreeMap<String, Value>,
+    live: &'a BTreeMap<String, Document>,
     applied: LastApplied,
     writes: Vec<Write>,
     notes: Vec<String>,
 }
 
 impl Plan<'_> {
-    /// Plans the manifest's resources of one kind and returns their merged specs.
-    fn add<I, S>(&mut self, specs: &BTreeMap<I, S>) -> Result<BTreeMap<I, S>, Failure>
-    where
-        I: Clone + Display + Ord,
-        S: Kind,
-    {
-        let scope = Scope::built_in().truncate(S::LEVEL);
-        let mut effective = BTreeMap::new();
-        for (name, spec) in specs {
-            let Some(merged) =
-                self.add_one(S::KIND, S::PLURAL, &scope, &name.to_string(), &json!(spec))
-            else {
-                continue;
-            };
-            let spec = serde_json::from_value(merged)
-                .map_err(|error| Failure::because(format!("cannot merge {name}"), &error))?;
-            effective.insert(name.clone(), spec);
-        }
+    /// Plans the write of one resource, unless it is unchanged or stays deleted.
+    fn add(&mut self, plural: &str, resource: &Document) {
+        let key = format!("{plural}/{}", resource.id());
+        let file = Content::of(resource);
+        self.applied.resources.insert(key.clone(), file.clone());
 
-        Ok(effective)
-    }
-
-    /// Returns the merged spec, or `None` for a resource that stays deleted.
-    fn add_one(
-        &mut self,
-        kind: &str,
-        plural: &str,
-        scope: &Scope,
-        name: &str,
-        file: &Value,
-    ) -> Option<Value> {
-        let id = scope.id_of(name);
-        let key = format!("{plural}/{id}");
-        self.applied.specs.insert(key.clone(), file.clone());
-
-        let base = self.base.specs.get(&key);
-        let live = self.live.get(&key);
-        let spec = if let Some(live) = live {
-            merge(
-                &format!("{key} spec"),
-                base.unwrap_or(live),
-                file,
-                live,
-                &mut self.notes,
-            )
-        } else if base == Some(file) && self.base.restored_at == self.applied.restored_at {
+        let base = self.base.resources.get(&key);
+        let live = self.live.get(&key).map(Content::of);
+        let merged = if let Some(live) = &live {
+            let base_spec = base.map_or(&live.spec, |base| &base.spec);
+            // Admission adds labels of its own, which are neither removed nor worth a note.
+            let base_labels = base.map_or(&Value::Null, |base| &base.labels);
+            Content {
+                labels: merge("", base_labels, &file.labels, &live.labels, &mut Vec::new()),
+                spec: merge(
+                    &format!("{key} spec"),
+                    base_spec,
+                    &file.spec,
+                    &live.spec,
+                    &mut self.notes,
+                ),
+            }
+        } else if base == Some(&file) && self.base.restored_at == self.applied.restored_at {
             // After a restore, in contrast, the resource may only be newer than the backup.
             self.notes.push(format!(
                 "skipped {key}: it was deleted; `dujiang apply` creates it again"
             ));
-            return None;
+            return;
         } else {
             self.notes.push(format!("created {key}"));
-            file.clone()
+            file
         };
 
-        if live != Some(&spec) {
-            let document =
-                json!({"kind": kind, "metadata": {"name": name, "scope": scope}, "spec": spec});
-            let precondition = live.is_none().then_some(Precondition::Absent);
+        if live.as_ref() != Some(&merged) {
+            let metadata = json!({"name": resource.name(), "scope": resource.scope(), "labels": merged.labels});
             self.writes.push(Write {
                 plural: plural.to_owned(),
-                id,
-                document,
-                precondition,
+                id: resource.id().to_owned(),
+                document: json!({"kind": resource.kind, "metadata": metadata, "spec": merged.spec}),
+                precondition: live.is_none().then_some(Precondition::Absent),
             });
         }
-
-        Some(spec)
     }
 
     /// Resources removed from the manifest stay. A data center would lose its agent, so that is an error.
     fn check_omitted(&mut self) -> Result<(), Failure> {
-        for (key, spec) in &self.base.specs {
-            if self.applied.specs.contains_key(key) || !self.live.contains_key(key) {
+        for (key, content) in &self.base.resources {
+            if self.applied.resources.contains_key(key) || !self.live.contains_key(key) {
                 continue;
             }
 
@@ -342,12 +318,12 @@ impl Plan<'_> {
                     "the manifest omits data center {dc}, which still exists"
                 ))
                 .hint(format!(
-                    "start without -f, vacate it, and run `dujiang delete host {dc}` and `dujiang delete datacenter {dc}` first"
+                    "start without -f, vacate it, and run `dujiang host drain {dc}`, `dujiang delete host {dc}` and `dujiang delete datacenter {dc}` first"
                 )));
             }
 
             // Still the base if a later manifest has the resource again.
-            self.applied.specs.insert(key.clone(), spec.clone());
+            self.applied.resources.insert(key.clone(), content.clone());
             self.notes.push(format!(
                 "preserved {key}: removing it from the manifest does not delete it"
             ));
@@ -420,7 +396,7 @@ mod tests {
         );
     }
 
-    fn plan<'a>(base: &'a LastApplied, live: &'a BTreeMap<String, Value>) -> Plan<'a> {
+    fn plan<'a>(base: &'a LastApplied, live: &'a BTreeMap<String, Document>) -> Plan<'a> {
         Plan {
             base,
             live,
@@ -432,23 +408,19 @@ mod tests {
 
     #[test]
     fn recreates_missing_resource_only_after_restore() {
-        let spec = json!({"port": 1});
+        let mut unit = Document::default();
+        unit.metadata.name = "u".to_owned();
         let base = LastApplied {
             restored_at: None,
-            specs: [("units/u".to_owned(), spec.clone())].into(),
+            resources: [("units/u".to_owned(), Content::of(&unit))].into(),
         };
         let live = BTreeMap::new();
         let mut plan = plan(&base, &live);
-        assert_eq!(
-            plan.add_one("Unit", "units", &Scope::built_in(), "u", &spec),
-            None
-        );
+        plan.add("units", &unit);
+        assert!(plan.writes.is_empty());
 
         plan.applied.restored_at = Some(Timestamp::UNIX_EPOCH);
-        assert_eq!(
-            plan.add_one("Unit", "units", &Scope::built_in(), "u", &spec),
-            Some(spec)
-        );
+        plan.add("units", &unit);
         assert_eq!(plan.writes.len(), 1);
     }
 
@@ -456,9 +428,9 @@ mod tests {
     fn rejects_omitted_live_data_center() {
         let base = LastApplied {
             restored_at: None,
-            specs: [("datacenters/a".to_owned(), json!({}))].into(),
+            resources: [("datacenters/a".to_owned(), Content::default())].into(),
         };
-        let live = base.specs.clone();
+        let live = [("datacenters/a".to_owned(), Document::default())].into();
         assert!(
             plan(&base, &live)
                 .check_omitted()

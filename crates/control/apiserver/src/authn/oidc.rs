@@ -38,8 +38,6 @@ pub(crate) enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("invalid OIDC configuration")]
-    Config(#[from] serde_json::Error),
     #[error("invalid CA certificate")]
     Ca(#[from] dujiang_pki::Error),
     #[error("request to the provider failed")]
@@ -122,32 +120,18 @@ struct Tokens {
     id_token: String,
 }
 
-/// The OIDC client. It rereads its configuration file for every login.
+/// The OIDC client. It rereads the files of its configuration for every login.
 #[derive(Debug)]
 pub(crate) struct OidcClient {
-    file: PathBuf,
     identity: Identity,
     discovery: Mutex<Option<CachedDiscovery>>,
 }
 
 impl OidcClient {
-    pub(crate) fn new(file: PathBuf, identity: Identity) -> Self {
+    pub(crate) fn new(identity: Identity) -> Self {
         Self {
-            file,
             identity,
             discovery: Mutex::default(),
-        }
-    }
-
-    /// The configuration; `None` if OIDC is disabled.
-    pub(crate) fn config(&self) -> Result<Option<OidcConfig>, Error> {
-        match fs::read(&self.file) {
-            Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(Error::File {
-                path: self.file.clone(),
-                source,
-            }),
         }
     }
 
@@ -334,7 +318,7 @@ mod tests {
         });
         tokio::spawn(axum::serve(listener, callback).into_future());
 
-        let provider = OidcClient::new(PathBuf::new(), TestCa::default().identity("control"));
+        let provider = OidcClient::new(TestCa::default().identity("control"));
         let config = |client: &str| -> OidcConfig {
             let config = json!({"issuer": issuer, "client_id": client, "console_url": "http://w", "username_claim": "sub"});
             serde_json::from_value(config).unwrap()

@@ -13,7 +13,7 @@ use crate::state::App;
 /// Returns the public keys that verify the platform's access tokens. The set is empty in production.
 #[utoipa::path(get, path = "/v1/jwks", tag = "identities", responses((status = 200, body = Jwks)))]
 pub(super) async fn jwks(State(app): State<App>) -> ApiResult<axum::Json<Jwks>> {
-    let keys = if is_production(&app)? {
+    let keys = if app.cache().settings().production {
         Jwks::default()
     } else {
         app.trust.keys.current().token_keys(app.now())
@@ -53,7 +53,7 @@ pub fn issue(app: &App, application: &Application, request: &AppTokenRequest) ->
         return Err(ApiError::new(Code::Forbidden, detail));
     }
 
-    if is_production(app)? {
+    if app.cache().settings().production {
         let detail = format!(
             "the platform issues no tokens in production; set spec.auth of {name} to an OIDC provider"
         );
@@ -63,14 +63,4 @@ pub fn issue(app: &App, application: &Application, request: &AppTokenRequest) ->
     let issuer = app.trust.keys.current().token_issuer();
     let token = issuer.and_then(|issuer| issuer.issue(name, request));
     token.map_err(ApiError::internal)
-}
-
-fn is_production(app: &App) -> ApiResult<bool> {
-    let unknown = |cause| {
-        ApiError::new(
-            Code::Internal,
-            format!("cannot read the access settings: {cause}"),
-        )
-    };
-    app.policies.is_production().map_err(unknown)
 }

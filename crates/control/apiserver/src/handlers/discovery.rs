@@ -57,8 +57,9 @@ pub(super) async fn discovery(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<Json<Discovery>> {
+    let has_custom_policies = app.cache().settings().policies.is_some();
     let policies = app.policies.get();
-    let name = app.policies.spec().policies.map(|_| caller.name.clone());
+    let name = has_custom_policies.then(|| caller.name.clone());
     let entry = app
         .extension::<DiscoveryCache>()
         .entry(&policies, (caller.grants.clone(), name));

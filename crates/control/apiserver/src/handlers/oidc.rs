@@ -91,7 +91,7 @@ pub(super) async fn complete(
 }
 
 fn load_config(app: &App) -> ApiResult<OidcConfig> {
-    let config = app.oidc.config().map_err(|error| unavailable(&error))?;
+    let config = app.cache().settings().oidc.clone();
     config.ok_or_else(|| {
         ApiError::new(
             Code::NotFound,

@@ -103,9 +103,9 @@ async fn no_token_is_issued_for_an_external_provider_or_in_production() {
     }
 
     server.put("/v1/applications/shop", &application()).await;
-    std::fs::write(&server.access_file, r#"{"production": true}"#).unwrap();
-    server.kill();
-    server.restart().await;
+    server
+        .change_settings(|settings| settings.production = true)
+        .await;
     let denied = problem(issue(&server, &request()).await).await;
     assert!(
         denied.code == Code::Forbidden && denied.detail.contains("production"),

@@ -420,10 +420,10 @@ fn documented_policies_compile() {
 }
 
 /// Writes custom policies.
-fn write_policies(server: &TestServer, text: &str) {
-    let file = server.access_file.with_file_name("access.cedar");
-    std::fs::write(&file, text).unwrap();
-    std::fs::write(&server.access_file, json!({"policies": file}).to_string()).unwrap();
+async fn write_policies(server: &TestServer, text: &str) {
+    server
+        .change_settings(|settings| settings.policies = Some(text.to_owned()))
+        .await;
 }
 
 /// Waits until a GET returns the status.
@@ -469,7 +469,7 @@ async fn custom_policies_forbid_by_zone_and_tenant() {
         409,
         "nothing serves"
     );
-    write_policies(&server, CUSTOM_POLICIES);
+    write_policies(&server, CUSTOM_POLICIES).await;
     until(&li, "/v1/datacenters/b", 403).await;
 
     assert_eq!(
@@ -547,7 +547,8 @@ async fn invalid_policies_deny_users_only() {
     write_policies(
         &server,
         "permit (principal, action, resource) when { resource.colour == 1 };",
-    );
+    )
+    .await;
     until(&li, "/v1/status", 403).await;
     let reason = problem(
         li.request(Method::GET, "/v1/datacenters")
@@ -557,7 +558,7 @@ async fn invalid_policies_deny_users_only() {
     )
     .await;
     assert!(
-        reason.detail.contains("access.cedar: line 1, column"),
+        reason.detail.contains("spec.policies: line 1, column"),
         "{reason}"
     );
     let tokens = li
@@ -593,10 +594,9 @@ async fn invalid_policies_deny_users_only() {
         .unwrap();
     assert_eq!(routing.status(), 200);
 
-    // An empty policy file also fails closed, including at startup.
+    // They also fail closed at startup.
     server.kill();
-    write_policies(&server, "");
-    server.start_as("control", "127.0.0.1:0").await;
+    server.restart().await;
     let certificate = problem(
         server
             .request(Method::GET, "/v1/status")
@@ -606,9 +606,17 @@ async fn invalid_policies_deny_users_only() {
     )
     .await;
     assert!(
-        certificate.detail.contains("the file is empty"),
+        certificate.detail.contains("repair the settings"),
         "{certificate}"
     );
-    write_policies(&server, CUSTOM_POLICIES);
-    server.wait_for_leadership().await;
+
+    // Only an operator can repair them.
+    let repaired = json!({"spec": {"policies": CUSTOM_POLICIES}});
+    let li = li.on_server(server.open_console().await);
+    assert_eq!(
+        status_of(&li, Method::PUT, "/v1/settings/test", &repaired).await,
+        403
+    );
+    server.put("/v1/settings/test", &repaired).await;
+    until(&li, "/v1/status", 200).await;
 }

@@ -31,7 +31,7 @@ fn browser(ca: &TestCa) -> Client {
 async fn serves_tls_and_audits_client_address() {
     let mut server = TestServer::start().await;
     let ca = TestCa::new("corp");
-    let file = server.access_file.with_file_name("console.pem");
+    let file = server.files.join("console.pem");
     fs::write(&file, ca.bundle("control").to_pem()).unwrap();
     let port = server.open_tls_console(file).await;
 
@@ -100,7 +100,7 @@ async fn reloads_certificate() {
     let mut server = TestServer::start().await;
     let old = TestCa::new("corp");
     let new = TestCa::new("corp");
-    let file = server.access_file.with_file_name("console.pem");
+    let file = server.files.join("console.pem");
 
     // The file may appear later.
     let port = server.open_tls_console(file.clone()).await;

@@ -456,7 +456,7 @@ async fn every_kind_can_be_deleted() {
         .collect();
     assert_eq!(
         remaining,
-        ["invoices", "pricelists", "tombstones"].into(),
+        ["invoices", "pricelists", "settings", "tombstones"].into(),
         "{refusals:#?}"
     );
     assert_eq!(

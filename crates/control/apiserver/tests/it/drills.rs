@@ -36,13 +36,6 @@ async fn report_progress(server: &TestServer, name: &str, state: &str, step: &st
         .unwrap()
 }
 
-/// Restarts the server with these access settings.
-pub(crate) async fn set_access(server: &mut TestServer, access: &Value) {
-    std::fs::write(&server.access_file, access.to_string()).unwrap();
-    server.kill();
-    server.restart().await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn drill_reports_progress_and_cancels() {
@@ -190,7 +183,9 @@ async fn drill_reports_progress_and_cancels() {
 #[tokio::test(flavor = "multi_thread")]
 async fn move_needs_approval_if_configured() {
     let mut server = TestServer::with_platform().await;
-    set_access(&mut server, &json!({"approve_moves": true})).await;
+    server
+        .change_settings(|settings| settings.approve_moves = true)
+        .await;
     let mut fleet = serving(&server).await;
     let body = json!({"type": "move", "params": {"unit": UNIT, "to": "b"}});
     let send = async || {
@@ -295,7 +290,9 @@ async fn move_needs_approval_if_configured() {
 #[tokio::test(flavor = "multi_thread")]
 async fn production_drill_needs_approval() {
     let mut server = TestServer::with_platform().await;
-    set_access(&mut server, &json!({"production": true})).await;
+    server
+        .change_settings(|settings| settings.production = true)
+        .await;
 
     let console = server.open_console().await;
     let li = signed_in(&server, console, "li", &["operator@dc:a"]).await;

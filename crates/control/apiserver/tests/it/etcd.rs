@@ -257,6 +257,28 @@ async fn follower_takes_over_from_dead_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn settings_reach_every_server() {
+    let etcd = Etcd::start().await;
+    let leader = etcd.server().await;
+    let follower = leader.another("b").await;
+
+    let policies = r#"forbid (principal == User::"li", action, resource);"#;
+    leader
+        .put(
+            "/v1/settings/test",
+            &json!({"spec": {"production": true, "policies": policies}}),
+        )
+        .await;
+    follower.app().cache.linearizable().await.unwrap();
+
+    for server in [&leader, &follower] {
+        let request = server.request_as("operator/li", Method::GET, "/v1/datacenters");
+        assert_eq!(request.send().await.unwrap().status(), 403);
+        assert_eq!(server.get("/v1/jwks").await, json!({"keys": []}));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn follower_forwards_session_writes() {
     let etcd = Etcd::start().await;
     let mut first = etcd.server().await;

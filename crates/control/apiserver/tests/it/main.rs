@@ -50,6 +50,7 @@ mod releases;
 mod resources;
 mod server;
 mod sessions;
+mod settings;
 mod sse;
 mod telemetry;
 mod tenants;

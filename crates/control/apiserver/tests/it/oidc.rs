@@ -84,11 +84,13 @@ async fn signs_in_through_oidc() {
     );
 
     let provider = Provider::start(&console).await;
-    let secret = server.oidc_file.with_file_name("sign-in.secret");
+    let secret = server.files.join("sign-in.secret");
     fs::write(&secret, SECRET).unwrap();
     let mut spec = json!({"issuer": provider.issuer, "client_id": "dujiang", "client_secret_file": secret, "console_url": console,
         "username_claim": "preferred_username"});
-    fs::write(&server.oidc_file, spec.to_string()).unwrap();
+    server
+        .put("/v1/settings/test", &json!({"spec": {"oidc": spec}}))
+        .await;
 
     let stranger = login(&console, "li").await;
     assert_eq!(
@@ -132,7 +134,9 @@ async fn signs_in_through_oidc() {
     drop(provider);
     // A changed configuration bypasses the discovery cache.
     spec["client_id"] = json!("another");
-    fs::write(&server.oidc_file, spec.to_string()).unwrap();
+    server
+        .put("/v1/settings/test", &json!({"spec": {"oidc": spec}}))
+        .await;
     let gone = browser
         .request(Method::GET, "/v1/session/oidc")
         .send()

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use axum::http::Uri;
 use axum::{Json, Router};
 use dujiang_api::host::HostSpec;
+use dujiang_api::platform::TimingProfile;
 use dujiang_pki::Identity;
 use dujiang_telemetry::{LONG_TERM_INTERVAL, Options};
 use jiff::{SignedDuration, Timestamp};
@@ -48,6 +49,10 @@ async fn post(server: &TestServer, path: &str, body: &Value) -> Value {
 
 /// Creates one object of each type, and returns the generated names by placeholder.
 async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
+    server
+        .change_settings(|settings| settings.timing = TimingProfile::Patient)
+        .await;
+
     // Addresses unique to this process.
     let pid = std::process::id();
     let mut a = data_center(11);

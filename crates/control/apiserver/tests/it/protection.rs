@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use crate::approvals::{approval, approve_as_another, expect_awaiting};
 use crate::browser::signed_in;
-use crate::drills::set_access;
 use crate::fake_incus;
 use crate::server::{TestServer, problem};
 use crate::tenants::make_cloud;
@@ -186,7 +185,11 @@ async fn one_person_cannot_weaken_a_control() {
 async fn production_protects_settings_and_operations_but_not_dev_test() {
     let mut server = TestServer::with_platform().await;
     server.extend = |extensions| extensions.workflows.register::<crate::workflows::Reserve>();
-    set_access(&mut server, &json!({"production": true})).await;
+    server.kill();
+    server.restart().await;
+    server
+        .change_settings(|settings| settings.production = true)
+        .await;
     make_cloud(&server).await;
     add_approver(&mut server).await;
 

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Problem;
+use dujiang_api::config::SettingsSpec;
 use dujiang_api::platform::TimingProfile;
+use dujiang_apiserver::admission::new_object;
 use dujiang_apiserver::{Extensions, Server, Trust};
 use dujiang_cluster::clock::Clock;
 use dujiang_cluster::controller;
@@ -36,10 +38,8 @@ pub(crate) struct TestServer {
     pub(crate) clock: Clock,
     /// Directory of the embedded store.
     _dir: Option<tempfile::TempDir>,
-    /// The OIDC configuration file.
-    pub(crate) oidc_file: PathBuf,
-    /// The access settings file.
-    pub(crate) access_file: PathBuf,
+    /// Where the server and its test keep files.
+    pub(crate) files: PathBuf,
     pub(crate) ca: TestCa,
     store_ca: TestCa,
     /// A client with an operator certificate.
@@ -82,21 +82,17 @@ impl TestServer {
         let ca = TestCa::default();
         let client = client_as(&ca, "operator/tester");
         let clients = Arc::default();
-        let file = |name| {
-            dir.as_ref()
-                .map(|dir| dir.path().join(name))
-                .unwrap_or_default()
-        };
-        let oidc_file = file("oidc.json");
-        let access_file = file("access.json");
+        let files = dir
+            .as_ref()
+            .map(|dir| dir.path().to_owned())
+            .unwrap_or_default();
 
         let mut server = Self {
             control: None,
             store,
             clock,
             _dir: dir,
-            oidc_file,
-            access_file,
+            files,
             ca,
             store_ca,
             client,
@@ -153,11 +149,28 @@ impl TestServer {
         self.make_platform_with(TimingProfile::Patient).await;
     }
 
+    /// Changes the platform's settings in the store, without admission.
+    pub(crate) async fn change_settings(&self, change: impl FnOnce(&mut SettingsSpec)) {
+        let stored = self
+            .app()
+            .resources
+            .get::<SettingsSpec>("test")
+            .await
+            .unwrap();
+        let mut settings = stored.unwrap_or_else(|| new_object("test", SettingsSpec::default()));
+        change(&mut settings.spec);
+        self.app().save(settings).await.unwrap();
+    }
+
+    pub(crate) fn follow_settings(&mut self) {
+        self.control.as_mut().unwrap().follow_settings(true);
+    }
+
     async fn make_platform_with(&self, timing: TimingProfile) {
+        self.change_settings(|settings| settings.timing = timing)
+            .await;
         for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
-            let mut data_center = data_center(number);
-            data_center["spec"]["timing"] = json!(timing);
-            self.put(&format!("/v1/datacenters/{name}"), &data_center)
+            self.put(&format!("/v1/datacenters/{name}"), &data_center(number))
                 .await;
             self.put(
                 &format!("/v1/hosts/{name}"),
@@ -207,7 +220,7 @@ impl TestServer {
         dujiang_billing::register(&mut extensions);
         dujiang_waves::register(&mut extensions);
 
-        let artifacts = self.oidc_file.with_file_name("artifacts");
+        let artifacts = self.files.join("artifacts");
         dujiang_delivery::register(
             &mut extensions,
             ArtifactStore::new(artifacts, self.ca.keys().clone()),
@@ -218,8 +231,6 @@ impl TestServer {
         let trust = Trust {
             identity: self.ca.identity("control"),
             keys: self.ca.keys().clone(),
-            oidc_file: self.oidc_file.clone(),
-            access_file: self.access_file.clone(),
         };
 
         let started = Server::start(
@@ -245,15 +256,13 @@ impl TestServer {
         let client = self.client.clone();
         let clients = Arc::clone(&self.clients);
         let store_ca = self.store_ca.clone();
-        let oidc_file = self.oidc_file.clone();
-        let access_file = self.access_file.clone();
+        let files = self.files.clone();
         let mut server = Self {
             control: None,
             store,
             clock: self.clock.clone(),
             _dir: None,
-            oidc_file,
-            access_file,
+            files,
             ca,
             store_ca,
             client,
@@ -436,7 +445,7 @@ pub(crate) async fn problem(response: Response) -> Problem {
 }
 
 pub(crate) fn data_center(number: u8) -> Value {
-    json!({"spec": {"region": "r", "timing": "patient", "network": format!("127.0.{number}.0/24"),
+    json!({"spec": {"region": "r", "network": format!("127.0.{number}.0/24"),
         "gateway": {"port": 8080, "threads": 1}}})
 }
 

@@ -47,7 +47,7 @@ pub(super) const EXCLUSIVE: &[&str] = &[
 
 /// The approval that a change of a serving database needs. It follows the policy for moves.
 pub(super) fn change_approval(app: &App) -> Option<Duration> {
-    app.policies.spec().approve_moves.then_some(APPROVAL_TTL)
+    app.cache().settings().approve_moves.then_some(APPROVAL_TTL)
 }
 
 /// Fails if the unit replicates with another.

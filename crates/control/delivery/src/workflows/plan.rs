@@ -167,7 +167,7 @@ impl Records {
         caller: &Caller,
     ) -> ApiResult<Option<Duration>> {
         if is_implicit(&self.pipeline) {
-            let is_protected = app.policies.spec().production
+            let is_protected = app.cache().settings().production
                 || approval::is_protected(app, PipelineSpec::PLURAL, self.pipeline.id()).await?;
             if !is_protected || approval::works_alone(app, caller).await? {
                 return Ok(None);

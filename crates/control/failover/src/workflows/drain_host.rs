@@ -100,8 +100,8 @@ impl Workflow for DrainHostWorkflow {
 
         let approval = ctx
             .app
-            .policies
-            .spec()
+            .cache()
+            .settings()
             .approve_moves
             .then_some(APPROVAL_TTL);
         Ok(Admission::harmless(format!(

@@ -73,11 +73,11 @@ impl Workflow for DrillWorkflow {
             )));
         }
 
-        let access = ctx.app.policies.spec();
+        let cache = ctx.app.cache();
         let needs_approval = if params.moves.is_some() {
-            access.approve_moves
+            cache.settings().approve_moves
         } else {
-            access.production
+            cache.settings().production
         };
         Ok(
             Admission::harmless(params.to_string())

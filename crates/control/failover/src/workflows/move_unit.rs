@@ -37,7 +37,7 @@ impl Workflow for MoveWorkflow {
         let drills = ctx.active(|other| other.spec.is::<Drill>());
         let preapproved =
             caller.has_certificate() && drills.iter().any(|other| is_move_drill(other, id));
-        let needs_approval = ctx.app.policies.spec().approve_moves && !preapproved;
+        let needs_approval = ctx.app.cache().settings().approve_moves && !preapproved;
 
         let home = &unit.status.home;
         let warning = view

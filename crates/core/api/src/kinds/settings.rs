@@ -78,6 +78,11 @@ impl Kind for SettingsSpec {
             "spec.control.listen",
             "cannot change, because the hosts know the control plane by it; keep the current value",
         );
+        errors.require(
+            old.is_none_or(|old| old.spec.launchers == spec.launchers),
+            "spec.launchers",
+            "cannot change, because they determine where the hosts run; keep the current value",
+        );
     }
 
     fn check_deletion(_settings: &Settings) -> Result<(), Problem> {

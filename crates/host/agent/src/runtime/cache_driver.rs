@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use dujiang_api::AppId;
 use dujiang_api::cache::CacheReport;
-use dujiang_api::platform::TimingProfile;
 use dujiang_pki::ApplicationKey;
 use dujiang_redis::{Directive, Error, Server};
 use dujiang_service::clock::boottime_ms;
@@ -144,7 +143,7 @@ impl DriverContext {
         id: &AppId,
         keys: &'a [ApplicationKey],
     ) -> Option<Directive<'a>> {
-        let profile = TimingProfile::of(resources.data_centers.values().map(AsRef::as_ref));
+        let profile = resources.platform.timing;
 
         Some(Directive {
             status: resources.caches.get(id)?.as_ref(),

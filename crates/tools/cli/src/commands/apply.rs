@@ -1,12 +1,12 @@
-//! `dujiang apply`: creates or updates resources of any kind from documents or a platform manifest.
+//! `dujiang apply`: creates or updates resources of any kind from a file.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use dujiang_api::config::SettingsSpec;
 use dujiang_api::diff::{self, Diff};
-use dujiang_api::{Code, Scope, ScopeLevel};
+use dujiang_api::{Code, Kind as _, Scope, ScopeLevel};
 use dujiang_client::{Client, Error, Precondition};
-use dujiang_install::manifest::{Checks, Manifest};
+use dujiang_install::manifest::ResourceFile;
 use dujiang_install::{Failure, validate_batch};
 use serde_json::{Value, json};
 
@@ -15,13 +15,11 @@ use crate::output;
 use crate::provision::awaits_approval;
 use crate::resources::{ResourceFormat, discover, find_kind, name, path, scope, text};
 
-const BYTES_MAX: u64 = 16 << 20;
-
 /// Create or update resources from a file
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 FILE is YAML or JSON: documents with apiVersion, kind, metadata and spec (separated by ---, or as a
-list), or a platform manifest, of which the resources are applied.
+list). A platform manifest is such a file that starts with the Settings.
 The documents are validated together, then written in order. Each replaces the resource's whole
 spec. If metadata.revision is set, it must be current. A document without metadata.scope gets the
 selected scope, except in a platform manifest.
@@ -104,10 +102,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 /// Writes the documents in order and reports each change.
 pub(super) async fn apply(
     client: &Client,
-    mut documents: Vec<Value>,
+    mut file: ResourceFile,
     dry_run: bool,
     mut report: impl FnMut(Change),
 ) -> Result<(), Failure> {
+    let mut documents = std::mem::take(&mut file.documents);
     let discovery = discover(client).await?;
     let kinds = documents
         .iter()
@@ -125,7 +124,7 @@ pub(super) async fn apply(
     }
 
     let validated = if documents.len() > 1 {
-        validate_batch(&client.unscoped(), &documents).await?
+        validate_batch(&client.unscoped(), &documents, Some(&file)).await?
     } else {
         vec![None]
     };
@@ -193,60 +192,31 @@ fn default_scope(document: &mut Value, selected: &Scope, level: ScopeLevel) -> R
 }
 
 /// Like [`read`], but fails if a document contradicts `--scope`.
-pub(super) fn read_in_scope(file: &Path, context: &Context) -> Result<Vec<Value>, Failure> {
-    let documents = read(file)?;
-    for document in &documents {
+pub(super) fn read_in_scope(path: &Path, context: &Context) -> Result<ResourceFile, Failure> {
+    let file = read(path)?;
+    for document in &file.documents {
         context.check_scope(&scope(document))?;
     }
 
-    Ok(documents)
+    Ok(file)
 }
 
 /// Reads the documents of a file, or of standard input for `-`.
-pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
-    let invalid =
-        |reason: &dyn std::fmt::Display| Failure::usage(format!("{}: {reason}", file.display()));
-    let input: Box<dyn Read> = if file == Path::new("-") {
-        Box::new(std::io::stdin())
-    } else {
-        Box::new(std::fs::File::open(file).map_err(|error| invalid(&error))?)
-    };
-    let source =
-        std::io::read_to_string(input.take(BYTES_MAX + 1)).map_err(|error| invalid(&error))?;
-    if source.len() as u64 > BYTES_MAX {
-        return Err(invalid(&format_args!("larger than {BYTES_MAX} bytes")));
-    }
+pub(super) fn read(path: &Path) -> Result<ResourceFile, Failure> {
+    let mut file = ResourceFile::read(path)?;
 
-    let options = serde_saphyr::options! { strict_booleans: true };
-    let mut documents = Vec::new();
-    for value in serde_saphyr::from_multiple_with_options::<Value>(&source, options)
-        .map_err(|error| invalid(&error))?
+    // A manifest means the same in every context, so even an empty scope is made explicit.
+    if file
+        .documents
+        .first()
+        .is_some_and(|first| first["kind"] == SettingsSpec::KIND)
     {
-        match value {
-            Value::Array(items) => documents.extend(items),
-            _ if value.get("platform").is_some() => {
-                // A manifest means the same in every context, so even an empty scope is made explicit.
-                let mut documents = Manifest::parse(file, &source, Checks::Portable)?.documents;
-                for document in &mut documents {
-                    document["metadata"]["scope"] = scope(document).as_str().into();
-                }
-
-                return Ok(documents);
+        for document in &mut file.documents {
+            if document["metadata"].get("scope").is_none() {
+                document["metadata"]["scope"] = Scope::PLATFORM.as_str().into();
             }
-            document => documents.push(document),
         }
     }
 
-    match documents
-        .iter()
-        .position(|document| !document["kind"].is_string() || name(document).is_empty())
-    {
-        Some(index) => Err(invalid(&format_args!(
-            "document {} lacks `kind` or `metadata.name`",
-            index + 1
-        ))
-        .hint("`dujiang get KIND NAME -o yaml` shows the format")),
-        None if documents.is_empty() => Err(invalid(&"no documents found")),
-        None => Ok(documents),
-    }
+    Ok(file)
 }

@@ -7,7 +7,7 @@ use dujiang_api::DcId;
 use dujiang_apiserver::{Options, Trust};
 use dujiang_delivery::ArtifactStore;
 use dujiang_install::Failure;
-use dujiang_install::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
+use dujiang_install::data_dir::REDB_FILE;
 use dujiang_pki::{Identity, KeyName, KeyStore, Role, SpiffeId};
 use dujiang_service::logging;
 
@@ -28,7 +28,7 @@ pub struct Args {
     /// Listen address of the API
     #[arg(long, value_name = "ADDR")]
     listen: SocketAddr,
-    /// Listen address of the console; must be loopback without a certificate [default: disabled]
+    /// Listen address of the console; must be loopback without a certificate [default: as in the platform's settings]
     #[arg(long, value_name = "ADDR")]
     console: Option<SocketAddr>,
     /// PEM file with the console's TLS certificate, chain and key [default: plain HTTP]
@@ -56,14 +56,8 @@ fn trust(args: &Args, context: &Context) -> Result<Trust, dujiang_pki::Error> {
         None => SpiffeId::control(ca.platform()),
     };
     let identity = Identity::from_keys(&keys, KeyName::PlatformCa, &name, &[args.listen.ip()])?;
-    let [oidc_file, access_file] = [OIDC_FILE, ACCESS_FILE].map(|file| context.data().join(file));
 
-    Ok(Trust {
-        identity,
-        keys,
-        oidc_file,
-        access_file,
-    })
+    Ok(Trust { identity, keys })
 }
 
 /// Runs the command.

@@ -47,14 +47,14 @@ pub fn run(args: &Args, _: &Context) -> Result<(), Failure> {
         data_centers,
         applications,
         units,
-        documents,
+        resources,
         ..
     } = result?;
 
     match output {
         Format::Table => output::line(format_args!(
             "{file} is valid: {platform}, {} resources",
-            documents.len()
+            resources.len()
         )),
         Format::Json => output::json(&json!({
             "file": file,

@@ -10,7 +10,7 @@ use crate::operations::{self, StartOptions};
 /// Switch a unit over to another data center without failing requests
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-With `approve_moves: true` in the manifest, another user must approve the move.
+With `approve_moves: true` in the platform's settings, another user must approve the move.
 
 Examples:
   dujiang move unit-1 --to chengdu-2

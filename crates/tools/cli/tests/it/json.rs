@@ -102,10 +102,10 @@ fn manifest_check_lists_resources_or_errors() {
 
     let line = 1 + EXAMPLE
         .lines()
-        .position(|line| line.starts_with("    durability: synchronous"))
+        .position(|line| line.starts_with("  durability: synchronous"))
         .unwrap();
     let invalid = json!({"file": file, "errors": [{
-        "line": line, "column": 5, "field": "units[0].durability",
+        "line": line, "column": 3, "field": "spec.durability",
         "message": "unknown variant `synchronus`, expected `synchronous` or `asynchronous`; did you mean `synchronous`?",
     }]});
     assert_eq!(

@@ -15,7 +15,7 @@ async fn applies_diffs_and_describes_manifest() {
     fs::write(server.path("m.yaml"), EXAMPLE).unwrap();
     server.expect("api-resources", 0, "DataCenter").await;
     server
-        .expect("get widgets", 2, "the kinds are datacenters")
+        .expect("get widgets", 2, "the kinds are settings, datacenters")
         .await;
     server
         .expect(

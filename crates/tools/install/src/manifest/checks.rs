@@ -1,121 +1,111 @@
-//! Manifest rules beyond resource validation: control plane settings, slot coverage and files on this host.
+//! The rules for a whole platform, which no single write can check: its control plane, slot coverage and files on this host.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use dujiang_access::Policies;
+use dujiang_api::host::HostSpec;
 use dujiang_api::ids::SLOT_COUNT;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Network};
+use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::{FieldError, Kind};
 use jiff::Timestamp;
 use nix::unistd::{AccessFlags, access};
 use serde_json::Value;
 
 use super::model::{CertificateError, ControlPlane, MEMBERS_MIN, Manifest, read_certificate};
-use super::schema::ManifestFile;
 
-const LOOPBACK_REMEDY: &str = "use 127.0.0.0/8 or set `allow_non_loopback: true`";
+/// The index of the `Settings` document.
+const SETTINGS: usize = 0;
+const LOOPBACK_REMEDY: &str = "use 127.0.0.0/8 or set `allow_non_loopback: true` in the Settings";
 
 /// The extent of manifest validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Checks {
     /// Only the manifest's text.
     Portable,
-    /// Also the commands, certificates and policies on this host.
+    /// Also the commands and certificates on this host.
     Host,
     /// Also problems that must not prevent a start, such as an expired console certificate.
     Strict,
 }
 
-/// Collects semantic errors by manifest path.
+/// Collects errors, each with the index of its document.
 #[derive(Default)]
 pub(super) struct Checker {
-    /// The manifest path of each definition, by `plural/name`.
-    paths: BTreeMap<String, String>,
-    /// Whether an entry is missing from the manifest because it is a duplicate or cannot be decoded.
-    pub(super) has_skipped_entries: bool,
-    pub(super) errors: Vec<FieldError>,
+    /// The index of each document, by store key.
+    indexes: BTreeMap<String, usize>,
+    /// Whether a document is missing from the manifest because it is a duplicate or cannot be decoded.
+    pub(super) has_skipped_documents: bool,
+    pub(super) errors: Vec<(usize, FieldError)>,
 }
 
 impl Checker {
-    pub(super) fn add(&mut self, field: impl Into<String>, message: impl Into<String>) {
-        self.errors.push(FieldError {
-            field: field.into(),
-            message: message.into(),
-        });
+    pub(super) fn add(&mut self, index: usize, field: &str, message: impl Into<String>) {
+        self.errors.push((index, FieldError::new(field, message)));
+    }
+
+    fn add_to<K: Kind>(&mut self, id: &str, field: &str, message: impl Into<String>) {
+        let index = self.indexes.get(&K::key(id)).copied();
+        self.add(index.unwrap_or(SETTINGS), field, message);
     }
 
     /// Records where `key` is defined. Reports a duplicate and returns false for it.
-    pub(super) fn define(&mut self, key: String, path: &str) -> bool {
-        let Some(first) = self.paths.get(&key) else {
-            return self.paths.insert(key, path.to_owned()).is_none();
-        };
+    pub(super) fn define(&mut self, key: &str, index: usize) -> bool {
+        let first = *self.indexes.entry(key.to_owned()).or_insert(index);
+        if first != index {
+            let message = format!(
+                "{key} is already defined in document {}; choose another name",
+                first + 1
+            );
+            self.add(index, "metadata.name", message);
+        }
 
-        self.add(
-            format!("{path}.name"),
-            format!("{key} is already defined at {first}; choose another name"),
-        );
-        false
+        first == index
     }
 
     /// Reports input that decoding discards silently: duplicates in sets, and the fields of a routing key `in: none`.
-    pub(super) fn check_discarded(&mut self, path: &str, input: &Value, decoded: &Value) {
+    pub(super) fn check_discarded(
+        &mut self,
+        index: usize,
+        path: &str,
+        input: &Value,
+        decoded: &Value,
+    ) {
         if let Some((items, decoded)) = input.as_array().zip(decoded.as_array()) {
             if decoded.len() < items.len() {
-                self.add(path, "contains duplicates; list each item once");
+                self.add(index, path, "contains duplicates; list each item once");
             }
-            for (index, (item, decoded)) in items.iter().zip(decoded).enumerate() {
-                self.check_discarded(&format!("{path}[{index}]"), item, decoded);
+            for (position, (item, decoded)) in items.iter().zip(decoded).enumerate() {
+                self.check_discarded(index, &format!("{path}[{position}]"), item, decoded);
             }
         }
+
         for (field, value) in input.as_object().into_iter().flatten() {
+            let path = format!("{path}.{field}");
             match decoded.get(field) {
-                Some(decoded) => self.check_discarded(&format!("{path}.{field}"), value, decoded),
+                Some(decoded) => self.check_discarded(index, &path, value, decoded),
                 None if decoded["in"] == "none" => {
-                    self.add(format!("{path}.{field}"), "has no effect; remove it");
+                    self.add(index, &path, "has no effect; remove it")
                 }
                 None => {}
             }
         }
     }
 
-    fn field<K: Kind>(&self, name: &str, field: &str) -> String {
-        format!("{}.{field}", self.paths[&K::key(name)])
-    }
-
     /// Runs the remaining checks and returns all errors.
-    pub(super) fn run(
-        mut self,
-        file: &ManifestFile,
-        manifest: &Manifest,
-        checks: Checks,
-    ) -> Vec<FieldError> {
-        self.check_control_plane(file, manifest);
-        self.check_networks(file, manifest);
-        self.check_hosts(manifest);
-        self.check_slot_coverage(manifest);
-        for error in manifest
-            .oidc
-            .iter()
-            .flat_map(dujiang_api::config::OidcConfig::validate)
-        {
-            self.add(format!("auth.oidc.{}", error.field), error.message);
+    pub(super) fn run(mut self, manifest: &Manifest, checks: Checks) -> Vec<(usize, FieldError)> {
+        self.check_access(manifest);
+        self.check_listeners(manifest);
+        if !manifest.settings.allow_non_loopback {
+            self.check_loopback(manifest);
         }
 
-        for (name, _) in manifest
-            .applications
-            .iter()
-            .filter(|(_, app)| file.production && app.auth.is_none())
-        {
-            let message = "is required in production, where the platform issues no access tokens; \
-                           set the `issuer`, `audience` and `ca_file` of an OIDC provider";
-            self.add(
-                self.field::<ApplicationSpec>(name.as_str(), "auth"),
-                message,
-            );
+        // Anything missing would only be a consequence of an error that is already reported.
+        if !self.has_skipped_documents {
+            self.check_topology(manifest);
+            self.check_slot_coverage(manifest);
         }
-
         if checks != Checks::Portable {
             self.check_host_files(manifest, checks);
         }
@@ -123,60 +113,44 @@ impl Checker {
         self.errors
     }
 
-    fn check_control_plane(&mut self, file: &ManifestFile, manifest: &Manifest) {
-        let count: usize = file
-            .regions
-            .iter()
-            .map(|region| region.data_centers.len())
-            .sum();
-        if manifest.control == ControlPlane::Replicated
-            && file.witness.is_none()
-            && count < MEMBERS_MIN
+    fn check_access(&mut self, manifest: &Manifest) {
+        if let Some(Err(error)) = manifest
+            .settings
+            .policies
+            .as_deref()
+            .map(Policies::with_custom)
         {
-            let remedy = "add data centers or a `witness`, or use redb";
-            self.add(
-                "control.store",
-                format!("etcd needs {MEMBERS_MIN} members and would have {count}; {remedy}"),
-            );
+            self.add(SETTINGS, "spec.policies", error.to_string());
         }
 
-        if let Some(ip) = file.control.listen.as_ref().map(SocketAddr::ip) {
-            if !ip.is_loopback() && !file.allow_non_loopback {
-                self.add(
-                    "control.listen",
-                    format!("{ip} is not a loopback address; {LOOPBACK_REMEDY}"),
-                );
-            } else if ip.is_unspecified() {
-                self.add(
-                    "control.listen",
-                    format!("agents cannot connect to {ip}; use this host's address"),
-                );
+        for (id, application) in &manifest.applications {
+            if manifest.settings.production && application.auth.is_none() {
+                let message = "is required in production, where the platform issues no access tokens; \
+                               set the `issuer`, `audience` and `ca_file` of an OIDC provider";
+                self.add_to::<ApplicationSpec>(id.as_str(), "spec.auth", message);
             }
         }
+    }
 
-        let console_ip = file.console.listen.as_ref().map(SocketAddr::ip);
-        if let Some(ip) = console_ip.filter(|ip| file.console.tls.is_none() && !ip.is_loopback()) {
-            let remedy = "set `console.tls`, so that passwords are encrypted";
-            self.add(
-                "console.listen",
-                format!("{ip} is not a loopback address; {remedy}"),
-            );
-        }
+    fn check_listeners(&mut self, manifest: &Manifest) {
+        let ControlPlane::Single(api) = manifest.control else {
+            return;
+        };
 
         let listeners = manifest.listeners();
         for (field, address) in [
-            ("control.listen", file.control.listen),
-            ("console.listen", manifest.console),
+            ("spec.control.listen", Some(api)),
+            (
+                "spec.console.listen",
+                manifest.settings.console.address(api, false),
+            ),
         ] {
-            let Some(address) = address else { continue };
-            if address.port() == 0 {
-                self.add(field, "port 0 is not allowed; choose a fixed port");
-            } else if let Some((_, other)) = listeners
+            let mut users = listeners
                 .iter()
-                .filter(|(other, _)| *other == address)
-                .nth(1)
-            {
+                .filter(|(other, _)| Some(*other) == address);
+            if let Some((address, other)) = users.nth(1) {
                 self.add(
+                    SETTINGS,
                     field,
                     format!("{address} is also used by {other}; choose another port"),
                 );
@@ -184,96 +158,131 @@ impl Checker {
         }
     }
 
-    fn check_networks(&mut self, file: &ManifestFile, manifest: &Manifest) {
-        let mut networks: Vec<(String, Network)> = (manifest.data_centers.iter())
-            .map(|(dc, spec)| {
-                (
-                    self.field::<DataCenterSpec>(dc.as_str(), "network"),
-                    spec.network,
-                )
-            })
-            .collect();
+    fn check_loopback(&mut self, manifest: &Manifest) {
+        if let ControlPlane::Single(api) = manifest.control
+            && !api.ip().is_loopback()
+        {
+            let message = format!("{} is not a loopback address; {LOOPBACK_REMEDY}", api.ip());
+            self.add(SETTINGS, "spec.control.listen", message);
+        }
 
-        if let Some(witness) = &file.witness {
-            networks.push(("witness.network".to_owned(), witness.network));
-            if file.regions.len() != 2 {
-                self.add(
-                    "witness",
-                    format!(
-                        "applies to 2 regions, not {}; remove it",
-                        file.regions.len()
-                    ),
+        for (dc, spec) in &manifest.data_centers {
+            if !spec.network.is_loopback() {
+                let message = format!(
+                    "{} is not a loopback network; {LOOPBACK_REMEDY}",
+                    spec.network
                 );
-            }
-
-            for (dc, spec) in &manifest.data_centers {
-                if *dc == witness.name {
-                    self.add(
-                        "witness.name",
-                        format!("{dc} is a data center; choose another name"),
-                    );
-                }
-                if spec.network.overlaps(witness.network) {
-                    self.add(
-                        "witness.network",
-                        format!("overlaps {} of {dc}; choose another network", spec.network),
-                    );
-                }
+                self.add_to::<DataCenterSpec>(dc.as_str(), "spec.network", message);
             }
         }
 
-        for (field, network) in networks {
-            if !network.is_loopback() && !file.allow_non_loopback {
-                self.add(
-                    field,
-                    format!("{network} is not a loopback network; {LOOPBACK_REMEDY}"),
+        for (name, host) in &manifest.declared_hosts {
+            if host.witness && !host.address.is_loopback() {
+                let message = format!(
+                    "{} is not a loopback address; {LOOPBACK_REMEDY}",
+                    host.address
                 );
+                self.add_to::<HostSpec>(name.as_str(), "spec.address", message);
             }
         }
     }
 
-    fn check_hosts(&mut self, manifest: &Manifest) {
-        let hosts = manifest.declared_hosts.values();
-        if hosts.len() == 0 || self.has_skipped_entries {
-            return;
-        }
-        if manifest.control != ControlPlane::Replicated {
-            self.add("control", "an installation on hosts needs `store: etcd`");
-        }
-        if manifest.witness.is_some() {
-            self.add("witness", "is supported only without `hosts`; remove it");
+    fn check_topology(&mut self, manifest: &Manifest) {
+        if manifest.data_centers.is_empty() {
+            self.add(SETTINGS, "", "the platform has no DataCenter; add one");
         }
 
-        if hosts.clone().filter(|host| host.control).count() < MEMBERS_MIN {
+        let members = manifest.members().len();
+        if manifest.control == ControlPlane::Replicated && members < MEMBERS_MIN {
+            let remedy = if manifest.is_local() {
+                "add data centers or a witness, or set `control.listen`"
+            } else {
+                "set `control: true` on hosts in different data centers, or add a witness"
+            };
+            let message =
+                format!("etcd needs {MEMBERS_MIN} members and would have {members}; {remedy}");
+            self.add(SETTINGS, "spec.control", message);
+        }
+        if manifest.control != ControlPlane::Replicated && !manifest.is_local() {
             self.add(
-                "hosts",
-                format!("set `control: true` on {MEMBERS_MIN} hosts in different data centers"),
+                SETTINGS,
+                "spec.control.listen",
+                "an installation on hosts runs etcd; remove it",
             );
         }
 
-        for dc in manifest
-            .data_centers
-            .keys()
-            .filter(|dc| hosts.clone().all(|host| host.dc != **dc))
+        let hosts = manifest.hosts();
+        for dc in manifest.data_centers.keys() {
+            if hosts.values().all(|host| host.dc != *dc) {
+                self.add_to::<DataCenterSpec>(
+                    dc.as_str(),
+                    "metadata.name",
+                    format!("{dc} has no Host; add one"),
+                );
+            }
+        }
+
+        for (name, host) in manifest
+            .declared_hosts
+            .iter()
+            .filter(|(_, host)| host.witness)
         {
-            self.add("hosts", format!("{dc} has no host; add one"));
+            self.check_witness(manifest, name.as_str(), host);
+        }
+
+        for dc in manifest.settings.launchers.keys() {
+            let is_known = manifest.data_centers.contains_key(dc)
+                || manifest.declared_hosts.values().any(|host| host.dc == *dc);
+            if !is_known || !manifest.is_local() {
+                self.add(
+                    SETTINGS,
+                    &format!("spec.launchers.{dc}"),
+                    "`up` starts no agent there; remove it",
+                );
+            }
         }
     }
 
-    /// The units of an application must cover all slots. The API cannot require this of a single write.
-    fn check_slot_coverage(&mut self, manifest: &Manifest) {
-        let is_defined = |app| manifest.applications.contains_key(app);
-        if self.has_skipped_entries
-            || !manifest
-                .units
-                .values()
-                .all(|unit| is_defined(&unit.application))
-        {
-            return; // Any gap would only be a consequence of an error that is already reported.
+    fn check_witness(&mut self, manifest: &Manifest, name: &str, witness: &HostSpec) {
+        let regions: BTreeSet<_> = manifest
+            .data_centers
+            .values()
+            .map(|dc| &dc.region)
+            .collect();
+        if regions.len() != 2 {
+            let message = format!(
+                "applies to 2 regions, not {}; remove the host",
+                regions.len()
+            );
+            self.add_to::<HostSpec>(name, "spec.witness", message);
         }
 
+        for (dc, spec) in &manifest.data_centers {
+            if dc.as_str() == name {
+                self.add_to::<HostSpec>(
+                    name,
+                    "metadata.name",
+                    format!("{dc} is a data center; choose another name"),
+                );
+            }
+            if spec.network.contains(witness.address) {
+                self.add_to::<HostSpec>(
+                    name,
+                    "spec.address",
+                    format!("is in the network of {dc}; use a third location"),
+                );
+            }
+        }
+    }
+
+    /// The units of an application must cover all slots.
+    fn check_slot_coverage(&mut self, manifest: &Manifest) {
         let mut ranges_by_app = BTreeMap::<_, Vec<_>>::new();
         for unit in manifest.units.values() {
+            if !manifest.applications.contains_key(&unit.application) {
+                return; // A misspelled application is already reported, and leaves a gap in the intended one.
+            }
+
             let ranges = unit
                 .slots
                 .iter()
@@ -290,10 +299,9 @@ impl Checker {
             for (first, last) in ranges.into_iter().chain([(SLOT_COUNT, SLOT_COUNT)]) {
                 if first > next {
                     let gap = format!("slots {next}-{}", first - 1);
-                    self.add(
-                        "units",
-                        format!("{gap} of {app} belong to no unit; add them to a unit's `slots`"),
-                    );
+                    let message =
+                        format!("{gap} of {app} belong to no unit; add them to a unit's `slots`");
+                    self.add_to::<ApplicationSpec>(app.as_str(), "metadata.name", message);
                 }
                 next = next.max(last + 1);
             }
@@ -301,69 +309,45 @@ impl Checker {
     }
 
     fn check_host_files(&mut self, manifest: &Manifest, checks: Checks) {
-        for (name, app) in manifest
-            .applications
-            .iter()
-            .filter(|(_, app)| !is_executable(&app.command))
-        {
-            let remedy = "use an absolute path, or a name in PATH or next to the dujiang binary";
-            let message = format!("executable `{}` was not found; {remedy}", app.command);
-            self.add(
-                self.field::<ApplicationSpec>(name.as_str(), "command"),
-                message,
-            );
+        for (id, app) in &manifest.applications {
+            if app.image.is_none() && !app.command.is_empty() && !is_executable(&app.command) {
+                let remedy =
+                    "use an absolute path, or a name in PATH or next to the dujiang binary";
+                let message = format!("executable `{}` was not found; {remedy}", app.command);
+                self.add_to::<ApplicationSpec>(id.as_str(), "spec.command", message);
+            }
         }
 
         for (dc, spec) in &manifest.data_centers {
-            for error in spec
-                .gateway
-                .certificates
-                .iter()
-                .filter_map(|file| read_certificate(file.as_ref()).err())
-            {
-                self.add(
-                    self.field::<DataCenterSpec>(dc.as_str(), "gateway.certificates"),
-                    error.to_string(),
-                );
+            for file in &spec.gateway.certificates {
+                if let Err(error) = read_certificate(file.as_ref()) {
+                    self.add_to::<DataCenterSpec>(
+                        dc.as_str(),
+                        "spec.gateway.certificates",
+                        error.to_string(),
+                    );
+                }
             }
         }
 
-        // Control servers deny every request while their policies are invalid.
-        self.check_file(
-            "access.policies",
-            manifest.access.policies.as_deref(),
-            dujiang_apiserver::check_policies,
-        );
-        self.check_file("console.tls", manifest.console_tls.as_deref(), |file| {
-            let expiry = read_certificate(file)?.not_after();
-            if checks == Checks::Strict && expiry < SystemTime::now() {
-                let expiry = Timestamp::try_from(expiry).unwrap_or_default();
-                return Err(CertificateError::Expired {
-                    expiry,
-                    file: file.to_owned(),
-                });
-            }
+        if let Some(file) = &manifest.settings.console.tls
+            && let Err(error) = check_console_certificate(file, checks)
+        {
+            self.add(SETTINGS, "spec.console.tls", error.to_string());
+        }
+    }
+}
 
-            Ok(())
+fn check_console_certificate(file: &Path, checks: Checks) -> Result<(), CertificateError> {
+    let expiry = read_certificate(file)?.not_after();
+    if checks == Checks::Strict && expiry < SystemTime::now() {
+        return Err(CertificateError::Expired {
+            expiry: Timestamp::try_from(expiry).unwrap_or_default(),
+            file: file.to_owned(),
         });
     }
 
-    fn check_file<E: std::fmt::Display>(
-        &mut self,
-        field: &str,
-        file: Option<&Path>,
-        check: impl Fn(&Path) -> Result<(), E>,
-    ) {
-        let Some(file) = file else { return };
-        if file.is_relative() {
-            self.add(
-                field,
-                format!("{} must be an absolute path", file.display()),
-            );
-        } else if let Err(error) = check(file) {
-            self.add(field, error.to_string());
-        }
-    }
+    Ok(())
 }
 
 /// Resolves a command as agents do. A relative path is rejected, because they have another working directory.

@@ -1,11 +1,9 @@
-//! Maps validation errors from field paths to YAML source positions and renders them as snippets.
+//! Validation errors with their source positions, rendered as snippets.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use annotate_snippets::{AnnotationKind, Level, Renderer, Snippet};
-use dujiang_api::FieldError;
-use dujiang_yaml::Positions;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -17,7 +15,7 @@ pub struct Diagnostic {
     pub line: usize,
     /// Column number in characters, from 1.
     pub column: usize,
-    /// Path of the field, such as `units[0].home`; empty for errors of the whole file.
+    /// Path of the field in its document, such as `spec.home`; empty for errors of the whole file.
     pub field: String,
     /// The error and its remedy.
     pub message: String,
@@ -25,7 +23,21 @@ pub struct Diagnostic {
     bytes: (usize, usize),
 }
 
-/// The errors of a manifest, in source order.
+impl Diagnostic {
+    pub(super) fn new(source: &str, span: Range<usize>, field: String, message: String) -> Self {
+        let lines = source.get(..span.start).unwrap_or_default().rsplit('\n');
+        let column = lines.clone().next().unwrap_or_default().chars().count() + 1;
+        Self {
+            line: lines.count(),
+            column,
+            field,
+            message,
+            bytes: (span.start, span.end),
+        }
+    }
+}
+
+/// The errors of a file of resources, in source order.
 #[derive(Debug)]
 pub struct InvalidManifest {
     file: PathBuf,
@@ -35,16 +47,7 @@ pub struct InvalidManifest {
 }
 
 impl InvalidManifest {
-    /// Locates each error at its field or, if the field is absent, at its closest ancestor.
-    pub(super) fn new(file: &Path, source: &str, errors: Vec<FieldError>) -> Self {
-        let positions = Positions::of_documents(source)
-            .into_iter()
-            .next()
-            .unwrap_or_default();
-        let locate = |FieldError { field, message }| {
-            diagnostic(source, positions.range(&field), field, message)
-        };
-        let mut errors: Vec<_> = errors.into_iter().map(locate).collect();
+    pub(super) fn new(file: &Path, source: &str, mut errors: Vec<Diagnostic>) -> Self {
         errors.sort();
         errors.dedup();
 
@@ -61,7 +64,12 @@ impl InvalidManifest {
             .char_indices()
             .nth(usize::try_from(offset).unwrap_or(usize::MAX));
         let start = character.map_or(source.len(), |(start, _)| start);
-        let errors = vec![diagnostic(source, start..start, String::new(), message)];
+        let errors = vec![Diagnostic::new(
+            source,
+            start..start,
+            String::new(),
+            message,
+        )];
         Self {
             file: file.to_owned(),
             source: source.to_owned(),
@@ -102,17 +110,5 @@ impl From<InvalidManifest> for Failure {
         }
 
         Self::usage(sections.join("\n\n"))
-    }
-}
-
-fn diagnostic(source: &str, span: Range<usize>, field: String, message: String) -> Diagnostic {
-    let lines = source.get(..span.start).unwrap_or_default().rsplit('\n');
-    let column = lines.clone().next().unwrap_or_default().chars().count() + 1;
-    Diagnostic {
-        line: lines.count(),
-        column,
-        field,
-        message,
-        bytes: (span.start, span.end),
     }
 }

@@ -5,16 +5,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use dujiang_api::config::{AccessSpec, OidcConfig};
+use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::{HostCapacity, HostSpec};
 use dujiang_api::instances::InstancePlacement;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Network};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, Document, HostId, PlatformId, UnitId};
-use dujiang_evidence::SignatureAlgorithm;
-use dujiang_pki::{IssuancePolicy, ServerCertificate};
-use serde::Deserialize;
-use serde_json::Value;
+use dujiang_pki::ServerCertificate;
 
 /// The smallest etcd cluster that tolerates the loss of a member.
 pub const MEMBERS_MIN: usize = 3;
@@ -31,57 +28,27 @@ pub(super) enum CertificateError {
     },
 }
 
-/// A valid platform manifest.
+/// A valid platform manifest: its resources, and typed views of those that starting a platform depends on.
 #[derive(Debug, Clone)]
 pub struct Manifest {
-    /// The platform's name.
+    /// All resources with their defaults, in the order of the file.
+    pub resources: Vec<Document>,
+    /// The platform's name, which is that of its settings.
     pub platform: PlatformId,
-    /// Topology of the control plane.
+    /// The platform's settings.
+    pub settings: SettingsSpec,
+    /// Topology of the control plane. It follows from the settings, unless `up --ha` overrides it.
     pub control: ControlPlane,
-    /// The console's listen address with a single control server.
-    pub console: Option<SocketAddr>,
-    /// PEM file with the console's certificate. Without it, the console serves plain HTTP on loopback only.
-    pub console_tls: Option<PathBuf>,
-    /// The algorithm that signs evidence.
-    pub evidence: SignatureAlgorithm,
-    /// Single sign-on for the console.
-    pub oidc: Option<OidcConfig>,
-    /// Approval settings and custom authorization policies.
-    pub access: AccessSpec,
-    /// Lifetime of the platform's certificates.
-    pub identities: IssuancePolicy,
     /// Data centers by name.
     pub data_centers: BTreeMap<DcId, DataCenterSpec>,
-    /// The servers of an installation; empty for a platform that `up` simulates. See [`Self::hosts`].
+    /// The hosts that the file lists. See [`Self::hosts`].
     pub declared_hosts: BTreeMap<HostId, HostSpec>,
-    /// Applications by name.
+    /// Applications by id.
     pub applications: BTreeMap<AppId, ApplicationSpec>,
-    /// Units by name.
+    /// Units by id.
     pub units: BTreeMap<UnitId, UnitSpec>,
-    /// The admitted resources of other kinds.
-    pub resources: Vec<Document>,
-    /// All resources as API documents, in dependency order.
-    pub documents: Vec<Value>,
-    /// Command prefixes for starting agents. A launcher must `exec` the agent, as `ip netns exec` does.
-    pub launchers: BTreeMap<DcId, Vec<String>>,
-    /// The optional witness.
-    pub witness: Option<Witness>,
-    /// The etcd members of a replicated control plane. After `store recover` there is only one.
-    pub member_names: BTreeSet<DcId>,
     /// The YAML source.
     pub source: String,
-}
-
-/// An etcd member at a third location, which preserves the quorum when one of two regions is lost.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Witness {
-    /// A name that no data center has.
-    pub name: DcId,
-    /// The network, on whose first address etcd listens.
-    pub network: Network,
-    #[serde(default)]
-    pub(super) launcher: Vec<String>,
 }
 
 /// Topology of the control plane.
@@ -89,12 +56,12 @@ pub struct Witness {
 pub enum ControlPlane {
     /// One control server on this address, with a redb store.
     Single(SocketAddr),
-    /// A control server and an etcd member in each data center of [`Manifest::member_names`].
+    /// A control server and an etcd member on each control host.
     Replicated,
 }
 
 /// The one host that `up` simulates for a data center, at the first address of its network.
-pub(crate) fn simulated_host(dc: &DcId, network: Network, control: bool) -> HostSpec {
+fn simulated_host(dc: &DcId, network: Network, control: bool) -> HostSpec {
     HostSpec {
         dc: dc.clone(),
         address: network.host(1),
@@ -107,18 +74,34 @@ pub(crate) fn simulated_host(dc: &DcId, network: Network, control: bool) -> Host
 }
 
 impl Manifest {
-    /// The declared hosts, or else one per data center that is named after it.
+    /// Whether it lists no host other than a witness, so that `up` can run it on one machine.
+    pub fn is_local(&self) -> bool {
+        self.declared_hosts.values().all(|host| host.witness)
+    }
+
+    /// The declared hosts and, for a local platform, one per data center that is named after it.
     pub fn hosts(&self) -> BTreeMap<HostId, HostSpec> {
-        if !self.declared_hosts.is_empty() {
-            return self.declared_hosts.clone();
+        let mut hosts = self.declared_hosts.clone();
+        if !self.is_local() {
+            return hosts;
         }
 
-        let members = self.all_member_names();
-        let is_member = |dc| self.control == ControlPlane::Replicated && members.contains(dc);
-        self.data_centers
-            .iter()
-            .map(|(dc, spec)| (dc.into(), simulated_host(dc, spec.network, is_member(dc))))
-            .collect()
+        // A witness has nothing to run without etcd.
+        let is_replicated = self.control == ControlPlane::Replicated;
+        if !is_replicated {
+            hosts.clear();
+        }
+
+        // With a witness, each region has one member, so that either can be lost.
+        let has_witness = !hosts.is_empty();
+        let mut regions = BTreeSet::new();
+        for (dc, spec) in &self.data_centers {
+            let is_first_of_region = regions.insert(&spec.region);
+            let control = is_replicated && (is_first_of_region || !has_witness);
+            hosts.insert(dc.into(), simulated_host(dc, spec.network, control));
+        }
+
+        hosts
     }
 
     /// The base URL of each host's gateway.
@@ -156,9 +139,14 @@ impl Manifest {
 
     /// URLs of the console. With TLS, they use the certificate's host names other than wildcards.
     pub fn console_urls(&self) -> Vec<String> {
-        let tls = self.console_tls.is_some();
+        let tls = self.settings.console.tls.is_some();
         let addresses: Vec<SocketAddr> = match self.control {
-            ControlPlane::Single(_) => self.console.into_iter().collect(),
+            ControlPlane::Single(api) => self
+                .settings
+                .console
+                .address(api, false)
+                .into_iter()
+                .collect(),
             ControlPlane::Replicated => self
                 .control_hosts()
                 .filter_map(|host| HostSpec::console_address(host.address, tls))
@@ -174,7 +162,9 @@ impl Manifest {
             format!(":{port}")
         };
         let certificate = self
-            .console_tls
+            .settings
+            .console
+            .tls
             .as_ref()
             .and_then(|file| read_certificate(file).ok());
 
@@ -196,43 +186,15 @@ impl Manifest {
 
     /// The etcd members and their addresses; empty with a single control server.
     pub fn members(&self) -> BTreeMap<DcId, IpAddr> {
-        let witness = self
-            .witness
-            .iter()
-            .map(|witness| simulated_host(&witness.name, witness.network, true));
-        let witness = witness.filter(|witness| {
-            self.control == ControlPlane::Replicated && self.member_names.contains(&witness.dc)
-        });
-
-        self.control_hosts()
-            .chain(witness)
+        self.hosts()
+            .into_values()
+            .filter(HostSpec::is_store_member)
             .map(|host| (host.dc, host.address))
             .collect()
     }
 
-    /// The members of a complete etcd cluster: every data center, or the witness and each region's first one.
-    pub fn all_member_names(&self) -> BTreeSet<DcId> {
-        let Some(witness) = &self.witness else {
-            return self.data_centers.keys().cloned().collect();
-        };
-
-        let mut regions = BTreeMap::new();
-        for (dc, spec) in &self.data_centers {
-            regions.entry(&spec.region).or_insert(dc);
-        }
-
-        regions
-            .into_values()
-            .chain([&witness.name])
-            .cloned()
-            .collect()
-    }
-
-    /// The hosts that run a control server now.
     fn control_hosts(&self) -> impl Iterator<Item = HostSpec> {
-        self.hosts()
-            .into_values()
-            .filter(|host| host.control && self.member_names.contains(&host.dc))
+        self.hosts().into_values().filter(|host| host.control)
     }
 
     /// The listen addresses and their purposes, except those that a launcher binds in another namespace.
@@ -241,13 +203,15 @@ impl Manifest {
         if let ControlPlane::Single(address) = self.control {
             listeners.push((address, "the control plane".to_owned()));
             listeners.extend(
-                self.console
+                self.settings
+                    .console
+                    .address(address, false)
                     .map(|address| (address, "the console".to_owned())),
             );
         }
 
         let mut add = |dc: &DcId, purpose: &str, addresses: &[SocketAddr]| {
-            if !self.launchers.contains_key(dc) {
+            if !self.settings.launchers.contains_key(dc) {
                 listeners.extend(
                     addresses
                         .iter()
@@ -273,7 +237,7 @@ impl Manifest {
                 add(
                     &dc,
                     "console",
-                    HostSpec::console_address(host, self.console_tls.is_some()).as_slice(),
+                    HostSpec::console_address(host, self.settings.console.tls.is_some()).as_slice(),
                 );
             }
         }
@@ -285,6 +249,10 @@ impl Manifest {
                 .get(dc)
                 .map(|dc| spec.socket(dc.gateway.port));
             add(dc, "agent", &[spec.agent_address()]);
+            if spec.witness {
+                continue;
+            }
+
             add(dc, "gateway", clients.as_slice());
             add(
                 dc,

@@ -10,7 +10,8 @@ use dujiang_pki::testing::TestCa;
 use super::{Checks, ControlPlane, Diagnostic, Manifest};
 use crate::failure::Failure;
 
-const LISTEN: &str = "listen: 127.0.1.1:7000";
+const CONTROL: &str = "control: { listen: 127.0.1.1:7000 }";
+const TIMING: &str = "timing: patient";
 const REPLICAS: &str = "replicas: [chengdu-1, chengdu-2, guiyang-1]";
 
 /// The example manifest, with a command that exists on every host.
@@ -25,13 +26,21 @@ pub(crate) fn with(from: &str, to: &str) -> String {
     example().replacen(from, to, 1)
 }
 
-fn plus(lines: &str) -> String {
-    format!("{}\n{lines}\n", example())
+/// The example with another field in its settings.
+fn with_setting(field: &str) -> String {
+    with(TIMING, &format!("{TIMING}\n  {field}"))
+}
+
+fn document(kind: &str, name: &str, spec: &str) -> String {
+    format!("---\nkind: {kind}\nmetadata: {{ name: {name} }}\nspec: {{ {spec} }}\n")
 }
 
 fn in_production(source: &str) -> String {
-    let auth = "sdk: true\n    auth: { issuer: 'https://login.example', audience: core, ca_file: /ca.pem }";
-    format!("production: true\n{}", source.replace("sdk: true", auth))
+    let auth =
+        "sdk: true\n  auth: { issuer: 'https://login.example', audience: core, ca_file: /ca.pem }";
+    source
+        .replace("sdk: true", auth)
+        .replace(TIMING, "production: true")
 }
 
 pub(crate) fn parse(source: &str) -> Manifest {
@@ -94,80 +103,77 @@ fn parses_example() {
         [("chengdu-1", 3), ("chengdu-2", 3), ("guiyang-1", 3)]
     );
 
-    parse(&with(
-        "instances: 1",
-        "instances: 1\n    env: { WORKERS: 4 }",
-    ));
-    parse(&format!(
-        "allow_non_loopback: true\n{}",
-        with("127.0.12.0/24", "10.1.12.0/24")
-    ));
+    parse(&with_setting("allow_non_loopback: true").replace("127.0.12.0/24", "10.1.12.0/24"));
+    parse(
+        &include_str!("../../../../../examples/hosts.yaml")
+            .replace("command: dujiang-bank", "command: sh"),
+    );
 }
 
 /// Original text, replacement, number of errors, and the first error's field and message.
 #[rustfmt::skip]
 const INVALID: &[(&str, &str, usize, &str, &str)] = &[
-    ("home: chengdu-1\n", "home: chengdu-1\n    colour: red\n", 1, "units[0].colour", "unknown field `colour`, expected one of `application`"),
-    ("name: chengdu-1", "name: Chengdu_1", 5, "regions[0].data_centers[0].name", "\"Chengdu_1\" is not a"),
-    ("timing: patient", "timing: 10s", 1, "timing", "patient"),
-    ("platform: two-regions\n", "", 1, "", "missing field `platform`"),
-    ("platform: two-regions", "platform: two-regions\nplatform: again", 1, "", "duplicate"),
-    ("- name: chengdu-2", "- name: chengdu-1", 5, "regions[0].data_centers[1].name", "already defined at regions[0].data_centers[0]"),
-    ("- name: guiyang\n", "- name: chengdu\n", 2, "regions[1].name", "already defined at regions[0]"),
-    ("- name: unit-2", "- name: unit-1", 1, "units[1].name", "already defined at units[0]"),
-    (REPLICAS, "replicas: [chengdu-1, chengdu-3]", 2, "units[0].replicas", "chengdu-3 does not exist; did you mean `chengdu-1`?"),
-    (REPLICAS, "replicas: [chengdu-2, guiyang-1]", 1, "units[0].home", "not one of the replicas"),
-    (REPLICAS, "replicas: [chengdu-1]", 1, "units[0].replicas", "at least 2 replicas"),
-    (REPLICAS, "replicas: [chengdu-1, chengdu-1, chengdu-2]", 1, "units[0].replicas", "contains duplicates"),
-    (REPLICAS, "replicas: []", 2, "units[0].home", "not one of the replicas"),
-    (REPLICAS, "replicas: chengdu-1", 1, "units[0].replicas", "expected a sequence"),
-    ("home: chengdu-1", "home: shanghai", 1, "units[0].home", "(chengdu-1, chengdu-2, guiyang-1)"),
-    ("home: chengdu-1", "home:", 1, "units[0].home", "expected a string"),
-    ("application: bank", "application: bnak", 1, "units[0].application", "did you mean `bank`?"),
-    ("[5461-10922]", "[5400-10922]", 1, "units[1].slots[0]", "overlaps 0-5460 of unit-1"),
-    ("[5461-10922]", "[5471-10922]", 1, "units", "slots 5461-5470 of bank belong to no unit"),
-    ("[5461-10922]", "[5461-20000]", 1, "units[1].slots[0]", "slot range"),
-    ("[5461-10922]", "[10922-5461]", 1, "units[1].slots[0]", "slot range"),
-    ("port: 5402", "port: 5401", 1, "units[1].port", "used by the database of unit-1"),
-    ("port: 5402", "port: 7100", 1, "units[1].port", "7100"),
-    ("port: 5402", "port: 8080", 1, "units[1].port", "used by the gateway of chengdu-1"),
-    ("port: 5402", "port: 0", 1, "units[1].port", "1024"),
-    ("port: 5402", "port: five", 1, "units[1].port", "\"five\""),
-    ("port: 5402", "port: 70000", 1, "units[1].port", "70000"),
-    ("port: 8080", "port: 7200", 1, "regions[0].data_centers[0].gateway.port", "7200"),
-    ("threads: 1", "threads: 0", 1, "regions[0].data_centers[0].gateway.threads", "between 1 and 64"),
-    ("{ port: 8080, threads: 1, dmz: { port: 8443 } }", "8080", 1, "regions[0].data_centers[0].gateway", "invalid type"),
-    ("127.0.12.0/24", "127.0.11.0/24", 1, "regions[0].data_centers[1].network", "overlaps 127.0.11.0/24 of chengdu-1"),
-    ("127.0.12.0/24", "127.0.12.0/28", 1, "regions[0].data_centers[1].network", "8 to 24"),
-    ("127.0.12.0/24", "10.1.12.0/24", 1, "regions[0].data_centers[1].network", "allow_non_loopback"),
-    ("127.0.1.1:7000", "192.168.1.1:7000", 1, "control.listen", "allow_non_loopback"),
-    ("127.0.1.1:7000", "127.0.1.1", 1, "control.listen", "invalid socket address"),
-    ("127.0.1.1:7000", "127.0.11.1:7100", 1, "control.listen", "also used by the agent of chengdu-1"),
-    ("127.0.1.1:7000", "127.0.1.1:0", 1, "control.listen", "port 0"),
-    (LISTEN, "store: etdc", 1, "control.store", "did you mean `etcd`?"),
-    ("durability: synchronous", "durability: synchronus", 1, "units[0].durability", "did you mean `synchronous`?"),
-    ("durability: synchronous", "durability: total", 1, "units[0].durability", "`synchronous` or `asynchronous`"),
-    ("port: 5401", "port: 5401\n    buffers_mb: 8", 1, "units[0].buffers_mb", "between 16 and 65535"),
-    ("command: sh", "command: dujiang-bnak", 1, "applications[0].command", "`dujiang-bnak` was not found"),
-    ("command: sh", "command: ./target/bank", 1, "applications[0].command", "use an absolute path"),
-    ("data_centers: [chengdu-1, chengdu-2, guiyang-1]", "data_centers: [chengdu-1, chengdu-2]", 3, "units[0].replicas", "does not run in guiyang-1"),
-    ("- name: bank", "- name: postgres", 6, "applications[0].name", "reserved name"),
-    ("prefix: /v1/accounts/", "prefix: v1/accounts/", 1, "applications[0].routes[1].prefix", "must start with '/'"),
-    ("prefix: /v1/customers/", "prefix: /v1/", 7, "applications[0].routes[1].prefix", "`/v1/` matches first"),
-    ("form: hash", "form: sha", 1, "applications[0].routes[0].key", "`hash` or `numeric`"),
-    ("in: segment", "in: path", 1, "applications[0].routes[0].key.in", "unknown variant `path`"),
-    ("in: segment", "in: header, name: X Y", 1, "applications[0].routes[0].key.name", "not a header name"),
-    ("in: segment", "in: header", 1, "applications[0].routes[0].key", "missing field `name`"),
-    ("in: none", "in: none, form: hash", 1, "applications[0].routes[8].key.form", "has no effect"),
-    ("instances: 1", "instances: 0", 1, "applications[0].instances", "between 1 and 32"),
-    ("args: [", "args: yes # [", 1, "applications[0].args", "expected a sequence"),
-    ("instances: 1", "instances: 1\n    env: { DUJIANG_DC: x }", 1, "applications[0].env.DUJIANG_DC", "reserved"),
-    ("instances: 1", "instances: 1\n    env: { A: [1] }", 1, "applications[0].env.A", "expected a string"),
-    ("instances: 1", "instances: 1\n    slo: { latency: 100% }", 1, "applications[0].slo.latency", "below 100%"),
-    ("instances: 1", "instances: 1\n    slo: { threshold_ms: 300 }", 1, "applications[0].slo.threshold_ms", "one of 1, 5, 10"),
-    ("\ncontrol:", "\nallow_non_loopback: maybe\ncontrol:", 1, "allow_non_loopback", "expected a boolean"),
-    ("control:\n", "control: [\n", 1, "", "invalid YAML"),
-    ("\nunits:", "\nunit:", 1, "unit", "did you mean `units`?"),
+    ("home: chengdu-1\n", "home: chengdu-1\n  colour: red\n", 1, "spec.colour", "unknown field `colour`, expected one of `application`"),
+    ("name: chengdu-1", "name: Chengdu_1", 5, "metadata.name", "\"Chengdu_1\" is not a"),
+    ("timing: patient", "timing: 10s", 1, "spec.timing", "patient"),
+    ("kind: Settings", "kind: Zone", 1, "kind", "starts with the platform's Settings"),
+    ("kind: Settings", "kind: Settings\nkind: Settings", 1, "", "duplicate"),
+    ("kind: Template", "kind: Secret", 1, "kind", "plain text"),
+    ("name: chengdu-2", "name: chengdu-1", 5, "metadata.name", "already defined in document 2"),
+    ("name: unit-2", "name: unit-1", 1, "metadata.name", "already defined in document 6"),
+    (REPLICAS, "replicas: [chengdu-1, chengdu-3]", 2, "spec.replicas", "chengdu-3 does not exist; did you mean `chengdu-1`?"),
+    (REPLICAS, "replicas: [chengdu-2, guiyang-1]", 1, "spec.home", "not one of the replicas"),
+    (REPLICAS, "replicas: [chengdu-1]", 1, "spec.replicas", "at least 2 replicas"),
+    (REPLICAS, "replicas: [chengdu-1, chengdu-1, chengdu-2]", 1, "spec.replicas", "contains duplicates"),
+    (REPLICAS, "replicas: []", 2, "spec.home", "not one of the replicas"),
+    (REPLICAS, "replicas: chengdu-1", 1, "spec.replicas", "expected a sequence"),
+    ("home: chengdu-1", "home: shanghai", 1, "spec.home", "(chengdu-1, chengdu-2, guiyang-1)"),
+    ("home: chengdu-1", "home:", 1, "spec.home", "expected a string"),
+    ("application: bank", "application: bnak", 1, "spec.application", "did you mean `bank`?"),
+    ("[5461-10922]", "[5400-10922]", 1, "spec.slots[0]", "overlaps 0-5460 of unit-1"),
+    ("[5461-10922]", "[5471-10922]", 1, "metadata.name", "slots 5461-5470 of bank belong to no unit"),
+    ("[5461-10922]", "[5461-20000]", 1, "spec.slots[0]", "slot range"),
+    ("[5461-10922]", "[10922-5461]", 1, "spec.slots[0]", "slot range"),
+    ("port: 5402", "port: 5401", 1, "spec.port", "used by the database of unit-1"),
+    ("port: 5402", "port: 7100", 1, "spec.port", "7100"),
+    ("port: 5402", "port: 8080", 1, "spec.port", "used by the gateway of chengdu-1"),
+    ("port: 5402", "port: 0", 1, "spec.port", "1024"),
+    ("port: 5402", "port: five", 1, "spec.port", "\"five\""),
+    ("port: 5402", "port: 70000", 1, "spec.port", "70000"),
+    ("port: 8080", "port: 7200", 1, "spec.gateway.port", "7200"),
+    ("threads: 1", "threads: 0", 1, "spec.gateway.threads", "between 1 and 64"),
+    ("{ port: 8080, threads: 1, dmz: { port: 8443 } }", "8080", 1, "spec.gateway", "invalid type"),
+    ("127.0.12.0/24", "127.0.11.0/24", 1, "spec.network", "overlaps 127.0.11.0/24 of chengdu-1"),
+    ("127.0.12.0/24", "127.0.12.0/28", 1, "spec.network", "8 to 24"),
+    ("127.0.12.0/24", "10.1.12.0/24", 1, "spec.network", "allow_non_loopback"),
+    ("127.0.1.1:7000", "192.168.1.1:7000", 1, "spec.control.listen", "allow_non_loopback"),
+    ("127.0.1.1:7000", "127.0.1.1", 1, "spec.control.listen", "invalid socket address"),
+    ("127.0.1.1:7000", "127.0.11.1:7100", 1, "spec.control.listen", "also used by the agent of chengdu-1"),
+    ("127.0.1.1:7000", "127.0.1.1:0", 1, "spec.control.listen", "port 0"),
+    ("listen:", "lisen:", 1, "spec.control.lisen", "did you mean `listen`?"),
+    ("durability: synchronous", "durability: synchronus", 1, "spec.durability", "did you mean `synchronous`?"),
+    ("durability: synchronous", "durability: total", 1, "spec.durability", "`synchronous` or `asynchronous`"),
+    ("port: 5401", "port: 5401\n  buffers_mb: 8", 1, "spec.buffers_mb", "between 16 and 65535"),
+    ("command: sh", "command: dujiang-bnak", 1, "spec.command", "`dujiang-bnak` was not found"),
+    ("command: sh", "command: ./target/bank", 1, "spec.command", "use an absolute path"),
+    ("data_centers: [chengdu-1, chengdu-2, guiyang-1]", "data_centers: [chengdu-1, chengdu-2]", 3, "spec.replicas", "does not run in guiyang-1"),
+    ("name: bank", "name: postgres", 6, "metadata.name", "reserved name"),
+    ("prefix: /v1/accounts/", "prefix: v1/accounts/", 1, "spec.routes[1].prefix", "must start with '/'"),
+    ("prefix: /v1/customers/", "prefix: /v1/", 7, "spec.routes[1].prefix", "`/v1/` matches first"),
+    ("form: hash", "form: sha", 1, "spec.routes[0].key", "`hash` or `numeric`"),
+    ("in: segment", "in: path", 1, "spec.routes[0].key.in", "unknown variant `path`"),
+    ("in: segment", "in: header, name: X Y", 1, "spec.routes[0].key.name", "not a header name"),
+    ("in: segment", "in: header", 1, "spec.routes[0].key", "missing field `name`"),
+    ("in: none", "in: none, form: hash", 1, "spec.routes[8].key.form", "has no effect"),
+    ("instances: 1", "instances: 0", 1, "spec.instances", "between 1 and 32"),
+    ("args: [", "args: yes # [", 1, "spec.args", "expected a sequence"),
+    ("instances: 1", "instances: 1\n  env: { DUJIANG_DC: x }", 1, "spec.env.DUJIANG_DC", "reserved"),
+    ("instances: 1", "instances: 1\n  env: { A: [1] }", 1, "spec.env.A", "expected a string"),
+    ("instances: 1", "instances: 1\n  slo: { latency: 100% }", 1, "spec.slo.latency", "below 100%"),
+    ("instances: 1", "instances: 1\n  slo: { threshold_ms: 300 }", 1, "spec.slo.threshold_ms", "one of 1, 5, 10"),
+    (TIMING, "allow_non_loopback: maybe", 1, "spec.allow_non_loopback", "expected a boolean"),
+    (CONTROL, "control: [", 1, "", "invalid YAML"),
+    ("kind: Unit", "kind: Unti", 1, "kind", "did you mean `Unit`?"),
 ];
 
 #[test]
@@ -208,8 +214,8 @@ fn reports_all_errors_with_snippets() {
 
     let lines = [
         "network: 10.",
+        "metadata: { name: bank",
         "command: no-such",
-        "units:",
         "home: guiyang-2",
     ]
     .map(line_of);
@@ -226,8 +232,8 @@ fn reports_all_errors_with_snippets() {
     let text = Failure::from(invalid).to_string();
     for expected in [
         "4 errors in m.yaml",
-        &format!("m.yaml:{}:5", lines[3]),
-        "|     home: guiyang-2",
+        &format!("m.yaml:{}:3", lines[3]),
+        "|   home: guiyang-2",
     ] {
         assert!(text.contains(expected), "{text}");
     }
@@ -281,22 +287,22 @@ fn secures_client_traffic_by_default() {
 
     let production = in_production(&example());
     assert_error(
-        &plus("production: true"),
-        "applications[0].auth",
+        &with_setting("production: true"),
+        "spec.auth",
         "is required in production",
     );
     assert_error(
         &production.replace("https://login", "http://login"),
-        "applications[0].auth.issuer",
+        "spec.auth.issuer",
         "https://",
     );
     assert_error(
         &production.replace(", ca_file: /ca.pem", ""),
-        "applications[0].auth.ca_file",
+        "spec.auth.ca_file",
         "is required",
     );
 
-    let field = "regions[0].data_centers[0].gateway.certificates";
+    let field = "spec.gateway.certificates";
     assert_error(
         &gateway("certificates: [/dev/null]"),
         field,
@@ -311,7 +317,7 @@ fn secures_client_traffic_by_default() {
 
 #[test]
 fn etcd_needs_three_members() {
-    let manifest = parse(&with(LISTEN, "store: etcd"));
+    let manifest = parse(&with(CONTROL, ""));
     assert_eq!(manifest.control, ControlPlane::Replicated);
 
     let urls = [
@@ -321,46 +327,59 @@ fn etcd_needs_three_members() {
     ];
     assert_eq!(manifest.control_urls(Some(&dc("guiyang-1"))), urls);
 
-    let one = "{platform: p, control: {store: etcd}, applications: [], units: [], regions: [{name: r, data_centers: [{name: a}]}]}";
-    assert_error(one, "control.store", "needs 3 members and would have 1");
+    let data_center = "region: r, network: 127.0.11.0/24, gateway: { port: 8080, threads: 1 }";
+    let one = document("Settings", "p", "") + &document("DataCenter", "a", data_center);
+    assert_error(&one, "spec.control", "needs 3 members and would have 1");
 }
 
 #[test]
 fn needs_a_data_center_but_no_application() {
     let source = example();
-    let (infrastructure, _) = source.split_once("\napplications:").unwrap();
+    let (infrastructure, _) = source.split_once("\nkind: Application").unwrap();
     assert!(parse(infrastructure).applications.is_empty());
 
-    let empty = "{platform: p, control: {listen: '127.0.1.1:7000'}, regions: [{name: r, data_centers: []}]}";
-    assert_error(empty, "regions[0].data_centers", "must not be empty");
+    assert_error(&document("Settings", "p", CONTROL), "", "has no DataCenter");
     assert_error(
-        &empty.replace("{name: r, data_centers: []}", ""),
-        "regions",
-        "must not be empty",
+        &(example() + &document("Settings", "p", "")),
+        "metadata.name",
+        "are named two-regions",
     );
 }
 
 #[test]
+fn locates_errors_in_lists_and_after_empty_documents() {
+    let list = "---\n---\n- kind: Flavor\n  metadata: { name: tiny }\n  spec: { cpu: one }\n";
+    let errors = errors(&(example() + list));
+    assert!(
+        is_error(&errors[0], "spec.cpu", "invalid type"),
+        "{errors:?}"
+    );
+    assert_eq!(errors[0].line, example().lines().count() + 5);
+}
+
+#[test]
 fn bounds_certificate_lifetime() {
-    let lifetime = |value| plus(&format!("identities: {{ lifetime: {value} }}"));
-    assert_eq!(parse(&example()).identities.lifetime_s, 86_400);
-    assert_eq!(parse(&lifetime("90m")).identities.lifetime_s, 5_400);
-    for invalid in ["59s", "169h", "0", "a day", "[]"] {
-        assert_error(&lifetime(invalid), "identities.lifetime", "24h");
+    let lifetime = |value| with_setting(&format!("certificates: {{ lifetime_s: {value} }}"));
+    assert_eq!(parse(&example()).settings.certificates.lifetime_s, 86_400);
+    assert_eq!(
+        parse(&lifetime(5_400)).settings.certificates.lifetime_s,
+        5_400
+    );
+    for invalid in [0, 59, 604_801] {
+        assert_error(
+            &lifetime(invalid),
+            "spec.certificates.lifetime_s",
+            "between 60 and 604800",
+        );
     }
 }
 
 #[test]
 fn launched_data_center_has_no_local_listeners() {
-    let launcher = |value| {
-        with(
-            "- name: chengdu-1",
-            &format!("- name: chengdu-1\n        launcher: {value}"),
-        )
-    };
-    let manifest = parse(&launcher("[nsenter, -t, 42]"));
+    let launcher = |value| with_setting(&format!("launchers: {{ chengdu-1: {value} }}"));
+    let manifest = parse(&launcher("[nsenter, -t, '42']"));
     assert_eq!(
-        manifest.launchers,
+        manifest.settings.launchers,
         [(
             dc("chengdu-1"),
             ["nsenter", "-t", "42"].map(String::from).to_vec()
@@ -375,18 +394,23 @@ fn launched_data_center_has_no_local_listeners() {
     );
     assert_error(
         &launcher("ssh"),
-        "regions[0].data_centers[0].launcher",
+        "spec.launchers.chengdu-1",
         "expected a sequence",
     );
 }
 
 #[test]
 fn reads_telemetry_and_slo() {
-    let telemetry = |fields: &str| plus(&format!("telemetry: {{ {fields} }}"));
+    let telemetry = |fields: &str| {
+        with(
+            "region: guiyang",
+            &format!("region: guiyang\n  telemetry: {{ {fields} }}"),
+        )
+    };
     let alerts = "alerts: { warning: mailto:li@bank.example, heartbeat: https://beat.example/x }";
     let mail =
         "mail: { server: \"mail.bank.example:25\", from: dujiang@bank.example, plain: true }";
-    let slo = "instances: 1\n    slo: { availability: 99.95%, threshold_ms: 250 }";
+    let slo = "instances: 1\n  slo: { availability: 99.95%, threshold_ms: 250 }";
     let manifest = parse(&telemetry(&format!("{alerts}, {mail}")).replace("instances: 1", slo));
     let spec = &manifest.data_centers[&dc("guiyang-1")].telemetry;
     assert_eq!(spec.alerts["warning"], "mailto:li@bank.example");
@@ -400,91 +424,77 @@ fn reads_telemetry_and_slo() {
 
     assert_error(
         &telemetry(alerts),
-        "telemetry.alerts.warning",
+        "spec.telemetry.alerts.warning",
         "needs an SMTP server",
     );
     let invalid = telemetry(
         "alerts: { critical: pager, heartbeat: mailto:a@b }, mail: { server: mail, from: li }",
     );
-    assert_error(&invalid, "telemetry.alerts.critical", "not a URL");
+    assert_error(&invalid, "spec.telemetry.alerts.critical", "not a URL");
     assert_error(
         &invalid,
-        "telemetry.alerts.heartbeat",
+        "spec.telemetry.alerts.heartbeat",
         "must start with https://",
     );
-    assert_error(&invalid, "telemetry.mail.server", "HOST:PORT");
-    assert_error(&invalid, "telemetry.mail.from", "not an email address");
-    assert_eq!(
-        errors(&invalid).len(),
-        4,
-        "inherited errors are reported once"
-    );
+    assert_error(&invalid, "spec.telemetry.mail.server", "HOST:PORT");
+    assert_error(&invalid, "spec.telemetry.mail.from", "not an email address");
+    assert_eq!(errors(&invalid).len(), 4);
 }
 
 #[test]
 fn validates_custom_policies() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("access.cedar");
-    let source = plus(&format!("access: {{ policies: {} }}", file.display()));
-    assert_error(&source, "access.policies", "access.cedar: No such file");
-
+    let source = |policies: &str| with_setting(&format!("policies: {policies:?}"));
     for (policies, message) in [
-        ("", "empty"),
         (
             "forbid (principal, action, resource)\nwhen { resource.colour == \"red\" };",
             "line 2, column ",
         ),
         ("forbid (principal, action, resource)", "line 1, column "),
     ] {
-        std::fs::write(&file, policies).unwrap();
-        assert_error(&source, "access.policies", message);
+        assert_error(&source(policies), "spec.policies", message);
     }
 
     let valid = r#"forbid (principal, action, resource) when { resource has zone && resource.zone == "core" };"#;
-    std::fs::write(&file, valid).unwrap();
-    assert_eq!(parse(&source).access.policies, Some(file));
-
-    let access = parse(&example()).access;
     assert_eq!(
-        (access.policies, access.production, access.approve_moves),
+        parse(&source(valid)).settings.policies.as_deref(),
+        Some(valid)
+    );
+
+    let settings = parse(&example()).settings;
+    assert_eq!(
+        (
+            settings.policies,
+            settings.production,
+            settings.approve_moves
+        ),
         (None, false, false)
     );
 
-    let access = parse(&in_production(&plus("approve_moves: true"))).access;
-    assert!(access.production && access.approve_moves);
-    assert_error(
-        &plus("access: { policies: access.cedar }"),
-        "access.policies",
-        "absolute path",
-    );
-    assert_error(
-        &plus("access: { policy: /x }"),
-        "access.policy",
-        "expected `policies`",
-    );
+    let settings = parse(&in_production(&with_setting("approve_moves: true"))).settings;
+    assert!(settings.production && settings.approve_moves);
 }
 
 #[test]
 fn console_needs_loopback_or_certificate() {
     assert_eq!(parse(&example()).console_urls(), ["http://127.0.1.1:7080"]);
     assert_error(
-        &plus("console: { listen: 10.1.1.1:443 }"),
-        "console.listen",
+        &with_setting("console: { listen: 10.1.1.1:443 }"),
+        "spec.console.listen",
         "set `console.tls`",
     );
     assert_error(
-        &plus("console: { tls: console.pem }"),
-        "console.tls",
+        &with_setting("console: { tls: console.pem }"),
+        "spec.console.tls",
         "absolute path",
     );
 
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("console.pem");
-    let source = plus(&format!(
+    let source = with_setting(&format!(
         "console: {{ listen: 10.1.1.1:443, tls: {} }}",
         file.display()
     ));
-    assert_error(&source, "console.tls", "No such file");
+    assert_error(&source, "spec.console.tls", "No such file");
     let ca = TestCa::new("bank");
     let valid = ca.bundle("control").to_pem();
     let other = TestCa::new("bank").bundle("control").to_pem();
@@ -508,7 +518,7 @@ fn console_needs_loopback_or_certificate() {
         (&expired.to_pem(), "the certificate expired on "),
     ] {
         std::fs::write(&file, pem).unwrap();
-        assert_error(&source, "console.tls", message);
+        assert_error(&source, "spec.console.tls", message);
     }
     // An expired certificate does not prevent a start.
     assert_eq!(parse(&source).console_urls(), ["https://127.0.0.1"]);
@@ -518,34 +528,43 @@ fn console_needs_loopback_or_certificate() {
         ["https://127.0.0.1:7080"]
     );
     assert_eq!(
-        parse(&default_address.replace(LISTEN, "store: etcd")).console_urls(),
+        parse(&default_address.replace(CONTROL, "")).console_urls(),
         ["https://127.0.0.1:7080"]
     );
 }
 
 #[test]
 fn each_application_has_its_own_slots() {
-    let source = with(
-        "\nunits:",
-        "  - { name: lists, command: sh, data_centers: [chengdu-1, chengdu-2], instances: 1, \
-         routes: [{ prefix: /v1/lists/, key: { in: segment, form: hash } }] }\nunits:\n  \
-         - { name: unit-4, application: lists, home: chengdu-1, replicas: [chengdu-1, chengdu-2], \
-         slots: [0-16383], durability: synchronous, port: 5404 }",
-    )
-    .replace("  - { name: lists", "\n  - { name: lists");
+    let application = "command: sh, data_centers: [chengdu-1, chengdu-2], instances: 1, \
+                       routes: [{ prefix: /v1/lists/, key: { in: segment, form: hash } }]";
+    let unit = "application: lists, home: chengdu-1, replicas: [chengdu-1, chengdu-2], \
+                slots: [0-16383], durability: synchronous, port: 5404";
+    let source = example()
+        + &document("Application", "lists", application)
+        + &document("Unit", "unit-4", unit);
     parse(&source);
 
     let errors = errors(&source.replace("[0-16383]", "[0-16000]"));
     assert!(
-        errors.len() == 1 && is_error(&errors[0], "units", "slots 16001-16383 of lists"),
+        errors.len() == 1 && is_error(&errors[0], "metadata.name", "slots 16001-16383 of lists"),
         "{errors:?}"
     );
 }
 
 #[test]
 fn witness_joins_one_member_per_region() {
-    let source =
-        plus("witness: { name: vote, network: 127.0.51.0/24 }").replace(LISTEN, "store: etcd");
+    let witness = document(
+        "Host",
+        "vote",
+        "dc: vote, address: 127.0.51.1, witness: true",
+    );
+    assert_eq!(
+        parse(&(example() + &witness)).hosts().len(),
+        3,
+        "it needs etcd"
+    );
+
+    let source = with(CONTROL, "") + &witness;
     let manifest = parse(&source);
     let members: Vec<String> = manifest
         .members()
@@ -564,45 +583,31 @@ fn witness_joins_one_member_per_region() {
         manifest.control_urls(None),
         ["https://127.0.11.1:7000", "https://127.0.21.1:7000"]
     );
-    assert_eq!(
-        Manifest {
-            member_names: [dc("guiyang-1")].into(),
-            ..manifest
-        }
-        .members()
-        .len(),
-        1
-    );
 
     for (from, to, field, message) in [
+        ("dc: vote", "dc: guiyang-1", "spec.dc", "a third location"),
         (
             "name: vote",
             "name: guiyang-1",
-            "witness.name",
+            "metadata.name",
             "is a data center",
         ),
         (
-            "127.0.51.0/24",
-            "127.0.12.0/24",
-            "witness.network",
-            "overlaps 127.0.12.0/24 of chengdu-2",
+            "127.0.51.1",
+            "127.0.12.1",
+            "spec.address",
+            "network of chengdu-2",
         ),
         (
-            "127.0.51.0/24",
-            "10.0.0.0/24",
-            "witness.network",
-            "not a loopback network",
+            "127.0.51.1",
+            "10.0.0.1",
+            "spec.address",
+            "not a loopback address",
         ),
         (
-            "name: vote",
-            "nam: vote",
-            "witness.nam",
-            "did you mean `name`?",
-        ),
-        (
-            "\nregions:\n",
-            "\nregions:\n  - { name: third, data_centers: [] }\n",
-            "witness",
+            "region: chengdu",
+            "region: third",
+            "spec.witness",
             "2 regions, not 3",
         ),
     ] {
@@ -621,7 +626,7 @@ fn production_defaults_to_strict_failover() {
     };
     assert_eq!(policies(&example()), [Automatic; 3]);
 
-    let overridden = with("port: 5402", "port: 5402\n    failover: automatic");
+    let overridden = with("port: 5402", "port: 5402\n  failover: automatic");
     assert_eq!(
         policies(&in_production(&overridden)),
         [Strict, Automatic, Strict]

@@ -275,10 +275,7 @@ async fn start_s3(dir: &Path) -> (Child, Value) {
 
     let s3 = json!({"endpoint": format!("localhost:{port}"), "bucket": "backups", "region": "local",
         "credentials_file": dir.join("credentials.json"), "ca_file": dir.join("s3.crt")});
-    (
-        server,
-        json!({"kind": "BackupRepository", "name": "default", "path": "/dujiang", "s3": s3}),
-    )
+    (server, json!({"path": "/dujiang", "s3": s3}))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -288,14 +285,9 @@ async fn rebuilds_platform_from_s3_and_secret() {
     let manifest = cluster.manifest();
     let secret = cluster.manifest().with_file_name("kept-secret");
     let (_s3, repository) = start_s3(manifest.parent().unwrap()).await;
-    fs::write(
-        &manifest,
-        format!(
-            "{}\nresources: [{repository}]\n",
-            fs::read_to_string(&manifest).unwrap()
-        ),
-    )
-    .unwrap();
+    cluster
+        .edit_manifest("BackupRepository", "default", repository)
+        .unwrap();
     cluster.up().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 5).await.unwrap();
     until_acknowledged(&load, 60).await;

@@ -1,7 +1,6 @@
 //! Tests the web console in a real browser (`console/browser/platform.mjs`) against a complete platform.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -13,7 +12,7 @@ use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 use nix::sys::signal::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
@@ -132,8 +131,9 @@ async fn walk_through(env: &[(&str, &str)]) {
     );
     let cluster = Cluster::prepare().unwrap();
     let manifest = cluster.manifest();
-    let original = fs::read_to_string(&manifest).unwrap();
-    fs::write(&manifest, format!("approve_moves: true\n{original}")).unwrap();
+    cluster
+        .edit_settings(json!({"approve_moves": true}))
+        .unwrap();
     let up = [
         "up",
         "--detach",

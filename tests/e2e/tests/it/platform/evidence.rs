@@ -188,10 +188,12 @@ async fn drill_evidence_verifies_offline() {
 #[expect(clippy::too_many_lines, reason = "one linear scenario")]
 async fn production_drill_requires_approval() {
     let cluster = Cluster::prepare().unwrap();
-    let manifest = fs::read_to_string(cluster.manifest()).unwrap();
-    let document: Value = serde_saphyr::from_str(&manifest).unwrap();
-    let spec: TokenSpec =
-        serde_json::from_value(document["applications"][0]["hooks"]["token"].clone()).unwrap();
+    let documents = cluster.manifest_documents().unwrap();
+    let bank = documents
+        .iter()
+        .find(|document| document["kind"] == "Application")
+        .unwrap();
+    let spec: TokenSpec = serde_json::from_value(bank["spec"]["hooks"]["token"].clone()).unwrap();
     let token_request = spec.request("drill");
     let provider = TestProvider::start().await;
     let token = text(&cluster.data().with_file_name("token"));
@@ -202,8 +204,12 @@ async fn production_drill_requires_approval() {
     .unwrap();
     let auth = serde_json::json!({"issuer": provider.url, "audience": "core",
         "report_token_file": token, "drill_token_file": token});
-    let manifest = manifest.replace("sdk: true", &format!("sdk: true\n    auth: {auth}"));
-    fs::write(cluster.manifest(), format!("production: true\n{manifest}")).unwrap();
+    cluster
+        .edit_manifest("Application", "bank", serde_json::json!({"auth": auth}))
+        .unwrap();
+    cluster
+        .edit_settings(serde_json::json!({"production": true}))
+        .unwrap();
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
     // Everything below relies on the cached keys.

@@ -85,21 +85,23 @@ async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 impl Installation {
     async fn start() -> Self {
         let first = Cluster::prepare().unwrap().with_fast_failover().unwrap();
-        let mut manifest: Value =
-            serde_saphyr::from_str(&std::fs::read_to_string(first.manifest()).unwrap()).unwrap();
+        first.edit_settings(json!({"control": null})).unwrap();
+
         let names: Vec<String> = DATA_CENTERS
             .iter()
             .flat_map(|dc| [format!("{dc}a"), format!("{dc}b")])
             .collect();
-        let host = |name: &String| json!({"name": name, "dc": name[..name.len() - 1], "address": address(&first, name), "control": name.ends_with('a')});
-        manifest["hosts"] = names.iter().map(host).collect();
-        manifest["control"] = json!({"store": "etcd"});
-        let unit = |name: &str, slots: &str| {
-            json!({"name": name, "application": "bank", "home": DATA_CENTERS[0], "replicas": DATA_CENTERS,
-                "slots": [slots], "durability": "synchronous"})
-        };
-        manifest["units"] = json!([unit("unit-1", "0-8191"), unit("unit-2", "8192-16383")]);
-        std::fs::write(first.manifest(), manifest.to_string()).unwrap();
+        for name in &names {
+            let host = json!({"dc": name[..name.len() - 1], "address": address(&first, name), "control": name.ends_with('a')});
+            first.edit_manifest("Host", name, host).unwrap();
+        }
+
+        first.remove_from_manifest("Unit").unwrap();
+        for (name, slots) in [("unit-1", "0-8191"), ("unit-2", "8192-16383")] {
+            let unit = json!({"application": "bank", "home": DATA_CENTERS[0], "replicas": DATA_CENTERS,
+                "slots": [slots], "durability": "synchronous"});
+            first.edit_manifest("Unit", name, unit).unwrap();
+        }
 
         let agent = install(
             &first,

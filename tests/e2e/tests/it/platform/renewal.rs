@@ -50,12 +50,9 @@ fn databases_are_renewed(data: &Path) -> bool {
 #[ignore = "full: whole-platform scenario"]
 async fn renews_certificates_under_load() {
     let cluster = Cluster::prepare().unwrap();
-    let manifest = fs::read_to_string(cluster.manifest()).unwrap();
-    let lifetime = format!(
-        "{manifest}\nidentities: {{ lifetime: {}s }}\n",
-        LIFETIME.as_secs()
-    );
-    fs::write(cluster.manifest(), lifetime).unwrap();
+    cluster
+        .edit_settings(serde_json::json!({"certificates": {"lifetime_s": LIFETIME.as_secs()}}))
+        .unwrap();
     let cluster = cluster.up_ha().await.unwrap();
 
     let load = cluster.load(RATE, Mix::default(), 11).await.unwrap();

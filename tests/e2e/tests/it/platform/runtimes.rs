@@ -6,7 +6,8 @@ use std::time::Duration;
 use std::{env, fs};
 
 use dujiang_drill::Scenario;
-use dujiang_e2e::cluster::{Cluster, Networks, exclusive_lock};
+use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, Networks, exclusive_lock};
+use serde_json::json;
 
 use super::support::{cluster, dc, drill};
 
@@ -113,23 +114,16 @@ fn prepare_kubernetes_platform(test: &str) -> Option<Cluster> {
         .args(["dujiang", "dujiang-bank"].map(|name| cluster.binary(name))));
     run(Command::new(&script).args(["image", "--python", PYTHON_IMAGE]));
 
-    let kubernetes = format!(
-        "{{ kubeconfig: {}, sidecar_image: {PLATFORM_IMAGE:?} }}",
-        env::var("KUBECONFIG").unwrap()
-    );
-    let manifest = fs::read_to_string(cluster.manifest()).unwrap();
-    let manifest = manifest.replace(
-        "        gateway:",
-        &format!("        kubernetes: {kubernetes}\n        gateway:"),
-    );
-    fs::write(
-        cluster.manifest(),
-        manifest.replace(
-            "    sdk: true",
-            &format!("    sdk: true\n    image: {PLATFORM_IMAGE}"),
-        ),
-    )
-    .unwrap();
+    let kubernetes =
+        json!({"kubeconfig": env::var("KUBECONFIG").unwrap(), "sidecar_image": PLATFORM_IMAGE});
+    for dc in DATA_CENTERS {
+        cluster
+            .edit_manifest("DataCenter", dc, json!({"kubernetes": kubernetes}))
+            .unwrap();
+    }
+    cluster
+        .edit_manifest("Application", "bank", json!({"image": PLATFORM_IMAGE}))
+        .unwrap();
 
     Some(cluster)
 }
@@ -191,9 +185,9 @@ async fn django_image_runs_as_pods() {
 
     // A tenant signs in at the console, which has no default address outside loopback.
     let cluster = cluster.without_applications().unwrap();
-    let mut manifest = fs::read_to_string(cluster.manifest()).unwrap();
-    manifest.push_str("console: { listen: 127.0.0.1:7080 }\n");
-    fs::write(cluster.manifest(), manifest).unwrap();
+    cluster
+        .edit_settings(json!({"console": {"listen": "127.0.0.1:7080"}}))
+        .unwrap();
     cluster.up().await.unwrap();
 
     run(python(&cluster, "existing.py")

@@ -341,7 +341,7 @@ async fn restart_preserves_changes_and_homes() {
     cluster.wait_healthy().await.unwrap();
     cluster.down().await.unwrap();
 
-    let changed = original.replace("port: 5402", "port: 5402\n    buffers_mb: 32");
+    let changed = original.replace("port: 5402", "port: 5402\n  buffers_mb: 32");
     fs::write(&manifest, changed.replace("port: 5403", "port: 5404")).unwrap();
     let output = expect(&cluster, 2, &up).await;
     assert!(

@@ -1,7 +1,7 @@
 //! Minor and major upgrades under load.
 
+use std::env;
 use std::time::Duration;
-use std::{env, fs};
 
 use dujiang_api::UnitId;
 use dujiang_api::operation::{OperationSpec, OperationState};
@@ -20,13 +20,11 @@ use super::support::{
 async fn start(version: Option<&str>) -> Cluster {
     let cluster = Cluster::prepare().unwrap();
     if let Some(version) = version {
-        let manifest = fs::read_to_string(cluster.manifest()).unwrap();
-        let pinned = format!("    version: \"{version}\"\n    durability:");
-        fs::write(
-            cluster.manifest(),
-            manifest.replace("    durability:", &pinned),
-        )
-        .unwrap();
+        for unit in ["unit-1", "unit-2", "unit-3"] {
+            cluster
+                .edit_manifest("Unit", unit, serde_json::json!({"version": version}))
+                .unwrap();
+        }
     }
 
     let mut up = cluster.command(&["up", "--detach", "-f", cluster.manifest().to_str().unwrap()]);

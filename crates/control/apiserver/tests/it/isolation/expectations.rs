@@ -25,7 +25,7 @@ pub(crate) enum Readers {
 pub(crate) fn readers(plural: &str, standard: &Value, operation: &Value) -> Readers {
     let spec = match plural {
         "backuprepositories" | "datacenters" | "domains" | "tombstones" | "freezewindows"
-        | "hosts" | "objectstores" | "packagemirrors" | "pools" | "registries" => {
+        | "hosts" | "objectstores" | "packagemirrors" | "pools" | "registries" | "settings" => {
             return Readers::Staff;
         }
         "flavors" | "images" | "pricelists" | "standards" | "templates" | "zones" => {

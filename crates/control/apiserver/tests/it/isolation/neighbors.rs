@@ -5,7 +5,6 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::browser::{Browser, signed_in};
-use crate::drills::set_access;
 use crate::server::{TestServer, data_center};
 use crate::tenants::{id, make_cloud, put, send};
 
@@ -237,7 +236,9 @@ async fn tenant_chooses_no_local_source_and_in_production_no_git_server() {
         )
         .await;
 
-    set_access(&mut server, &json!({"production": true})).await;
+    server
+        .change_settings(|settings| settings.production = true)
+        .await;
     let li = li.on_server(server.open_console().await);
     let changed = |field: &str, value: Value| {
         let mut spec = application("emei");

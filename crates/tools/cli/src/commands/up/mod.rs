@@ -177,7 +177,7 @@ async fn summarize(
     let smoke_test =
         smoke_test.inspect_err(|error| tracing::error!(%error, "the smoke test failed"));
     let smoke_test_ms = elapsed_ms();
-    let first_user = first_user::create(client, manifest.access.production).await;
+    let first_user = first_user::create(client, manifest.settings.production).await;
     let first_user =
         first_user.inspect_err(|error| tracing::error!(%error, "cannot create the first user"));
 

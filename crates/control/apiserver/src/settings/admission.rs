@@ -1,0 +1,145 @@
+//! Admits a change of the settings: its policies must be valid, and must leave a way to change them again.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use dujiang_access::policy::Object;
+use dujiang_access::{Action, Grant, Policies, Role};
+use dujiang_api::config::{Settings, SettingsSpec};
+use dujiang_api::operation::OperationSpec;
+use dujiang_api::{FieldError, Kind as _};
+use dujiang_cache::USERS_PREFIX;
+
+use crate::admission::{AdmissionRequest, AdmissionStep};
+use crate::approval::Requirement;
+use crate::authz::ZONE_LABEL;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Stand for two operators whom no policy names.
+const UNNAMED_OPERATORS: [&str; 2] = ["any operator", "another operator"];
+/// The identity that applies a manifest. No person has its certificate.
+const SUPERVISOR: &str = "supervisor";
+
+/// The admission step for `Settings`.
+pub(crate) struct SettingsAdmission;
+
+#[async_trait]
+impl AdmissionStep for SettingsAdmission {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let Some(new) = request
+            .new
+            .as_ref()
+            .filter(|new| new.kind == SettingsSpec::KIND)
+        else {
+            return Ok(());
+        };
+
+        let new: Settings = new.typed().map_err(ApiError::internal)?;
+        check_policies(app, &request.caller.name, &new).map_err(|error| vec![error])?;
+
+        let Some(old) = &request.old else {
+            return Ok(());
+        };
+        let old: Settings = old.typed().map_err(ApiError::internal)?;
+        if could_bypass_approval(&old.spec, &new.spec) {
+            request.require(Requirement::UnlessAlone);
+        }
+
+        request.warnings.extend(warnings(app, &old.spec, &new.spec));
+        Ok(())
+    }
+}
+
+/// Zones and moves can need approval outside production too, and one person must not lift that or become its approver.
+fn could_bypass_approval(old: &SettingsSpec, new: &SettingsSpec) -> bool {
+    old.oidc != new.oidc
+        || old.policies != new.policies
+        || (old.approve_moves && !new.approve_moves)
+}
+
+fn warnings(app: &App, old: &SettingsSpec, new: &SettingsSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if old.evidence.signature_algorithm != new.evidence.signature_algorithm {
+        warnings.push(
+            "the signature algorithm is pending until `dujiang keys rotate evidence`".to_owned(),
+        );
+    }
+
+    let cache = app.cache();
+    let without_issuer = cache
+        .applications
+        .values()
+        .filter(|application| application.spec.auth.is_none())
+        .count();
+    if new.production && !old.production && without_issuer > 0 {
+        warnings.push(format!(
+            "in production the platform issues no access tokens; {without_issuer} applications have no `auth` of their own"
+        ));
+    }
+
+    warnings
+}
+
+/// Fails unless the policies compile, and let one operator change the settings and another approve that.
+fn check_policies(app: &App, requester: &str, settings: &Settings) -> Result<(), FieldError> {
+    const FIELD: &str = "spec.policies";
+
+    let Some(text) = &settings.spec.policies else {
+        return Ok(());
+    };
+    let policies =
+        Policies::with_custom(text).map_err(|error| FieldError::new(FIELD, error.to_string()))?;
+
+    // All operators have the same roles, so only those whom the text names can differ.
+    let cache = app.cache();
+    let operators: BTreeSet<&str> = cache
+        .records(USERS_PREFIX)
+        .filter_map(|record| record.entry.key.strip_prefix(USERS_PREFIX))
+        .chain([requester])
+        .filter(|name| {
+            text.contains(*name) && *name != SUPERVISOR && !cache.disabled_users.contains(*name)
+        })
+        .chain(UNNAMED_OPERATORS)
+        .collect();
+
+    let grants: BTreeSet<Grant> = Role::CERTIFICATE_ROLES.map(Grant::from).into();
+    let resource = Object {
+        kind: SettingsSpec::PLURAL.to_owned(),
+        class: SettingsSpec::ACCESS,
+        name: settings.id().to_owned(),
+        zone: settings.metadata.labels.get(ZONE_LABEL).cloned(),
+        ..Object::default()
+    };
+    let operation = Object {
+        kind: OperationSpec::PLURAL.to_owned(),
+        class: OperationSpec::ACCESS,
+        zone: resource.zone.clone(),
+        ..Object::default()
+    };
+    let permitted = |write: Action, object: &Object| {
+        let actions = [Action::DiscoveryRead, Action::ResourcesRead, write];
+        let mut names = operators.clone();
+        names.retain(|name| {
+            actions
+                .iter()
+                .all(|action| policies.authorize(name, &grants, *action, object).is_ok())
+        });
+        names
+    };
+
+    let writers = permitted(Action::ResourcesWrite, &resource);
+    let approvers = permitted(Action::OperationsApprove, &operation);
+    let missing = if writers.is_empty() {
+        "no operator could read and change the settings again"
+    } else if approvers.is_empty() || writers.union(&approvers).count() < 2 {
+        "no second operator could approve a change of the settings"
+    } else {
+        return Ok(());
+    };
+
+    Err(FieldError::new(
+        FIELD,
+        format!("{missing}; exempt an existing user from the `forbid` policies"),
+    ))
+}

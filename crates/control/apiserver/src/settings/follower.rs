@@ -1,0 +1,211 @@
+//! Applies the settings that depend on this host, and reports the result in their status.
+//!
+//! All other settings are read from the cache where they are used. This runs on every server, outside the controller
+//! runtime, because it owns a listener that must be drained at shutdown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use dujiang_api::config::{AppliedSettings, ConsoleSettings, OidcConfig, Settings, SettingsSpec};
+use dujiang_cache::ResourceCache;
+use dujiang_pki::CertificateReloader;
+use dujiang_store::{Store, Txn};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::console_listener;
+use crate::error::{ApiError, ApiResult, Error, chain};
+use crate::state::App;
+
+/// Interval at which missing files and occupied ports are tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Reasons by field; see [`AppliedSettings::pending`].
+type Pending = BTreeMap<String, String>;
+
+/// Follows the settings on one server.
+pub(crate) struct Follower {
+    app: App,
+    /// Not fenced, because followers report too.
+    store: Arc<dyn Store>,
+    /// What the console serves; `None` if the command line has configured it.
+    api: Option<Router>,
+    /// The address and certificate of the open console.
+    console: Option<(SocketAddr, Option<PathBuf>)>,
+    listener: JoinSet<()>,
+}
+
+impl Follower {
+    pub(crate) fn new(app: App, store: Arc<dyn Store>, api: Option<Router>) -> Self {
+        Self {
+            app,
+            store,
+            api,
+            console: None,
+            listener: JoinSet::new(),
+        }
+    }
+
+    /// Runs until the server shuts down and the console is drained.
+    pub(crate) async fn run(mut self) {
+        let mut closing = self.app.closing.subscribe();
+        let closed = async move {
+            drop(closing.wait_for(|closing| *closing).await);
+        };
+        tokio::select! {
+            () = self.follow() => {}
+            () = closed => {}
+        }
+
+        while self.listener.join_next().await.is_some() {}
+    }
+
+    async fn follow(&mut self) {
+        let revision =
+            |cache: &ResourceCache| cache.settings_record().map(|record| record.entry.revision);
+        let mut snapshots = self.app.cache.watch();
+
+        loop {
+            let cache = self.app.cache();
+            let seen = revision(&cache);
+            if let Err(error) = self.reconcile(cache).await {
+                tracing::warn!(?error, "cannot report the state of the settings");
+            }
+
+            let changed = async {
+                drop(snapshots.wait_for(|cache| revision(cache) != seen).await);
+            };
+            let _ = tokio::time::timeout(RETRY_INTERVAL, changed).await;
+        }
+    }
+
+    async fn reconcile(&mut self, cache: Arc<ResourceCache>) -> ApiResult<()> {
+        let Some(record) = cache.settings_record() else {
+            return Ok(());
+        };
+        let Some(settings) = record.object::<SettingsSpec>() else {
+            return Ok(());
+        };
+
+        let applied = self.apply(settings).await;
+        let mut servers = settings.status.servers.clone();
+        let control_hosts: BTreeSet<String> = cache
+            .control_hosts()
+            .map(|host| host.control_address().to_string())
+            .collect();
+        let address = self.app.address.to_string();
+
+        // A server that is not a control host itself would be removed again by the others, without end.
+        if control_hosts.contains(&address) {
+            servers.retain(|other, _| control_hosts.contains(other));
+        } else if self.store.is_shared() {
+            return Ok(());
+        }
+
+        servers.insert(address, applied);
+        if servers == settings.status.servers {
+            return Ok(());
+        }
+
+        // As untyped JSON, the record keeps the fields of a newer version. After a conflict, the other write wakes this loop.
+        let entry = &record.entry;
+        let mut document: Value =
+            serde_json::from_slice(&entry.value).map_err(ApiError::internal)?;
+        if let Some(status) = document.get_mut("status").and_then(Value::as_object_mut) {
+            status.insert("servers".to_owned(), json!(servers));
+        }
+
+        let txn = Txn::new()
+            .check(&*entry.key, entry.revision)
+            .put(entry.key.clone(), document.to_string());
+        let _ = self.store.transact(txn).await?;
+        Ok(())
+    }
+
+    async fn apply(&mut self, settings: &Settings) -> AppliedSettings {
+        let console = &settings.spec.console;
+        let mut pending = settings
+            .spec
+            .oidc
+            .as_ref()
+            .map(unreadable_files)
+            .unwrap_or_default();
+
+        if let Some(api) = self.api.clone() {
+            if let Err(error) = self.move_console(api, console).await {
+                pending.insert("console".to_owned(), chain(&error));
+            }
+        } else if *console != ConsoleSettings::default() {
+            let reason = "the server was started with --console";
+            pending.insert("console".to_owned(), reason.to_owned());
+        }
+
+        if self.store.is_shared() && console.listen.is_some() {
+            let reason =
+                "each control host serves the console at its own address; remove the field";
+            pending.insert("console.listen".to_owned(), reason.to_owned());
+        }
+
+        AppliedSettings {
+            observed_generation: settings.metadata.generation,
+            pending,
+        }
+    }
+
+    /// Serves the console as `settings` say. An unusable certificate or port leaves it as it is.
+    async fn move_console(&mut self, api: Router, settings: &ConsoleSettings) -> Result<(), Error> {
+        let Some(address) = settings.address(self.app.address, self.store.is_shared()) else {
+            self.close_console().await;
+            return Ok(());
+        };
+
+        let wanted = Some((address, settings.tls.clone()));
+        if self.console == wanted {
+            return Ok(());
+        }
+
+        if let Some(file) = &settings.tls {
+            CertificateReloader::open(std::slice::from_ref(file))?;
+        }
+        if self
+            .console
+            .as_ref()
+            .is_some_and(|(open, _)| open.port() == address.port())
+        {
+            self.close_console().await;
+        }
+
+        let (_, serving) =
+            console_listener::open(&self.app, api, address, settings.tls.clone()).await?;
+        self.close_console().await;
+        self.listener.spawn(serving);
+        self.console = wanted;
+        Ok(())
+    }
+
+    async fn close_console(&mut self) {
+        self.listener.shutdown().await;
+        self.console = None;
+    }
+}
+
+fn unreadable_files(oidc: &OidcConfig) -> Pending {
+    let mut pending = Pending::new();
+    for (field, file) in [
+        ("oidc.ca_file", &oidc.ca_file),
+        ("oidc.client_secret_file", &oidc.client_secret_file),
+    ] {
+        if let Some(file) = file
+            && let Err(error) = std::fs::metadata(file)
+        {
+            let reason = format!("{}: {error}; copy it to this host", file.display());
+            pending.insert(field.to_owned(), reason);
+        }
+    }
+
+    pending
+}

@@ -1,0 +1,136 @@
+//! A YAML or JSON file of resources, as `apply`, `up` and `init` read it.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use dujiang_api::FieldError;
+use dujiang_yaml::Positions;
+use serde_json::Value;
+
+use super::diagnostics::{Diagnostic, InvalidManifest};
+
+const BYTES_MAX: u64 = 16 << 20;
+
+/// The documents of a file, which are separated by `---` or are the items of a list.
+#[derive(Debug)]
+pub struct ResourceFile {
+    /// At least one. Each has a `kind` and a `metadata.name`.
+    pub documents: Vec<Value>,
+    pub(super) source: String,
+    path: PathBuf,
+    positions: Vec<Positions>,
+    /// For each document, its index in `positions` and its path there.
+    origins: Vec<(usize, String)>,
+}
+
+impl ResourceFile {
+    /// Reads a file of at most 16 MiB, or standard input for `-`.
+    pub fn read(path: &Path) -> Result<Self, InvalidManifest> {
+        let read = |input: &mut dyn Read| io::read_to_string(input.take(BYTES_MAX + 1));
+        let source = if path == Path::new("-") {
+            read(&mut io::stdin())
+        } else {
+            File::open(path).and_then(|mut file| read(&mut file))
+        };
+
+        let message = match source {
+            Ok(source) if source.len() as u64 <= BYTES_MAX => return Self::parse(path, &source),
+            Ok(_) => format!("the file is larger than {BYTES_MAX} bytes"),
+            Err(error) => format!("cannot read the file: {error}"),
+        };
+        Err(InvalidManifest::at(path, "", 0, message))
+    }
+
+    /// Splits text into documents. `path` is used only in diagnostics.
+    pub fn parse(path: &Path, source: &str) -> Result<Self, InvalidManifest> {
+        let source = source.trim_start_matches('\u{feff}');
+        let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
+        let roots = serde_saphyr::from_multiple_with_options::<Value>(source, options).map_err(
+            |error| {
+                let offset = error
+                    .location()
+                    .map_or(0, |location| location.span().offset());
+                let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+                InvalidManifest::at(path, source, offset, format!("invalid YAML: {message}"))
+            },
+        )?;
+
+        let mut file = Self {
+            documents: Vec::new(),
+            source: source.to_owned(),
+            path: path.to_owned(),
+            positions: Positions::of_documents(source),
+            origins: Vec::new(),
+        };
+
+        // Both sequences skip what is empty, so that they stay aligned.
+        file.positions.retain(|positions| !positions.is_empty());
+        let roots = roots
+            .into_iter()
+            .filter(|root| !root.as_array().is_some_and(Vec::is_empty));
+        for (number, root) in roots.enumerate() {
+            if let Value::Array(items) = root {
+                file.origins
+                    .extend((0..items.len()).map(|item| (number, format!("[{item}]"))));
+                file.documents.extend(items);
+            } else {
+                file.origins.push((number, String::new()));
+                file.documents.push(root);
+            }
+        }
+
+        let is_anonymous = |document: &Value| {
+            !document["kind"].is_string()
+                || document["metadata"]["name"]
+                    .as_str()
+                    .is_none_or(str::is_empty)
+        };
+        if let Some(index) = file.documents.iter().position(is_anonymous) {
+            let message = format!(
+                "document {} lacks `kind` or `metadata.name`; `dujiang get KIND NAME -o yaml` shows the format",
+                index + 1
+            );
+            return Err(file.invalid(vec![(index, FieldError::new("", message))]));
+        }
+        if file.documents.is_empty() {
+            return Err(InvalidManifest::at(
+                path,
+                source,
+                0,
+                "no documents found".to_owned(),
+            ));
+        }
+
+        Ok(file)
+    }
+
+    /// `FILE:LINE` of an error in the document at `index`.
+    pub(crate) fn location(&self, index: usize, error: &FieldError) -> String {
+        let line = self.diagnostic(index, error.clone()).line;
+        format!("{}:{line}", self.path.display())
+    }
+
+    /// Locates errors, each with the index of its document.
+    pub(super) fn invalid(&self, errors: Vec<(usize, FieldError)>) -> InvalidManifest {
+        let located = errors
+            .into_iter()
+            .map(|(index, error)| self.diagnostic(index, error));
+        InvalidManifest::new(&self.path, &self.source, located.collect())
+    }
+
+    /// Locates an error at its field or, if the field is absent, at its closest ancestor.
+    fn diagnostic(&self, index: usize, error: FieldError) -> Diagnostic {
+        let span = self.origins.get(index).and_then(|(number, prefix)| {
+            let path = format!("{prefix}.{}", error.field);
+            Some(self.positions.get(*number)?.range(path.trim_matches('.')))
+        });
+
+        Diagnostic::new(
+            &self.source,
+            span.unwrap_or_default(),
+            error.field,
+            error.message,
+        )
+    }
+}
