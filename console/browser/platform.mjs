@@ -282,6 +282,12 @@ const steps = {
     await page.getByRole('slider').waitFor();
   },
 
+  async 'lists the root keys'() {
+    await page.getByRole('navigation').getByRole('link', { name: 'Root keys' }).click();
+    await page.getByRole('cell', { name: 'platform-ca', exact: true }).waitFor();
+    await checkPage('keys');
+  },
+
   async 'shows the results of the controllers'() {
     await page.getByRole('navigation').getByRole('link', { name: 'Controllers' }).click();
     await page.getByRole('row', { name: /^units/ }).getByText('OK').waitFor();

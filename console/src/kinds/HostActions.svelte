@@ -1,4 +1,4 @@
-<!-- Toolbar buttons of a host: cordon, drain and uncordon. -->
+<!-- Toolbar buttons of a host: cordon, drain, uncordon, and revoke its key. -->
 <script lang="ts">
   import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
   import type { Resource } from '../model/resource';
@@ -11,3 +11,4 @@
 {#each ['cordon-host', 'drain-host', 'uncordon-host'] as type (type)}
   <WorkflowButton {type} params={{ host }} subject={host} permission="hosts.drain" />
 {/each}
+<WorkflowButton type="revoke-host-key" params={{ host }} subject={host} permission="keys.rotate" />

@@ -7,6 +7,7 @@
   import InstanceTable from '../components/resources/InstanceTable.svelte';
   import Properties from '../components/ui/Properties.svelte';
   import Section from '../components/ui/Section.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { t } from '../i18n/index.svelte';
   import { isOnHost } from '../model/application';
   import { listDatabases } from '../model/database';
@@ -16,11 +17,13 @@
 
   const host = $derived(resource.metadata.name);
   const age = $derived(live.status?.hosts?.[host]?.age_ms);
+  const credentialProblem = $derived(live.status?.hosts?.[host]?.credential_problem);
   const databases = $derived(
     live.status ? listDatabases(live.status).filter(({ view, dc }) => view.unit.status.placement?.[dc]?.host === host) : [],
   );
 </script>
 
+{#if credentialProblem}<p><StatusLabel tone="warning">{t().rootKeys.noCertificates}</StatusLabel> {credentialProblem}</p>{/if}
 <Properties items={[[t().fields.last_report, age == null ? '–' : t().ago(age)]]} />
 <Section title={t().nav.databases}><DatabaseTable items={databases} /></Section>
 <InstanceTable items={live.instances.filter((instance) => isOnHost(instance, host, live.applications))} />

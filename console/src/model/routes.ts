@@ -23,6 +23,7 @@ const ROUTES = {
   flows: '/flows',
   handbook: '/handbook',
   controllers: '/controllers',
+  keys: '/keys',
   scorecards: '/scorecards',
   resources: '/*',
   resource: '/*/*',

@@ -16,6 +16,7 @@
   import FlowMatrixPage from './FlowMatrixPage.svelte';
   import HandbookPage from './HandbookPage.svelte';
   import InstancePage from './InstancePage.svelte';
+  import KeysPage from './KeysPage.svelte';
   import MembersPage from './MembersPage.svelte';
   import OperationListPage from './OperationListPage.svelte';
   import OperationPage from './OperationPage.svelte';
@@ -45,6 +46,7 @@
 {:else if page === 'flows'}<FlowMatrixPage />
 {:else if page === 'handbook'}<HandbookPage />
 {:else if page === 'controllers'}<ControllersPage />
+{:else if page === 'keys'}<KeysPage />
 {:else if page === 'scorecards'}<ScorecardPage />
 {:else if page === 'servicemap'}<ServiceMapPage />
 {:else if page === 'databases'}<DatabaseListPage />

@@ -9,7 +9,7 @@
 
   interface Props {
     type: string;
-    params: Record<string, string | number>;
+    params: Record<string, string | number | string[]>;
     /** The name in the dialog's title. */
     subject: string;
     permission: string | boolean;

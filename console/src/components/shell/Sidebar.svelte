@@ -18,7 +18,7 @@
     services: { servicemap: 'metrics.read' },
     infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', objectstores: 'resources.read', operations: 'resources.read' },
     observability: { alerts: 'metrics.read', explore: 'metrics.read', controllers: 'controllers.read' },
-    security: { users: 'users.read', audit: 'audit.read' },
+    security: { users: 'users.read', keys: 'keys.read', audit: 'audit.read' },
   };
 
   const SERVICE_KINDS = ['apis', 'subscriptions', 'caches', 'buckets', 'configs', 'secrets'];

@@ -94,6 +94,7 @@ export const messages = {
     registries: 'Registries',
     architecture: 'Architecture',
     handbook: 'Handbook',
+    keys: 'Root keys',
     controllers: 'Controllers',
     scorecards: 'Scorecards',
     standards: 'Standards',

@@ -5,6 +5,7 @@ import * as cloud from './cloud';
 import * as common from './common';
 import * as controllers from './controllers';
 import * as delivery from './delivery';
+import * as keys from './keys';
 import * as operations from './operations';
 import * as resources from './resources';
 import * as services from './services';
@@ -17,6 +18,7 @@ export const en = {
   ...backups.messages,
   ...cloud.messages,
   ...controllers.messages,
+  ...keys.messages,
   ...delivery.messages,
   ...operations.messages,
   ...resources.messages,

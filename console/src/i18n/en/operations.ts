@@ -17,6 +17,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
   const fault = kind === 'units' ? 'primary crash' : 'outage';
   return {
     move: `Move ${unit} to ${to}`,
+    'rotate-keys': `Rotate keys ${params['keys']}`,
     rollout: `Roll ${params['release']} out to ${params['stage']}`,
     failover: `Failover of ${unit} from ${from}`,
     'force-promote': `Force promotion of ${unit} in ${to}`,
@@ -39,6 +40,8 @@ export const messages = {
     'cordon-host': 'Cordon',
     'certify-operator': 'Issue operator certificate to',
     'drain-host': 'Drain',
+    'rotate-keys': 'Rotate',
+    'revoke-host-key': 'Revoke host key',
     'uncordon-host': 'Uncordon',
     'upgrade-platform': 'Upgrade',
     'roll-back-platform': 'Roll back the upgrade of',
@@ -99,6 +102,15 @@ export const messages = {
       'A split cannot be undone.',
     ],
     restart: ['New instances start beside the old ones, one data center at a time. The old ones stop once they are ready.'],
+    'rotate-keys': [
+      'A new version is generated, and used once every host trusts it. Traffic is not interrupted.',
+      'The old version is retired. Old backups and evidence stay usable.',
+      'Rotating platform-ca ends all join tokens, and the operator certificates that are not renewed during the overlap.',
+    ],
+    'revoke-host-key': [
+      'The host obtains no more certificates or keys until it joins again with a new token.',
+      'Its current certificates work until they expire, or platform-ca is rotated.',
+    ],
     'rotate-credentials': [
       'The application gets a new database password. Open sessions continue.',
     ],

@@ -94,6 +94,7 @@ export const messages = {
     registries: '制品仓库',
     architecture: '架构治理',
     handbook: '规范手册',
+    keys: '根密钥',
     controllers: '控制器',
     scorecards: '团队记分卡',
     standards: '集团规范',

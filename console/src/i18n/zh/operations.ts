@@ -17,6 +17,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
   const fault = kind === 'units' ? '主库崩溃' : '整体故障';
   return {
     move: `将 ${unit} 迁移至 ${to}`,
+    'rotate-keys': `轮换密钥 ${params['keys']}`,
     rollout: `将 ${params['release']} 发布到 ${params['stage']}`,
     failover: `${unit} 从 ${from} 故障切换`,
     'force-promote': `在 ${to} 强制升主 ${unit}`,
@@ -39,6 +40,8 @@ export const messages = {
     'cordon-host': '停止调度',
     'certify-operator': '签发运维证书',
     'drain-host': '排空',
+    'rotate-keys': '轮换',
+    'revoke-host-key': '吊销主机密钥',
     'uncordon-host': '恢复调度',
     'upgrade-platform': '升级平台',
     'roll-back-platform': '回滚平台升级',
@@ -99,6 +102,15 @@ export const messages = {
       '拆分不可撤销。',
     ],
     restart: ['逐个数据中心启动新实例，新实例就绪后再停止旧实例。'],
+    'rotate-keys': [
+      '生成新版本，待所有主机信任后启用，业务不中断。',
+      '旧版本随后停用，已有备份和证据仍可使用。',
+      '轮换 platform-ca 后，所有加入令牌以及未在重叠期内换发的运维人员证书将失效。',
+    ],
+    'revoke-host-key': [
+      '该主机在使用新令牌重新加入之前，无法再获取证书和密钥。',
+      '其现有证书在到期或轮换 platform-ca 之前仍然有效。',
+    ],
     'rotate-credentials': [
       '应用将获得新的数据库密码，已有会话不受影响。',
     ],

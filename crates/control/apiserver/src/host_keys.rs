@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use async_trait::async_trait;
-use dujiang_api::host::{Host, HostSpec};
+use dujiang_api::host::{Host, HostPhase, HostSpec};
 use dujiang_api::keys::HostPublicKey;
 use dujiang_api::{Code, HostId};
 use dujiang_cache::REVOKED_HOST_KEYS;
@@ -70,7 +70,7 @@ pub(crate) fn check_not_revoked(app: &App, host: &Host) -> ApiResult<()> {
 
 fn rejoin(host: &Host) -> String {
     format!(
-        "stop its agent and join again with `dujiang token create {}`",
+        "stop its agent and join again with `dujiang token create --host {}`",
         host.name()
     )
 }
@@ -142,7 +142,7 @@ pub(crate) fn problem(app: &App, id: &HostId, host: &Host, age_ms: Option<u64>) 
             "the store has no host key of {id}; {}",
             rejoin(host)
         )),
-        (Some(_), None) if is_silent => Some(format!(
+        (Some(_), None) if is_silent && host.status.phase != HostPhase::Drained => Some(format!(
             "{id} neither reports nor presents its host key; check its power, its network and its clock"
         )),
         _ => None,

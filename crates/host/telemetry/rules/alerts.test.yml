@@ -421,6 +421,21 @@ tests:
               summary: "The gateway certificate in a was not renewed and expires in 20m 0s"
               runbook_url: docs/runbooks/CertificateExpiring.md
 
+  - name: exposed root key
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_root_key_rotation_due{dc="a",key="platform-ca"}', values: "1x40" }
+      - { series: 'dujiang_control_root_key_rotation_due{dc="a",key="store-ca"}', values: "1x10 0x29" }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: KeyRotationDue }
+      - eval_time: 35m
+        alertname: KeyRotationDue
+        exp_alerts:
+          - exp_labels: { severity: warning, key: platform-ca }
+            exp_annotations:
+              summary: "The root key platform-ca should be rotated"
+              runbook_url: docs/runbooks/KeyRotationDue.md
+
   - name: failed drill
     interval: 1m
     input_series:

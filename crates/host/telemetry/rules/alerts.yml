@@ -250,6 +250,13 @@ groups:
         annotations:
           summary: "The {{ $labels.identity }} certificate in {{ $labels.dc }} was not renewed and expires in {{ $value | humanizeDuration }}"
           runbook_url: docs/runbooks/CertificateExpiring.md
+      - alert: KeyRotationDue
+        expr: max by (key) (dujiang_control_root_key_rotation_due) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The root key {{ $labels.key }} should be rotated"
+          runbook_url: docs/runbooks/KeyRotationDue.md
       - alert: DrillFailed
         expr: time() - max(dujiang_control_drill_failed_timestamp_seconds > 0) < 24 * 3600
         for: 0s

@@ -144,6 +144,7 @@ register! {
         Member => member,
         User => user,
         Operator => operator,
+        Keys => keys,
         AppToken => app_token,
     }
     "Internal" {

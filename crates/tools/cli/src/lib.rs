@@ -15,6 +15,7 @@ pub mod format;
 mod installation;
 pub mod login;
 pub mod operations;
+mod operator_certificate;
 pub mod output;
 pub mod progress;
 mod provision;

@@ -86,6 +86,12 @@ impl Workflow for RotateKeysWorkflow {
         if !params.without.is_empty() {
             summary = format!("{summary} without waiting for {}", join(&params.without));
         }
+        if params.keys.contains(&KeyName::PlatformCa) {
+            summary = format!(
+                "{summary}; operators have {} s to run `dujiang operator renew`",
+                params.overlap_s
+            );
+        }
         Ok(Admission::new(summary))
     }
 

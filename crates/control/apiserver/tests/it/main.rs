@@ -33,6 +33,7 @@ mod incus;
 mod incus_conformance;
 mod isolation;
 mod join;
+mod keys;
 mod lineage;
 mod malformed;
 mod members;

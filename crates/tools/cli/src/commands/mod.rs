@@ -32,6 +32,7 @@ pub mod host;
 pub mod image;
 pub mod init;
 pub mod join;
+pub mod keys;
 pub mod log_search;
 pub mod login;
 pub mod logout;

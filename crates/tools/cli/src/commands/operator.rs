@@ -1,4 +1,4 @@
-//! `dujiang operator create`: obtains an operator certificate from a control host's keys, or through the API.
+//! `dujiang operator`: obtains an operator certificate from a control host's keys, or through the API.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use dujiang_pki::{Bundle, Error, KeyStore, SigningRequest, SpiffeId};
 use serde_json::json;
 
 use crate::context::Context;
-use crate::operations;
 use crate::output::{self, Format};
+use crate::{operations, operator_certificate};
 
 const APPROVAL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Issue operator certificates
+/// Issue and renew operator certificates
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  dujiang operator create zhang --out zhang.pem")]
 pub struct Args {
@@ -28,6 +28,15 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     Create(Create),
+    /// Exchange the certificate in --identity for one from the current CA, during the overlap of a rotation
+    #[command(
+        after_help = "The name and the expiry stay.\n\nExample:\n  dujiang operator renew --identity zhang.pem"
+    )]
+    Renew {
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
 }
 
 /// Issue an operator certificate
@@ -57,7 +66,30 @@ struct Create {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let Command::Create(args) = &args.command;
+    match &args.command {
+        Command::Create(args) => create(args, context),
+        Command::Renew { output } => renew(*output, context),
+    }
+}
+
+fn renew(format: Format, context: &Context) -> Result<(), Failure> {
+    let file = context
+        .identity()
+        .ok_or_else(|| Failure::usage("--identity FILE is required"))?;
+    let is_renewed =
+        context.block_on(operator_certificate::renew(&context.local_client()?, file))?;
+
+    match format {
+        Format::Json => output::json(&json!({"file": file, "renewed": is_renewed})),
+        Format::Table if is_renewed => output::line(format_args!("{} renewed", file.display())),
+        Format::Table => output::line(format_args!(
+            "{} is already from the current CA",
+            file.display()
+        )),
+    }
+}
+
+fn create(args: &Create, context: &Context) -> Result<(), Failure> {
     if args.out.exists() {
         return Err(
             Failure::usage(format!("{} already exists", args.out.display()))

@@ -363,6 +363,10 @@ fn notes(status: &Status) -> Vec<Cell> {
     }
 
     for (name, host) in &status.hosts {
+        if let Some(problem) = &host.credential_problem {
+            add(Tone::Bad, problem.clone());
+        }
+
         // The table of data centers shows those without any reporting host.
         if !host.reporting
             && status

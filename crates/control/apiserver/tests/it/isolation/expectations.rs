@@ -80,16 +80,20 @@ pub(super) fn parameter(name: &str) -> Value {
         "job" => json!({"migrate": parameter("plan")}),
         "operator" | "request" => json!("li"),
         "days" => json!(30),
+        "keys" => json!(["platform-ca"]),
+        "without" => json!(["a"]),
         "command" => json!(["a"]),
         "check" => json!(false),
         "kind" => json!("units"),
         "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason" | "stage"
         | "to" | "uid" | "version" => json!("a"),
-        "generation" | "pid" | "timeout_s" | "wave_size" => json!(1),
+        "generation" | "overlap_s" | "pid" | "timeout_s" | "wave_size" => json!(1),
         "as_of" => json!("2020-01-01T00:00:00Z"),
         // These are optional, and name no resource in a scope.
-        "attended" | "change" | "commit" | "full" | "home" | "moves" | "rate" | "seconds"
-        | "selector" | "series" | "slots" | "terminate" | "trusted_upload" => Value::Null,
+        "attended" | "change" | "commit" | "full" | "home" | "moves" | "rate" | "recovery_key"
+        | "seconds" | "selector" | "series" | "slots" | "terminate" | "trusted_upload" => {
+            Value::Null
+        }
         _ => panic!(
             "give the parameter {name} a value; if it names a resource, also list it in references.rs"
         ),
@@ -170,6 +174,9 @@ pub(super) const DENIED: &[&str] = &[
     "POST /v1/gateways/{host}/report",
     "GET /v1/hosts/{name}/responses",
     "POST /v1/identities",
+    "POST /v1/identities/agent",
+    "POST /v1/identities/operator",
+    "GET /v1/keys",
     "PUT /v1/images/{name}/content",
     "POST /v1/join",
     "GET /v1/keyring",

@@ -5,6 +5,7 @@ mod cloud;
 mod databases;
 mod delivery;
 pub(crate) mod harness;
+mod keys;
 mod lifecycle;
 mod platform;
 mod upgrade;
@@ -21,6 +22,7 @@ const COVERED: &[&[&str]] = &[
     cloud::KINDS,
     databases::KINDS,
     delivery::KINDS,
+    keys::KINDS,
     platform::KINDS,
     upgrade::KINDS,
     waves::KINDS,

@@ -1,0 +1,38 @@
+/** English messages of the root keys page. */
+export const messages = {
+  rootKeys: {
+    key: 'Key',
+    purpose: 'Purpose',
+    version: 'Version',
+    created: 'Created',
+    storage: 'Private key',
+    status: 'Status',
+    action: 'Action',
+    inFile: 'Control hosts',
+    inHsm: 'HSM',
+    withOperator: 'Kept by an operator',
+    ok: 'OK',
+    rotating: 'Rotating',
+    follow: 'Follow the rotation in progress',
+    cliOnly: 'Rotate with the CLI',
+    noCertificates: 'Obtains no certificates',
+    holders: (hosts: string[]) => `New versions are sealed to ${hosts.join(', ')}.`,
+    due: {
+      exposed: 'Known to a removed or revoked host',
+      unfinished: 'Rotation unfinished',
+      expiring: 'Expires within a year',
+      algorithm: 'Algorithm differs from the settings',
+    },
+    purposes: {
+      'platform-ca': 'Certifies processes and operators',
+      'store-ca': 'Certifies etcd members and clients',
+      'engine-client': 'Authenticates to Incus',
+      'platform-secret': 'Derives passwords and encryption keys',
+      'object-store': 'Derives the object store’s credentials',
+      'token-signing': 'Signs application access tokens',
+      'release-signing': 'Signs releases',
+      evidence: 'Signs evidence',
+      recovery: 'Opens store backups',
+    },
+  },
+};

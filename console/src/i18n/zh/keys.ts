@@ -1,0 +1,38 @@
+/** Chinese messages of the root keys page. */
+export const messages = {
+  rootKeys: {
+    key: '密钥',
+    purpose: '用途',
+    version: '版本',
+    created: '生成时间',
+    storage: '私钥位置',
+    status: '状态',
+    action: '操作',
+    inFile: '控制主机',
+    inHsm: '硬件安全模块',
+    withOperator: '运维人员保管',
+    ok: '正常',
+    rotating: '轮换中',
+    follow: '查看进行中的轮换',
+    cliOnly: '请用命令行轮换',
+    noCertificates: '无法获取证书',
+    holders: (hosts: string[]) => `新版本加密分发至：${hosts.join('、')}。`,
+    due: {
+      exposed: '已移除或吊销的主机曾持有',
+      unfinished: '轮换未完成',
+      expiring: '一年内到期',
+      algorithm: '算法与平台设置不符',
+    },
+    purposes: {
+      'platform-ca': '签发进程与运维人员证书',
+      'store-ca': '签发 etcd 成员与客户端证书',
+      'engine-client': '向 Incus 认证',
+      'platform-secret': '派生口令与加密密钥',
+      'object-store': '派生对象存储凭据',
+      'token-signing': '签署应用访问令牌',
+      'release-signing': '签署发布版本',
+      evidence: '签署证据',
+      recovery: '解密控制存储备份',
+    },
+  },
+};
