@@ -21,7 +21,7 @@ use crate::{merge, readiness};
 /// Allows for opening the redb file, or for forming an etcd quorum and electing a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Creates the platform's keys in `path`, and starts a control plane of one member. Safe to repeat, on any control host.
+/// Creates the platform's keys in `path`, and starts a control plane of one member. Safe to repeat.
 ///
 /// The member is the manifest's control host `host`. Without one, it is a control server on the embedded store, which only
 /// `dujiang up` can run. Returns a client for [`apply`].
