@@ -286,6 +286,12 @@ impl ResourceCache {
         self.records(&SettingsSpec::key("")).next()
     }
 
+    /// Whether the settings exist but cannot be decoded, so that [`Self::settings`] is only a guess.
+    pub fn has_corrupt_settings(&self) -> bool {
+        self.settings_record()
+            .is_some_and(|record| record.object::<SettingsSpec>().is_none())
+    }
+
     /// The platform's settings: the defaults while there are none, and the most cautious ones if they are corrupt.
     pub fn settings(&self) -> &SettingsSpec {
         static DEFAULT: LazyLock<SettingsSpec> = LazyLock::new(SettingsSpec::default);

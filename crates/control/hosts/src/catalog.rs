@@ -57,7 +57,10 @@ impl Catalog {
             cache: Arc::clone(cache),
             collectors: BTreeMap::new(),
             keys,
-            platform: Arc::default(),
+            platform: Arc::new(PlatformSummary {
+                is_production: true,
+                ..PlatformSummary::default()
+            }),
             data_centers: Section::new(),
             hosts: Section::new(),
             storage: None,
@@ -80,6 +83,13 @@ impl Catalog {
             Some((dc.clone(), HostId::new(host.id()).ok()?))
         };
 
+        // Corrupt settings must not stop programs that were allowed to run.
+        let is_production = if cache.has_corrupt_settings() {
+            self.platform.is_production
+        } else {
+            cache.settings().production
+        };
+
         self.platform = Arc::new(PlatformSummary {
             is_incomplete: cache.is_incomplete(),
             dns_names: cache.dns_names(false),
@@ -89,7 +99,7 @@ impl Catalog {
             key_stamps: KeyName::ALL
                 .map(|name| (name, self.keys.stamp(name)))
                 .into(),
-            is_production: cache.settings().production,
+            is_production,
             timing: cache.timing(),
         });
         self.storage = storage::assignments(cache, &self.keys);

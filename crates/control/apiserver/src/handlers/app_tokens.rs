@@ -13,7 +13,16 @@ use crate::state::App;
 /// Returns the public keys that verify the platform's access tokens. The set is empty in production.
 #[utoipa::path(get, path = "/v1/jwks", tag = "identities", responses((status = 200, body = Jwks)))]
 pub(super) async fn jwks(State(app): State<App>) -> ApiResult<axum::Json<Jwks>> {
-    let keys = if app.cache().settings().production {
+    // On an error, agents keep their keys. An empty set would make applications reject every token.
+    let cache = app.cache();
+    if cache.has_corrupt_settings() {
+        return Err(ApiError::new(
+            Code::Internal,
+            "the platform's settings are corrupt",
+        ));
+    }
+
+    let keys = if cache.settings().production {
         Jwks::default()
     } else {
         app.trust.keys.current().token_keys(app.now())

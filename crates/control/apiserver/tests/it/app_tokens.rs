@@ -84,7 +84,7 @@ async fn tokens_match_the_published_key_and_are_audited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_token_is_issued_for_an_external_provider_or_in_production() {
-    let mut server = TestServer::with_platform().await;
+    let server = TestServer::with_platform().await;
     let mut shop = application();
     shop["spec"]["auth"] =
         json!({"issuer": "http://login.example", "audience": "shop", "ca_file": "/ca.pem"});

@@ -182,7 +182,7 @@ async fn drill_reports_progress_and_cancels() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn move_needs_approval_if_configured() {
-    let mut server = TestServer::with_platform().await;
+    let server = TestServer::with_platform().await;
     server
         .change_settings(|settings| settings.approve_moves = true)
         .await;
