@@ -16,7 +16,7 @@
   const PAGES = {
     workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read', lineage: 'resources.read', backups: 'resources.read', migrationsets: 'resources.read', waves: 'resources.read' },
     services: { servicemap: 'metrics.read' },
-    infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', objectstores: 'resources.read', operations: 'resources.read' },
+    infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', objectstores: 'resources.read', settings: 'resources.read', operations: 'resources.read' },
     observability: { alerts: 'metrics.read', explore: 'metrics.read', controllers: 'controllers.read' },
     security: { users: 'users.read', keys: 'keys.read', audit: 'audit.read' },
   };
