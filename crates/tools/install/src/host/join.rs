@@ -59,17 +59,24 @@ pub async fn join(
 
     let client = Client::new(&servers, &config.identity(&data)?)?;
     let status = format!("/v1/agents/{}/status", config.name);
-    let joined = readiness::wait_at(
-        &client,
-        &status,
-        readiness::SERVING_TIMEOUT,
-        |message| reporter.progress(message),
-        |view: &HostView| missing(&config, view),
-    );
-    joined.await.map_err(|reason| {
-        Failure::failed(format!("{} has not joined: {reason}", config.name))
-            .hint(service.hint(&data))
-    })?;
+
+    // A control host's own server starts last, and can take over only once it receives reports.
+    let own = control_servers::nearest_first([&config.spec], &config.spec.dc).pop();
+    let own = own.map(|url| client.only(url));
+
+    for server in std::iter::once(client).chain(own) {
+        let joined = readiness::wait_at(
+            &server,
+            &status,
+            readiness::SERVING_TIMEOUT,
+            |message| reporter.progress(message),
+            |view: &HostView| missing(&config, view),
+        );
+        joined.await.map_err(|reason| {
+            Failure::failed(format!("{} has not joined: {reason}", config.name))
+                .hint(service.hint(&data))
+        })?;
+    }
 
     Ok(config)
 }
