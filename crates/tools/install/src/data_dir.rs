@@ -181,8 +181,12 @@ impl DataDir {
             .map_err(io_error("create", path))?;
 
         let mut entries = fs::read_dir(path).map_err(io_error("read", path))?;
-        // An interrupted first start can leave the marker's temporary file.
-        let is_leftover = |name: &str| name.starts_with("dujiang.json.") || name == "lost+found";
+        // An interrupted first start can leave the marker's temporary file. An HSM is configured before installation.
+        let is_leftover = |name: &str| {
+            name.starts_with("dujiang.json.")
+                || name == "lost+found"
+                || name == "keys" && path.join("keys/hsm.json").exists()
+        };
         if entries
             .all(|entry| entry.is_ok_and(|entry| is_leftover(&entry.file_name().to_string_lossy())))
         {

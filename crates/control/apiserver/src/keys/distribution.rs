@@ -99,16 +99,18 @@ fn recipients(app: &App) -> BTreeSet<Recipient> {
 }
 
 /// Who may open a store backup: the control hosts, and whoever keeps the recovery key.
+///
+/// A pending recovery key replaces the active one at once, because a backup also contains the other pending keys. For the same
+/// reason, call this after the keys for the backup were exported.
 pub fn backup_recipients(app: &App) -> Vec<Recipient> {
+    let keys = app.trust.keys.current();
+    let newest = keys
+        .trusted(KeyName::Recovery)
+        .into_iter()
+        .max_by_key(|version| version.number);
+
     let mut recipients = recipients(app);
-    recipients.insert(Recipient(
-        app.trust
-            .keys
-            .current()
-            .active(KeyName::Recovery)
-            .public
-            .clone(),
-    ));
+    recipients.extend(newest.map(|version| Recipient(version.public.clone())));
     recipients.into_iter().collect()
 }
 

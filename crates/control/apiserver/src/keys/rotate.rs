@@ -82,6 +82,13 @@ impl Workflow for RotateKeysWorkflow {
         }
         check_hosts(&ctx.app, params).await?;
 
+        let keys = KeyChange::begin(&ctx.app).await?.keys;
+        if keys.active(KeyName::Recovery).exposed && params.recovery_key.is_none() {
+            let detail = "a former control host may have the first recovery key, and would find the new keys in the next \
+                          store backup; run `dujiang keys rotate --all --recovery-key-out FILE`";
+            return Err(ApiError::new(Code::Rejected, detail));
+        }
+
         let mut summary = format!("rotate {}", join(&params.keys));
         if !params.without.is_empty() {
             summary = format!("{summary} without waiting for {}", join(&params.without));

@@ -205,6 +205,18 @@ async fn host_returns_after_rotations_unless_it_is_revoked() {
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("--without"), "{refused}");
+
+    let without_recovery = json!({"keys": ["store-ca"], "without": ["a", "b"]});
+    let refused = start(&server, "rotate-keys", without_recovery)
+        .await
+        .unwrap_err();
+    assert!(
+        refused.to_string().contains("--recovery-key-out"),
+        "{refused}"
+    );
+    let recovery = SealingKey::generate().recipient();
+    let params = json!({"keys": ["recovery"], "recovery_key": recovery, "without": ["a", "b"], "overlap_s": 0});
+    start(&server, "rotate-keys", params).await.unwrap();
     rotate_cas(&server).await;
     assert_eq!(rotation_due(&server, KeyName::PlatformCa).await, None);
 

@@ -83,6 +83,14 @@ pub fn run(
         ))?;
     }
 
+    let recovery_key = dujiang_pki::recovery_key_file(context.data());
+    if recovery_key.exists() {
+        output::line(format_args!(
+            "move {} off this host and keep it safe: it opens store backups",
+            recovery_key.display()
+        ))?;
+    }
+
     output::line(
         "for each other host, run `dujiang token create --host NAME --out NAME.token` here",
     )

@@ -5,6 +5,7 @@
 mod approvals;
 mod full_disk;
 mod help;
+mod hsm;
 mod join;
 mod json;
 mod login;

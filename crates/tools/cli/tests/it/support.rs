@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) const EXAMPLE: &str = include_str!("../../../../../examples/two-regions.yaml");
+/// Read only once the server uses an HSM.
+pub(crate) const SOFTHSM_CONFIG: &str = "softhsm2.conf";
 pub(crate) const PLATFORM: &str = "test";
 
 /// The CLI, without the global options from the environment.
@@ -96,6 +98,7 @@ impl TestServer {
         }
         let process = command
             .env("DUJIANG_LOG", "debug")
+            .env("SOFTHSM2_CONF", data.join(SOFTHSM_CONFIG))
             .stderr(File::create(data.join(log)).unwrap())
             .spawn()
             .unwrap();

@@ -9,7 +9,7 @@ use dujiang_bank_tools::verify::Report;
 use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::processes;
 
-use super::support::{RATE, assert_clean, cluster};
+use super::support::{RATE, assert_clean, cluster, dc, expire_certificates};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
@@ -30,6 +30,9 @@ async fn data_survives_stop_and_kill() {
     cluster.up().await.unwrap();
     cluster.down().await.unwrap();
     assert!(processes::find(cluster.data(), None).unwrap().is_empty());
+    for number in 0..3 {
+        expire_certificates(&cluster, &dc(number));
+    }
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
     let after = cluster.verify().await.unwrap();

@@ -11,6 +11,7 @@ mod drift;
 mod drills;
 mod evidence;
 mod ha;
+mod host_keys;
 mod hosts;
 mod invalid_requests;
 mod lifecycle;

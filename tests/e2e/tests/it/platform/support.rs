@@ -11,6 +11,8 @@ use dujiang_bank_tools::verify::Report;
 use dujiang_bank_tools::verify::UnitSource;
 use dujiang_drill::Scenario;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
+use dujiang_install::data_dir::key_dir;
+use dujiang_pki::{Bundle, KeyStore, Role};
 
 /// Keeps every unit busy without saturating two slow CPUs in a debug build.
 pub(super) const RATE: u32 = 20;
@@ -204,4 +206,25 @@ pub(super) async fn verify_and_audit(cluster: &Cluster, acknowledged_min: u64) {
     let homes = report.units.values().map(|unit| &unit.dc).collect();
     let findings = dujiang_bank_tools::audit::run(&cluster.environment().unwrap(), &homes).await;
     assert!(findings.violations.is_empty(), "{:#?}", findings.violations);
+}
+
+/// Replaces the certificates of a stopped host by ones that have just expired.
+pub(super) fn expire_certificates(cluster: &Cluster, dc: &DcId) {
+    let keys = KeyStore::open(&key_dir(cluster.data())).unwrap();
+    for entry in std::fs::read_dir(cluster.data().join(format!("dc/{dc}/identity"))).unwrap() {
+        let file = entry.unwrap().path();
+        let Ok(name) = Bundle::read(&file).and_then(|bundle| bundle.name()) else {
+            continue;
+        };
+
+        let ca = if name.role() == Role::Store {
+            keys.store_ca()
+        } else {
+            keys.platform_ca()
+        };
+        ca.issue_for(&name, &[], Duration::ZERO)
+            .unwrap()
+            .write(&file)
+            .unwrap();
+    }
 }
