@@ -378,7 +378,6 @@ impl HostState {
                 text: command.template.args.join(" "),
                 exit_code: Some((command.template.command == CRASHING_COMMAND).into()),
             })?),
-            Work::Fault(_) => Ok(Value::Null),
             Work::ListBuilds => Ok(serde_json::to_value(world.state().builds_on(name))?),
             Work::SwitchVersion { version, .. } => {
                 let mut world = world.state();
@@ -395,6 +394,7 @@ impl HostState {
                     .insert(name.clone(), version.clone());
                 Ok(Value::Null)
             }
+            Work::Fault(_) | Work::RepairMember => Ok(Value::Null),
             Work::ResolveBranch { .. } => {
                 agent.get::<Repository>(&input).await?;
                 Ok(json!(world.state().commit))

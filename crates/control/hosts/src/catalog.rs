@@ -13,6 +13,7 @@ use dujiang_api::object_store::{OBJECT_STORE, ObjectStoreSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter};
 use dujiang_api::protocol::Secret;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::status::Restored;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, HostId, Kind, ObjectMeta, Revision, UnitId};
 use dujiang_assignment::{
@@ -95,6 +96,11 @@ impl Catalog {
             dns_names: cache.dns_names(false),
             dmz_dns_names: cache.dns_names(true),
             revoked_hosts: cache.revoked_hosts.len(),
+            store_generation: cache
+                .restored
+                .as_ref()
+                .map(Restored::generation)
+                .unwrap_or_default(),
             purged_units: purged_units(cache),
             key_stamps: KeyName::ALL
                 .map(|name| (name, self.keys.stamp(name)))

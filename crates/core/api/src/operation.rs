@@ -12,8 +12,8 @@ use crate::access_class::AccessClass;
 use crate::diff::FieldChange;
 use crate::error::{Code, Problem};
 use crate::host::HostSpec;
-use crate::ids::{DcId, Epoch, HostId, Revision, UnitId};
 use crate::keys::{RevokeHostKey, RotateKeys};
+use crate::ids::{DcId, Epoch, HostId, RegionId, Revision, UnitId};
 use crate::kind::{AuthzAttributes, Kind, Reference};
 use crate::platform::DataCenterSpec;
 use crate::resource::Resource;
@@ -497,10 +497,26 @@ params! {
     }
     /// Rebuilds the control store from its last surviving member. Requires approval.
     RecoverStore = "recover-store", |params| Target::new("store", params.from.as_str()), {
-        /// That member's data center.
-        pub from: DcId,
+        /// That member's host.
+        pub from: HostId,
         /// The requester's justification.
         pub reason: String,
+    }
+    /// Adds a host's etcd member to the cluster again, after it has lost or damaged its data.
+    RepairMember = "repair-member", |params| Target::new(HostSpec::PLURAL, params.host.as_str()), {
+        /// The host to act on.
+        pub host: HostId,
+    }
+    /// Makes all units serve without lost hosts, by forced promotion and suspended synchronous replication. Requires approval.
+    RecoverUnits = "recover-units", |_params| Target::new("platform", "all"), {
+        /// The lost hosts.
+        pub hosts: BTreeSet<HostId>,
+    }
+    /// Moves every unit whose `spec.home` is in a region back to that data center, one at a time.
+    Failback = "failback", |params| Target::new("platform", params.region.as_ref().map_or("all", RegionId::as_str)), {
+        /// The region; all if absent.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub region: Option<RegionId>,
     }
     /// Creates, updates, resets or deletes a user after approval.
     ChangeUser = "change-user", |params| Target::new("users", &params.user), {
@@ -575,6 +591,9 @@ impl Params for RevokeHostKey {
         Target::new(HostSpec::PLURAL, self.host.as_str())
     }
 }
+
+/// The label with which a recovery or a failback marks the operations that it starts. Its value is the parent's name.
+pub const PARENT_LABEL: &str = "parent";
 
 /// The `status.result` of a drain or undrain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -62,7 +62,7 @@ pub enum FailoverPolicy {
 pub struct UnitSpec {
     /// The application whose database this is.
     pub application: AppId,
-    /// Data center where the database is first created. Later moves change `status.home`, not this.
+    /// Data center where the database is first created, and to which it fails back. Later moves change `status.home`, not this.
     pub home: DcId,
     /// Data centers that hold a replica, the home among them.
     pub replicas: BTreeSet<DcId>,

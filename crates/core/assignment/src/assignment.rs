@@ -11,7 +11,7 @@ use dujiang_api::keys::KeyName;
 use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
-use dujiang_api::{AppId, DcId, HostId, Object, Scope, UnitId};
+use dujiang_api::{AppId, DcId, HostId, Object, Revision, Scope, UnitId};
 use serde::{Deserialize, Serialize};
 
 use crate::derived::{PodQuota, ScrapeJob, UnitSummary};
@@ -40,6 +40,8 @@ pub struct PlatformSummary {
     pub dmz_dns_names: BTreeSet<String>,
     /// The number of removed hosts. When it changes, databases need a new revocation list.
     pub revoked_hosts: usize,
+    /// The first revision since the last restore or recovery. A host ignores the servers of an earlier generation.
+    pub store_generation: Revision,
     /// The names of the tombstones of recently purged units and durable caches, whose files any host may still have.
     pub purged_units: BTreeSet<String>,
     /// Whether hosts must refuse to run a program that they cannot isolate.

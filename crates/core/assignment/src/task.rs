@@ -61,6 +61,8 @@ pub enum Work {
         /// The instances that need not become ready.
         unready: BTreeSet<String>,
     },
+    /// Adds the host's etcd member again with fresh data, unless it votes. It ends when the member votes.
+    RepairMember,
     /// Returns the commit at the head of a pipeline's branch. The task's input is the `Repository`.
     ResolveBranch {
         /// The pipeline.
@@ -83,7 +85,7 @@ impl Work {
         match self {
             // By then, the process ID may be that of another session.
             Self::Database { command, .. } => !matches!(command, Command::CancelSession { .. }),
-            Self::Command(_) | Self::Preflight(_) | Self::Fault(_) => false,
+            Self::Command(_) | Self::Preflight(_) | Self::Fault(_) | Self::RepairMember => false,
             // The runner recognizes a run that it has started before.
             Self::ResolveBranch { .. }
             | Self::Build { .. }

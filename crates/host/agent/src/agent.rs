@@ -65,11 +65,9 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         () = &mut shutdown => return Ok(()),
     }
 
-    let control_probe = mtls_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?;
-    let member = Member::start(&options, Some(control_probe));
-
     let cache_path = options.dir().join("resource-cache.json");
     let (cache, resources) = watch::channel(cache_file::load(&cache_path));
+    let member = Member::start(&options, &shared.member, &resources)?;
     let (renewed, renewals) = watch::channel(0);
     let (key_cache, keys) = watch::channel(jwks::JwksCache::load(&jwks::cache_file(&options)));
     let mut background = JoinSet::new();
@@ -166,20 +164,6 @@ async fn revoked(control: &Client) {
     }
 }
 
-/// Runs a witness until `shutdown`: an etcd member in a data center without other processes.
-pub async fn witness(
-    options: Options,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), AgentError> {
-    options.create_dirs()?;
-    let member = Member::start(&options, None);
-    shutdown.await;
-    if let Some(member) = member {
-        member.stop().await;
-    }
-    Ok(())
-}
-
 /// Whether requests are held for an exchange of one of the host's units.
 fn is_exchanging(resources: &ResourceCache) -> bool {
     resources
@@ -206,6 +190,11 @@ struct Agent {
 
 impl Agent {
     async fn run(&mut self) {
+        // The other members wait for this one's answer, and no assignment arrives until they have started.
+        if let Some(host) = self.shared.options.member.clone() {
+            self.serve(&host);
+        }
+
         loop {
             let stats = host_stats::read(&self.shared.options.data);
             *lock(&self.shared.host_stats) = stats;

@@ -64,7 +64,18 @@ fn receive(
     let is_snapshot = event.name == SNAPSHOT_EVENT;
     if is_snapshot || event.name == PATCH_EVENT {
         // The lease thread reads the cache, so it is not locked while the event is decoded.
-        let patch = event.json()?;
+        let patch: AssignmentPatch = event.json()?;
+        let generation = patch
+            .platform
+            .as_ref()
+            .map(|platform| platform.store_generation);
+        if is_snapshot && generation.unwrap_or_default() < cache.borrow().platform.store_generation
+        {
+            return Err(Error::Stream(
+                "this server's store has been replaced".to_owned(),
+            ));
+        }
+
         cache.send_modify(|cache| cache.apply(host, patch, is_snapshot));
     }
 
@@ -88,6 +99,22 @@ mod tests {
 
     use super::*;
     use crate::fixtures::data_center;
+
+    #[test]
+    fn rejects_snapshot_of_replaced_store() {
+        let cache = watch::Sender::new(ResourceCache::default());
+
+        for (generation, is_accepted) in [(0, true), (7, true), (0, false), (7, true)] {
+            let event = Event {
+                name: SNAPSHOT_EVENT.to_owned(),
+                data: json!({"platform": {"store_generation": generation}}).to_string(),
+            };
+            assert_eq!(
+                receive(&cache, &"own".parse().unwrap(), &event).is_ok(),
+                is_accepted
+            );
+        }
+    }
 
     #[test]
     fn applies_snapshot_then_changes() {

@@ -16,7 +16,7 @@ use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter, TimingProfile};
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
-use dujiang_api::{AppId, HostId, Resource, Scope, UnitId};
+use dujiang_api::{AppId, HostId, Resource, Revision, Scope, UnitId};
 use dujiang_assignment::{Assignment, PlatformSummary, PodQuota, ScrapeJob, Section, UnitSummary};
 use dujiang_service::files;
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,7 @@ struct CacheFile {
     scrape_jobs: Section<AppId, ScrapeJob>,
     is_production: bool,
     timing: TimingProfile,
+    store_generation: Revision,
 }
 
 impl CacheFile {
@@ -68,6 +69,7 @@ impl CacheFile {
             scrape_jobs: assignment.scrape_jobs.clone(),
             is_production: assignment.platform.is_production,
             timing: assignment.platform.timing,
+            store_generation: assignment.platform.store_generation,
         }
     }
 }
@@ -105,6 +107,7 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
         platform: Arc::new(PlatformSummary {
             is_production: file.is_production,
             timing: file.timing,
+            store_generation: file.store_generation,
             ..PlatformSummary::default()
         }),
         ..Assignment::default()

@@ -58,7 +58,7 @@ impl CertificateManager {
             dc: options.dc.clone(),
             host: options.host.clone(),
             platform: options.identity.name().platform().clone(),
-            member: options.members.contains_key(&options.dc),
+            member: options.member.is_some(),
             control,
         }
     }

@@ -9,6 +9,11 @@ pub enum AgentError {
     /// A directory cannot be created.
     #[error("cannot create {}", .0.display())]
     Dir(PathBuf, #[source] io::Error),
+    /// The record of the etcd member is damaged.
+    #[error(
+        "cannot read member.json; if the other members have a quorum, delete it to join them again"
+    )]
+    Member(#[source] io::Error),
     /// PostgreSQL is not installed correctly.
     #[error(transparent)]
     Postgres(#[from] dujiang_postgres::PostgresError),

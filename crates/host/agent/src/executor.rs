@@ -105,6 +105,7 @@ impl Executor for HostExecutor {
                 unready,
                 task,
             )),
+            Work::RepairMember => Box::pin(self.shared.member.repair(task)),
             Work::Fault(fault) => Box::pin(async move {
                 let shared = Arc::clone(&self.shared);
                 let fault = fault.clone();

@@ -1,6 +1,6 @@
 //! The host agent: watches its host's assignment, runs the databases, processes and tasks in it, and reports their state.
 //!
-//! [`run`] starts the agent, [`witness`] runs only an etcd member, and [`join()`] enrolls a new host.
+//! [`run`] starts the agent, and [`join()`] enrolls a new host.
 
 mod actions;
 mod agent;
@@ -28,7 +28,7 @@ mod keyring;
 mod loaded_keys;
 mod losses;
 mod maintenance;
-mod member;
+pub mod member;
 mod metrics;
 mod options;
 mod preflight;
@@ -46,10 +46,9 @@ mod units_file;
 mod upgrade;
 mod versions;
 
-pub use agent::{run, witness};
+pub use agent::run;
 pub use error::AgentError;
 pub use join::{JoinError, join};
 pub use losses::loss_manifests;
-pub use member::{ETCD, client_url, peer_url};
 pub use options::{IdentityDir, Options};
 pub use versions::run_selected_version;

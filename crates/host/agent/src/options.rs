@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_api::host::HostSpec;
 use dujiang_api::{AppId, DcId, HostId};
 use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
 use dujiang_service::files;
@@ -27,12 +27,8 @@ pub struct Options {
     pub host: HostId,
     /// Base URLs of the control servers, nearest first, at the start. The agent then follows the list in `data`.
     pub control: Vec<String>,
-    /// The address of each member of a replicated control plane. The agent runs the local one, if there is one.
-    pub members: BTreeMap<DcId, IpAddr>,
-    /// The members with which a new etcd member starts, if it joins a running cluster or founds one alone.
-    pub initial_members: Option<BTreeMap<DcId, IpAddr>>,
-    /// The console's TLS certificate, for the local control server.
-    pub console_certificate: Option<PathBuf>,
+    /// The host's spec, if it runs an etcd member.
+    pub member: Option<HostSpec>,
     /// The host's data directory.
     pub data: PathBuf,
     /// The agent's TLS identity.
@@ -42,7 +38,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Options without control plane members, with the current executable as `dujiang`.
+    /// Options without an etcd member, with the current executable as `dujiang`.
     pub fn new(
         dc: DcId,
         control: Vec<String>,
@@ -59,9 +55,7 @@ impl Options {
             dc,
             host,
             control,
-            members: BTreeMap::new(),
-            initial_members: None,
-            console_certificate: None,
+            member: None,
             data,
             identity,
             program,

@@ -199,7 +199,7 @@ impl Reporter {
         self.sequence += 1;
         let report = AgentReport {
             dc: self.shared.options.dc.clone(),
-            member: None,
+            member: self.shared.member.report(),
             session: self.shared.session.clone(),
             sequence: self.sequence,
             units,
@@ -236,8 +236,12 @@ impl Reporter {
             response.server.needs_work_report.notify_one();
         }
 
+        // The leader of a replaced store grants no lease.
+        let generation = self.resources.borrow().platform.store_generation;
         match response.result {
-            Ok(reply) if reply.is_leader => self.handle_leader_reply(reply, response.sent_ms),
+            Ok(reply) if reply.is_leader && reply.revision >= generation => {
+                self.handle_leader_reply(reply, response.sent_ms)
+            }
             Ok(_) => drop(
                 self.errors
                     .insert(response.server.url(), "not the leader".to_owned()),

@@ -25,6 +25,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
+use crate::member::MEMBER_PATH;
 use crate::shared::Shared;
 use crate::{builds, losses};
 
@@ -87,6 +88,7 @@ fn router(app: App) -> Router {
         .route("/metrics", get(metrics))
         .merge(control_routes)
         .route_layer(from_fn_with_state(app.clone(), leave_lease_thread))
+        .route(MEMBER_PATH, get(member))
         .route("/v1/promises", post(promise))
         .fallback(|| async {
             problem_response(&Problem::new(
@@ -101,7 +103,7 @@ fn router(app: App) -> Router {
         .with_state(app)
 }
 
-/// Connections are served on the lease thread, where only promises are handled.
+/// Connections are served on the lease thread, where only promises and member reports are handled.
 async fn leave_lease_thread(State(app): State<App>, request: Request, next: Next) -> Response {
     // Dropping the set cancels the handler of a client that has disconnected.
     let mut handler = JoinSet::new();
@@ -141,6 +143,16 @@ async fn loss_manifests(State(app): State<App>, Path(unit): Path<UnitId>) -> Res
 
 async fn response_journal(State(app): State<App>) -> Response {
     respond(losses::response_journal(&app.shared.options.dir()).await)
+}
+
+async fn member(State(app): State<App>) -> Response {
+    match app.shared.member.report() {
+        Some(report) => Json(report).into_response(),
+        None => problem_response(&Problem::new(
+            Code::NotFound,
+            "this agent runs no etcd member",
+        )),
+    }
 }
 
 async fn promise(

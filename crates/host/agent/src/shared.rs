@@ -22,6 +22,7 @@ use crate::endpoint::Endpoint;
 use crate::error::AgentError;
 use crate::handle::ReplicaHandle;
 use crate::loaded_keys::LoadedKeys;
+use crate::member::MemberHandle;
 use crate::metrics::Metrics;
 use crate::options::{Options, mtls_client};
 
@@ -37,6 +38,7 @@ pub(crate) struct Shared {
     pub(crate) promises: reqwest::Client,
     pub(crate) certificates: Arc<CertificateManager>,
     pub(crate) loaded_keys: LoadedKeys,
+    pub(crate) member: Arc<MemberHandle>,
     pub(crate) metrics: Metrics,
     pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
     pub(crate) instances: Mutex<BTreeMap<String, InstanceReport>>,
@@ -77,6 +79,7 @@ impl Shared {
             promises: client(Role::Agent)?,
             certificates: Arc::new(CertificateManager::new(&options, control.clone())),
             loaded_keys: LoadedKeys::default(),
+            member: Arc::default(),
             metrics: Metrics::default(),
             handles: Mutex::default(),
             instances: Mutex::default(),

@@ -58,7 +58,7 @@ pub(super) fn channel(endpoints: &[&str], identity: &Identity) -> Result<Channel
 }
 
 /// Parses a member's URL. Only IP addresses are accepted, because certificates are issued for them.
-fn address(url: &str) -> Option<SocketAddr> {
+pub(super) fn address(url: &str) -> Option<SocketAddr> {
     url.strip_prefix("https://")?
         .trim_end_matches('/')
         .parse()

@@ -3,6 +3,7 @@
 mod call;
 mod connection;
 mod convert;
+mod membership;
 mod watch;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use self::call::{
     MAINTENANCE_TIMEOUT, Retry, call, call_within, is_compacted, is_future, is_not_found,
 };
 use self::convert::{NAMESPACE, RevisionOffset, entry, revision_of, signed};
+pub use self::membership::{EtcdMember, Membership};
 use crate::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX};
 use crate::{
     Check, Entry, Error, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch, Write,
@@ -88,7 +90,14 @@ impl EtcdStore {
         Ok(store)
     }
 
-    /// The client URL of each member.
+    /// The cluster API, over the same connection.
+    pub fn membership(&self) -> Membership {
+        Membership {
+            cluster: self.cluster.clone(),
+        }
+    }
+
+    /// The client URL of each voting member.
     async fn members(&self) -> Result<Vec<String>> {
         let response = call(
             "list its members",
@@ -101,6 +110,7 @@ impl EtcdStore {
         Ok(response
             .members()
             .iter()
+            .filter(|member| !member.is_learner())
             .filter_map(|member| member.client_urls().first().cloned())
             .collect())
     }

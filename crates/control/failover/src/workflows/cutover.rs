@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use dujiang_api::operation::{
-    ForcePromote, Operation, OperationEvent, OperationState, Params as _, SuspendSync,
+    ForcePromote, Operation, OperationEvent, OperationSpec, OperationState, PARENT_LABEL,
+    Params as _, SuspendSync,
 };
 use dujiang_api::rpo::PotentialDataLoss;
 use dujiang_api::unit::Unit;
 use dujiang_api::{Code, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
-use dujiang_apiserver::operations::{Admission, Context};
+use dujiang_apiserver::operations::{Admission, Context, child_operation};
 use dujiang_unit::safety::Rule;
 use dujiang_workflow::Step;
 use jiff::Timestamp;
@@ -18,6 +19,8 @@ use crate::controller::CUTOVER_STEP;
 
 /// Long enough to find an approver, short enough that the request still describes the situation.
 pub(crate) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
+/// Keeps the record of an operation on all units within the size of a store value.
+const EVENTS_MAX: usize = 500;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CutoverStep {
@@ -82,5 +85,40 @@ pub(super) fn waiver_event(
         epoch: unit.status.epoch,
         reason,
         rules: waiver.rules.clone(),
+    }
+}
+
+/// An operation on one unit, for a `parent` that spans the platform.
+pub(super) fn unit_operation(
+    parent: &Operation,
+    unit: &Unit,
+    spec: OperationSpec,
+    summary: &str,
+    now: Timestamp,
+) -> Operation {
+    let mut child = child_operation(parent, spec, summary, now);
+    child.metadata.scope = unit.scope().clone();
+    child
+        .metadata
+        .labels
+        .insert(PARENT_LABEL.to_owned(), parent.name().to_owned());
+    child
+}
+
+/// Logs an event, in place of the last one if the log is full.
+pub(super) fn log_bounded(operation: &mut Operation, name: &str, reason: String, now: Timestamp) {
+    operation.status.events.truncate(EVENTS_MAX);
+    operation.status.log(name, reason, now);
+}
+
+/// Logs what an operation waits for, unless that is its last event.
+pub(super) fn log_waiting(operation: &mut Operation, reason: String, now: Timestamp) {
+    if operation
+        .status
+        .events
+        .last()
+        .is_none_or(|last| last.reason != reason)
+    {
+        log_bounded(operation, "waiting", reason, now);
     }
 }

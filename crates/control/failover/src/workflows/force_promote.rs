@@ -85,7 +85,7 @@ impl Workflow for ForcePromoteWorkflow {
 }
 
 /// Checks that the promotion must be forced, and estimates the data that it may lose.
-fn assess(
+pub(super) fn assess(
     app: &App,
     unit: &Unit,
     ForcePromote { unit: id, to }: &ForcePromote,

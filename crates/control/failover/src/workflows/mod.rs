@@ -6,10 +6,13 @@ mod cutover;
 mod drain;
 mod drain_host;
 mod drill;
+mod failback;
 mod failover;
 mod force_promote;
 mod move_unit;
 mod rebuild;
+mod recover_units;
+mod repair_member;
 mod suspend_sync;
 
 pub(crate) use cutover::{APPROVAL_TTL, rejected};
@@ -27,5 +30,8 @@ pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows)
     workflows.register::<force_promote::ForcePromoteWorkflow>();
     workflows.register::<move_unit::MoveWorkflow>();
     workflows.register::<rebuild::RebuildWorkflow>();
+    workflows.register::<failback::FailbackWorkflow>();
+    workflows.register::<recover_units::RecoverUnitsWorkflow>();
+    workflows.register::<repair_member::RepairMemberWorkflow>();
     workflows.register::<suspend_sync::SuspendSyncWorkflow>();
 }

@@ -64,7 +64,7 @@ impl Workflow for SuspendSyncWorkflow {
 }
 
 /// Checks that commits are blocked. No data is missing yet; the risk applies to future commits.
-fn assess(app: &App, unit: &Unit) -> ApiResult<Admission> {
+pub(super) fn assess(app: &App, unit: &Unit) -> ApiResult<Admission> {
     let reason =
         check_suspend_sync(&ObservedState::of(app, unit).view(unit, None)).map_err(rejected)?;
     let to = unit.status.home.clone();

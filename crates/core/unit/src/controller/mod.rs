@@ -12,6 +12,7 @@ pub mod handover;
 mod health;
 mod moves;
 mod promotion;
+mod recovery;
 mod restored;
 mod standby_restart;
 mod suspension;
@@ -29,6 +30,7 @@ pub use failover::{
 pub use health::request_rebuild;
 pub(crate) use health::unfit_target;
 pub use moves::move_rejection;
+pub use recovery::{Recovery, next_recovery};
 pub use restored::{UNKNOWN_EPOCH, mark_stale};
 pub use standby_restart::{RestartError, check_standby_restart};
 pub use suspension::{check_suspend_sync, suspend_sync};

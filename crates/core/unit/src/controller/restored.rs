@@ -22,6 +22,9 @@ use crate::view::View;
 
 /// Epoch of a unit whose epoch has to be learned from the agents. No unit ever serves under it.
 pub const UNKNOWN_EPOCH: Epoch = Epoch(0);
+/// Epochs that a forced promotion leaves to the missing replicas, which may have held elections under the replaced store.
+/// Their history would otherwise share a timeline with the new one, or supersede it when they return.
+const FORCED_EPOCH_GAP: u64 = 100;
 
 /// Resets a possibly stale status, keeping only the last known home and the loss history.
 pub fn mark_stale(
@@ -177,7 +180,11 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
         .filter(|(_, report)| promoted_epoch(report).is_some())
         .max_by_key(|(_, report)| promoted_epoch(report));
     let home = leader.map_or_else(|| status.home.clone(), |(dc, _)| dc.clone());
-    let epoch = highest.next().next();
+    let epoch = if missing.is_empty() {
+        highest.next().next()
+    } else {
+        Epoch(highest.0 + FORCED_EPOCH_GAP)
+    };
     let claims = vec![any_replica_claim(spec, highest, home.clone())];
     let reason =
         format!("{highest} is the highest epoch any replica has seen; {home} was the last primary");

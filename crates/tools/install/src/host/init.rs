@@ -1,5 +1,6 @@
 //! Founds a platform. Afterwards, its first control host is like any other.
 
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use crate::{merge, readiness};
 
 /// Allows for opening the redb file, or for forming an etcd quorum and electing a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// A round trip between regions.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Creates the platform's keys in `path`, and starts a control plane of one member. Safe to repeat.
 ///
@@ -39,6 +42,8 @@ pub fn init(
         // A host that is installed must never found a second store.
         if HostConfig::find_own(&data, &config.platform, &config.name)?.is_some() {
             new_host = None;
+        } else {
+            check_not_founded(manifest, &config.name)?;
         }
     }
 
@@ -49,7 +54,7 @@ pub fn init(
     if let Some(config) = &new_host {
         let own = control_servers::nearest_first([&config.spec], &config.spec.dc);
         control_servers::save(data.path(), &own)
-            .and_then(|()| member::found(data.path(), &config.spec))
+            .and_then(|()| member::found(data.path()))
             .map_err(Failure::file("write to", path))?;
         config.save(&data)?;
     }
@@ -82,6 +87,24 @@ pub async fn apply(
         reporter.note(line)
     }))
     .await
+}
+
+/// Fails if another control host runs an agent, as it does when the first host is installed again on an empty disk.
+fn check_not_founded(manifest: &Manifest, own: &HostId) -> Result<(), Failure> {
+    for (name, host) in &manifest.hosts() {
+        if host.control
+            && name != own
+            && TcpStream::connect_timeout(&host.agent_address(), PROBE_TIMEOUT).is_ok()
+        {
+            let hint =
+                format!("run `dujiang join` with a token from `dujiang token create --host {own}`");
+            return Err(
+                Failure::rejected(format!("the platform is already running on {name}")).hint(hint),
+            );
+        }
+    }
+
+    Ok(())
 }
 
 fn control_host(manifest: &Manifest, name: &HostId) -> Result<HostConfig, Failure> {

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use dujiang_agent::member;
 use dujiang_api::host::HostSpec;
-use dujiang_api::member::MemberState;
 use dujiang_api::status::HostView;
 use dujiang_client::Client;
 use dujiang_pki::{JoinToken, SpiffeId};
@@ -119,8 +118,7 @@ async fn redeem(
     if spec.is_store_member() {
         let mut others: Vec<IpAddr> = reply.members.into_values().collect();
         others.retain(|address| *address != spec.address);
-        member::enroll(data.path(), &spec, &others)
-            .map_err(Failure::file("write to", data.path()))?;
+        member::enroll(data.path(), &others).map_err(Failure::file("write to", data.path()))?;
     }
 
     data.write(REDEEMED_TOKEN_FILE, token.name())?;
@@ -131,14 +129,14 @@ async fn redeem(
     })
 }
 
-fn missing(HostConfig { name, spec, .. }: &HostConfig, view: &HostView) -> Option<String> {
+fn missing(HostConfig { name, .. }: &HostConfig, view: &HostView) -> Option<String> {
     if !view.reporting {
         return Some(format!("the first report of {name}"));
     }
 
-    let is_voting = view
-        .member
-        .as_ref()
-        .is_some_and(|member| member.state == MemberState::Voting);
-    (spec.is_store_member() && !is_voting).then(|| format!("the etcd member of {name} to catch up"))
+    let member = view.member.as_ref().filter(|member| !member.is_voting())?;
+    Some(format!(
+        "the etcd member of {name} ({}): {}",
+        member.state, member.message
+    ))
 }

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
-use dujiang_agent::ETCD;
+use dujiang_agent::member;
 
 use super::config::HostConfig;
 use crate::data_dir::DataDir;
@@ -116,11 +116,8 @@ pub(super) fn check_machine(
 ) -> Result<(), Failure> {
     service.check_address(host)?;
 
-    if host.spec.is_store_member() && !Path::new(ETCD).exists() {
-        return Err(
-            Failure::failed(format!("etcd is not installed: {ETCD} does not exist"))
-                .hint("install it with `apt-get install etcd-server`"),
-        );
+    if host.spec.is_store_member() {
+        member::etcd_program().map_err(Failure::failed)?;
     }
 
     Ok(())

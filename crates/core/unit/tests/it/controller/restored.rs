@@ -216,7 +216,7 @@ fn forces_promotion_after_restore() {
     let change = harness.assert_enters(&Phase::Electing);
     assert_eq!(
         (change.status.epoch, change.status.home.clone()),
-        (Epoch(5), dc("a"))
+        (Epoch(103), dc("a"))
     );
 
     let actual: Vec<_> = change
@@ -230,7 +230,7 @@ fn forces_promotion_after_restore() {
         "all events belong to the forcing operation"
     );
 
-    harness.receive("a", detached(5, Some(3), at(4, 90)));
+    harness.receive("a", detached(103, Some(3), at(4, 90)));
     harness.advance(
         harness.timing.lease_ms + harness.timing.margin_ms + 1,
         &["b", "c"],

@@ -1,0 +1,108 @@
+//! Lists and changes the members of an etcd cluster.
+//!
+//! etcd refuses a change that would endanger its quorum, and an addition until all members have been connected for five
+//! seconds. Callers therefore list the members again and retry.
+
+use std::net::IpAddr;
+
+use etcd_client::{ClusterClient, MemberAddOptions};
+
+use super::call::{Retry, call};
+use super::connection::address;
+use crate::{Error, Result};
+
+/// A member of an etcd cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdMember {
+    /// etcd's identifier, which is new each time a member is added.
+    pub id: u64,
+    /// Empty until the member has started.
+    pub name: String,
+    /// The address in its peer URL.
+    pub address: IpAddr,
+    /// Whether it replicates without voting.
+    pub is_learner: bool,
+}
+
+/// A client of etcd's cluster API.
+#[derive(Clone)]
+pub struct Membership {
+    pub(super) cluster: ClusterClient,
+}
+
+impl std::fmt::Debug for Membership {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Membership").finish_non_exhaustive()
+    }
+}
+
+impl Membership {
+    /// The members that the connected one knows. Read from the store first for a current list.
+    pub async fn list(&self) -> Result<Vec<EtcdMember>> {
+        let response = call(
+            "list its members",
+            Retry::Always,
+            self.cluster.clone(),
+            |mut client| async move { client.member_list().await },
+        )
+        .await?;
+
+        let convert = |member: &etcd_client::Member| {
+            let peer = member.peer_urls().first().and_then(|url| address(url));
+            let peer = peer.ok_or_else(|| Error::UrlInvalid {
+                url: member.peer_urls().join(","),
+            })?;
+
+            Ok(EtcdMember {
+                id: member.id(),
+                name: member.name().to_owned(),
+                address: peer.ip(),
+                is_learner: member.is_learner(),
+            })
+        };
+        response.members().iter().map(convert).collect()
+    }
+
+    /// Adds a member that does not count toward the quorum. Fails while the cluster has another learner.
+    pub async fn add_learner(&self, peer_url: String) -> Result<()> {
+        let input = (self.cluster.clone(), peer_url);
+        call(
+            "add a learner",
+            Retry::IfNotSent,
+            input,
+            |(mut client, url)| async move {
+                let options = MemberAddOptions::new().with_is_learner();
+                client.member_add(vec![url], Some(options)).await
+            },
+        )
+        .await?;
+
+        Ok(())
+    }
+
+    /// Lets a learner vote. Fails until it has caught up with the leader.
+    pub async fn promote_learner(&self, id: u64) -> Result<()> {
+        call(
+            "promote a learner",
+            Retry::IfNotSent,
+            self.cluster.clone(),
+            |mut client| async move { client.member_promote(id).await },
+        )
+        .await?;
+
+        Ok(())
+    }
+
+    /// Removes a member for good.
+    pub async fn remove_member(&self, id: u64) -> Result<()> {
+        call(
+            "remove a member",
+            Retry::IfNotSent,
+            self.cluster.clone(),
+            |mut client| async move { client.member_remove(id).await },
+        )
+        .await?;
+
+        Ok(())
+    }
+}

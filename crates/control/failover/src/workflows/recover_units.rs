@@ -1,0 +1,206 @@
+//! The `recover-units` workflow: makes all units serve without lost hosts, after one four-eyes approval.
+//!
+//! It starts a `force-promote` and a `suspend-sync` for each unit that needs them. Those check their own preconditions,
+//! and their evidence has the unit's potential data loss.
+
+use std::time::Duration;
+
+use dujiang_access::Action;
+use dujiang_api::UnitId;
+use dujiang_api::host::HostSpec;
+use dujiang_api::operation::{
+    ForcePromote, Operation, OperationSpec, OperationState, RecoverUnits, SuspendSync,
+};
+use dujiang_api::unit::Unit;
+use dujiang_api::validation::join;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_apiserver::state::App;
+use dujiang_cluster::unit_state::ObservedState;
+use dujiang_unit::controller::{Recovery, next_recovery};
+use dujiang_unit::safety::Rule;
+use dujiang_workflow::{Progress, Step};
+
+use super::cutover::{APPROVAL_TTL, log_bounded, log_waiting, rejected, unit_operation};
+use super::{force_promote, suspend_sync};
+
+/// Operations started per store transaction, and units described per message.
+const BATCH_MAX: usize = 32;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) struct RecoverUnitsWorkflow;
+
+impl Workflow for RecoverUnitsWorkflow {
+    type Params = RecoverUnits;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] =
+        &[Step::new((), "recover").timeout_s(600).point_of_no_return()];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::OperationsCreate);
+    const EVIDENCE: bool = false;
+
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &RecoverUnits,
+    ) -> ApiResult<Admission> {
+        require_person(caller)?;
+        if params.hosts.is_empty() {
+            return Err(ApiError::invalid("params.hosts: name the lost hosts"));
+        }
+
+        for host in &params.hosts {
+            ctx.app.require::<HostSpec>(host.as_str()).await?;
+            if ctx.app.is_reporting(host) {
+                return Err(rejected(format!("{host} is reporting, so it is not lost")));
+            }
+        }
+
+        let cache = ctx.app.cache();
+        let mut risks = Vec::new();
+        for (id, unit) in &cache.units {
+            if let Some((_, waiver)) = assess(&ctx.app, id, unit, decide(&ctx.app, unit, params)) {
+                risks.push(format!("{}: {}", unit.path(), waiver.summary));
+            }
+        }
+
+        let summary = format!(
+            "serve without {}, and give up the commits that only they hold; {}",
+            join(&params.hosts),
+            abridge(&risks)
+        );
+        Ok(Admission {
+            rules: vec![Rule::NothingLost.rejects(&summary)],
+            ..Admission::new(summary).approval(APPROVAL_TTL)
+        })
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RecoverUnits,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let cache = ctx.app.cache();
+        let now = ctx.app.now();
+        let mut pending = Vec::new();
+        let mut manual = Vec::new();
+
+        for (id, unit) in &cache.units {
+            match decide(&ctx.app, unit, params) {
+                Recovery::Complete => {}
+                Recovery::Manual(reason) => manual.push(format!("{}: {reason}", unit.path())),
+                next => {
+                    pending.push(format!("{} does not acknowledge commits yet", unit.path()));
+                    if ctx.txn.writes.len() < BATCH_MAX {
+                        start(ctx, id, unit, next, operation)?;
+                    }
+                }
+            }
+        }
+
+        if !pending.is_empty() {
+            if ctx.txn.writes.is_empty() {
+                log_waiting(operation, pending.swap_remove(0), now);
+            }
+            ctx.retry_after = Some(RETRY_INTERVAL);
+            return Ok(Progress::Waiting);
+        }
+
+        if manual.is_empty() {
+            let reason = "the units serve; `dujiang unit losses` lists the lost transactions once the hosts have returned";
+            operation.status.log("recovered", reason, now);
+        } else {
+            operation.status.fail(
+                "failed",
+                format!("the other units serve; {}", abridge(&manual)),
+                now,
+            );
+        }
+        Ok(Progress::Done)
+    }
+}
+
+fn decide(app: &App, unit: &Unit, params: &RecoverUnits) -> Recovery {
+    next_recovery(
+        &ObservedState::of(app, unit).view(unit, None),
+        &params.hosts,
+    )
+}
+
+/// The operation that takes the step `next`, with its risk; `None` if there is none to start now.
+fn assess(
+    app: &App,
+    id: &UnitId,
+    unit: &Unit,
+    next: Recovery,
+) -> Option<(OperationSpec, Admission)> {
+    match next {
+        Recovery::ForcePromote(to) => {
+            let params = ForcePromote {
+                unit: id.clone(),
+                to,
+            };
+            let waiver = force_promote::assess(app, unit, &params).ok()?;
+            Some((OperationSpec::new(&params), waiver))
+        }
+        Recovery::SuspendSync => {
+            let waiver = suspend_sync::assess(app, unit).ok()?;
+            Some((
+                OperationSpec::new(&SuspendSync { unit: id.clone() }),
+                waiver,
+            ))
+        }
+        Recovery::Complete | Recovery::Wait | Recovery::Manual(_) => None,
+    }
+}
+
+/// Starts the operation for `next` under the parent's approval, unless it is already running.
+fn start(
+    ctx: &mut Context,
+    id: &UnitId,
+    unit: &Unit,
+    next: Recovery,
+    parent: &mut Operation,
+) -> ApiResult<()> {
+    let Some((spec, waiver)) = assess(&ctx.app, id, unit, next) else {
+        return Ok(());
+    };
+
+    let is_same = |other: &Operation| {
+        other.spec.kind == spec.kind && other.status.state != OperationState::Awaiting
+    };
+    if ctx.active_on(id).iter().any(is_same) {
+        return Ok(());
+    }
+
+    let now = ctx.app.now();
+    let mut child = unit_operation(parent, unit, spec, &waiver.summary, now);
+    child.status.approval.clone_from(&parent.status.approval);
+    if let Some(approval) = &mut child.status.approval {
+        approval.data_loss = waiver.data_loss;
+    }
+    ctx.txn.save(&child)?;
+
+    log_bounded(
+        parent,
+        &child.spec.kind,
+        format!("{}: {}", unit.path(), waiver.summary),
+        now,
+    );
+    Ok(())
+}
+
+fn abridge(lines: &[String]) -> String {
+    match lines.len() {
+        0 => "no unit is known to be blocked".to_owned(),
+        1..=BATCH_MAX => lines.join("; "),
+        count => format!(
+            "{}; and {} more",
+            lines[..BATCH_MAX].join("; "),
+            count - BATCH_MAX
+        ),
+    }
+}

@@ -1,0 +1,99 @@
+//! Decides what a unit needs in order to serve without hosts that operators have given up.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::report::{DataState, ReplicaState};
+use dujiang_api::unit::Phase;
+use dujiang_api::{DcId, HostId};
+
+use super::failover::check_force_promote;
+use super::health::is_unusable;
+use super::suspension::check_suspend_sync;
+use crate::view::View;
+
+/// The next step in the recovery of one unit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Recovery {
+    /// It acknowledges commits, or is not affected.
+    Complete,
+    /// The state machine or an agent must act first.
+    Wait,
+    /// The most advanced survivor must be promoted without proof.
+    ForcePromote(DcId),
+    /// No survivor can acknowledge the primary's commits.
+    SuspendSync,
+    /// Operators must restore the unit or choose a replica, for this reason.
+    Manual(&'static str),
+}
+
+/// Decides the next step. A replica on any other host than the `lost` ones is waited for, because it may hold more commits.
+pub fn next_recovery(view: &View, lost: &BTreeSet<HostId>) -> Recovery {
+    let status = &view.unit.status;
+    let replicas = &view.unit.spec.replicas;
+    let is_lost = |dc: &DcId| {
+        view.fresh(dc).is_none() && status.host_in(dc).is_none_or(|host| lost.contains(host))
+    };
+    let survivors: Vec<&DcId> = replicas.iter().filter(|dc| !is_lost(dc)).collect();
+
+    if survivors.len() == replicas.len() || status.phase == Phase::Initializing {
+        return Recovery::Complete;
+    }
+    if survivors.is_empty() {
+        return Recovery::Manual("no replica survived; restore it from a backup");
+    }
+
+    if let Some(ReplicaState::Primary {
+        epoch,
+        open: true,
+        confirmed: Some(set),
+        ..
+    }) = view.fresh(&status.home).map(|report| &report.state)
+        && *epoch == status.epoch
+        && status.phase == Phase::Serving
+        && set.members.iter().filter(|dc| !is_lost(dc)).count() >= usize::from(set.required_acks)
+    {
+        return Recovery::Complete;
+    }
+
+    if survivors.iter().any(|dc| view.fresh(dc).is_none()) {
+        return Recovery::Wait;
+    }
+    if !survivors.iter().any(|dc| view.may_acknowledge(dc)) && check_suspend_sync(view).is_ok() {
+        return Recovery::SuspendSync;
+    }
+
+    choose_promotion(view, &survivors)
+}
+
+fn choose_promotion(view: &View, survivors: &[&DcId]) -> Recovery {
+    let candidates: Vec<_> = survivors
+        .iter()
+        .filter_map(|dc| Some((*dc, view.fresh(dc)?)))
+        .filter(|(_, report)| !is_unusable(report))
+        .collect();
+
+    // The latest primary has everything that its standbys have.
+    let latest = candidates.iter().map(|(_, report)| report.epoch_seen).max();
+    let primary = candidates.iter().find(|(_, report)| {
+        report.data
+            == DataState::Present {
+                primary_epoch: latest,
+            }
+    });
+    let best = primary.or_else(|| candidates.iter().max_by_key(|(_, report)| report.position));
+
+    let Some((to, _)) = best.filter(|(to, _)| check_force_promote(view, to).is_ok()) else {
+        return Recovery::Wait;
+    };
+
+    let is_comparable = candidates
+        .iter()
+        .all(|(_, report)| report.position.is_some());
+    if primary.is_some() || candidates.len() == 1 || is_comparable {
+        Recovery::ForcePromote(DcId::clone(to))
+    } else {
+        Recovery::Manual(
+            "a survivor's WAL position is unknown; choose one with `dujiang unit force-promote`",
+        )
+    }
+}

@@ -1,0 +1,58 @@
+//! What the rest of the agent sees of the member: its report, and a way to have it repaired.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use dujiang_api::member::MemberReport;
+use dujiang_service::clock::boottime_ms;
+use dujiang_service::lock;
+use dujiang_tasks::{TaskError, TaskHandle};
+use serde_json::Value;
+
+use super::fence::Confirmation;
+
+const REPAIR_POLL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Default)]
+pub(crate) struct MemberHandle {
+    published: Mutex<Option<(MemberReport, Confirmation)>>,
+    needs_repair: AtomicBool,
+}
+
+impl MemberHandle {
+    /// The current report; `None` without a member, and until its generation is known.
+    pub(crate) fn report(&self) -> Option<MemberReport> {
+        let (report, confirmation) = lock(&self.published).clone()?;
+        Some(MemberReport {
+            confirmed_age_ms: confirmation.age_ms(boottime_ms()),
+            ..report
+        })
+    }
+
+    pub(super) fn publish(&self, report: MemberReport, confirmation: Confirmation) {
+        *lock(&self.published) = Some((report, confirmation));
+    }
+
+    pub(super) fn is_voting(&self) -> bool {
+        self.report().is_some_and(|report| report.is_voting())
+    }
+
+    /// Has the member added again unless it votes, and waits until it does.
+    pub(crate) async fn repair(&self, task: &TaskHandle) -> Result<Value, TaskError> {
+        self.needs_repair.store(true, Ordering::Relaxed);
+
+        while task.is_assigned() {
+            if self.is_voting() {
+                return Ok(Value::Null);
+            }
+            tokio::time::sleep(REPAIR_POLL).await;
+        }
+
+        Err("the task was withdrawn".into())
+    }
+
+    pub(super) fn take_repair(&self) -> bool {
+        self.needs_repair.swap(false, Ordering::Relaxed) && !self.is_voting()
+    }
+}

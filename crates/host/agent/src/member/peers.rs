@@ -1,0 +1,61 @@
+//! Asks the agents of other hosts about their members. That works without a control plane.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use dujiang_api::host::HostSpec;
+use dujiang_api::member::MemberReport;
+use dujiang_pki::{AllowedPeers, Identity, Role};
+use futures_util::future::join_all;
+
+use crate::error::AgentError;
+use crate::options::mtls_client;
+
+/// Where an agent serves its [`MemberReport`].
+pub(crate) const MEMBER_PATH: &str = "/v1/member";
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A client of agents. Each must present a certificate for the address at which it is asked.
+#[derive(Debug, Clone)]
+pub struct Peers(reqwest::Client);
+
+impl Peers {
+    /// `identity` is any of the platform's.
+    pub fn new(identity: &Identity) -> Result<Self, AgentError> {
+        mtls_client(identity, AllowedPeers::roles(&[Role::Agent])).map(Self)
+    }
+
+    /// The reports of the members at `addresses` that answer within two seconds.
+    pub async fn members(&self, addresses: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, MemberReport> {
+        let mut requests = Vec::new();
+        for address in addresses {
+            requests.push(self.member(*address));
+        }
+
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    /// Whether an agent answers at `address` within two seconds.
+    pub async fn is_running(&self, address: IpAddr) -> bool {
+        self.get(address, "/healthz").await.is_some()
+    }
+
+    async fn member(&self, address: IpAddr) -> Option<(IpAddr, MemberReport)> {
+        let response = self.get(address, MEMBER_PATH).await?;
+        Some((address, response.json().await.ok()?))
+    }
+
+    async fn get(&self, address: IpAddr, path: &str) -> Option<reqwest::Response> {
+        let agent = SocketAddr::new(address, HostSpec::PORT_AGENT);
+        let request = self.0.get(format!("https://{agent}{path}"));
+
+        request
+            .timeout(TIMEOUT)
+            .send()
+            .await
+            .ok()?
+            .error_for_status()
+            .ok()
+    }
+}
