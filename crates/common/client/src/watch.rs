@@ -35,7 +35,7 @@ impl Client {
         let mut round = self.per_endpoint().into_iter();
         loop {
             // Each round has the endpoints of its time.
-            if round.len() == 0 {
+            if round.as_slice().is_empty() {
                 round = self.per_endpoint().into_iter();
             }
             let Some(server) = round.next() else {

@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use dujiang_access::Action;
 use dujiang_api::drill::{Drill, DrillTarget, HostFault};
 use dujiang_api::operation::{OperationSpec, OperationState};
+use dujiang_api::platform::DataCenter;
 use dujiang_api::{Code, HostId, UnitId};
 use dujiang_apiserver::caller::OperatorCertificate;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -21,9 +22,11 @@ use utoipa_axum::routes;
 /// Label of a drill whose fault was injected. An approval covers one fault.
 const INJECTED: &str = "fault-injected";
 const INJECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A region stays down while its recovery awaits approval. This limit applies if the drill never heals it.
+const REGION_RECOVERY_SECONDS: u32 = 20 * 60;
 
 pub(crate) fn routes(routes: &mut Routes) {
-    routes.add(Action::OperationsCreate, routes!(inject));
+    routes.add(Action::OperationsCreate, routes!(inject, heal));
 }
 
 /// Injects the fault of a running drill, at most once. A power failure ends by itself. Requires an operator certificate.
@@ -94,6 +97,26 @@ async fn inject(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Ends the power failure of a drill. Requires an operator certificate.
+#[utoipa::path(delete, path = "/v1/operations/{name}/fault", tag = "operations", operation_id = "heal_fault",
+    params(("name" = String, Path,)), responses((status = 204), (status = 409, description = "Not a drill")))]
+async fn heal(
+    State(app): State<App>,
+    _: OperatorCertificate,
+    Path(name): Path<String>,
+) -> ApiResult<StatusCode> {
+    let operation = app.require::<OperationSpec>(&name).await?;
+    if !operation.spec.is::<Drill>() {
+        return Err(ApiError::new(
+            Code::Rejected,
+            format!("{name} is not a drill"),
+        ));
+    }
+
+    tasks::withdraw(&app, &operation).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, BTreeSet<HostId>)> {
     let cache = app.cache();
     if drill.kind == DrillTarget::Unit {
@@ -103,14 +126,27 @@ fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, BTre
         return Some((HostFault::KillPostmaster { unit }, [host].into()));
     }
 
-    let running = cache
-        .hosts
-        .iter()
-        .filter(|(name, host)| host.spec.dc.as_str() == drill.object && app.is_reporting(name));
+    let is_region = drill.kind == DrillTarget::Region;
+    let is_target = |dc: &DataCenter| {
+        drill.object
+            == if is_region {
+                dc.spec.region.as_str()
+            } else {
+                dc.id()
+            }
+    };
+    let running = cache.hosts.iter().filter(|(name, host)| {
+        cache.datacenters.get(&host.spec.dc).is_some_and(is_target) && app.is_reporting(name)
+    });
     let hosts: BTreeSet<HostId> = running.map(|(name, _)| name.clone()).collect();
     let fault = HostFault::PowerOff {
         operation: operation.to_owned(),
-        seconds: drill.seconds,
+        seconds: drill.seconds
+            + if is_region {
+                REGION_RECOVERY_SECONDS
+            } else {
+                0
+            },
     };
 
     (!hosts.is_empty()).then_some((fault, hosts))

@@ -9,18 +9,12 @@ use bytes::Bytes;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{Kind as _, Revision, UnitId};
+use dujiang_api::{Kind as _, UnitId};
 use dujiang_apiserver::CREDENTIAL_PREFIXES;
 use dujiang_cache::RESTORE_KEY;
 use dujiang_store::backup::BackupEntry;
 use dujiang_store::{Entry, resources};
 use dujiang_unit::controller::mark_stale;
-use jiff::Timestamp;
-
-/// No store commits 2^20 revisions per second, so a revision derived from the clock exceeds all earlier ones.
-const REVISIONS_PER_SECOND_BITS: u32 = 20;
-/// Minimum increase over the backup's revision in case the clock is wrong: years of heartbeats.
-const REVISION_GAP_MIN: u64 = 1 << 32;
 
 /// The parameters of a restore.
 #[derive(Debug, Clone)]
@@ -45,13 +39,6 @@ pub enum RestoreError {
     /// The marker cannot be encoded.
     #[error("cannot encode the restore marker")]
     Marker(#[from] serde_json::Error),
-}
-
-/// The first revision of a store restored at `now`. It exceeds every revision of the replaced store, so clients do not
-/// mistake new data for old.
-pub fn first_revision(backup: Revision, now: Timestamp) -> Revision {
-    let seconds = u64::try_from(now.as_second()).unwrap_or_default();
-    Revision((seconds << REVISIONS_PER_SECOND_BITS).max(backup.0 + REVISION_GAP_MIN))
 }
 
 /// The keys and values of the restored store, sorted by key.
@@ -148,9 +135,11 @@ fn convert(entry: &BackupEntry, restored: &Restored) -> dujiang_store::Result<By
 #[cfg(test)]
 mod tests {
     use dujiang_api::Epoch;
+    use dujiang_api::Revision;
     use dujiang_api::operation::RestoreStore;
     use dujiang_api::unit::Phase;
     use dujiang_unit::controller::UNKNOWN_EPOCH;
+    use jiff::Timestamp;
     use serde_json::{Value, json};
 
     use super::*;
@@ -245,6 +234,18 @@ mod tests {
         assert!(matches!(restore(&["unit-9"]), Err(RestoreError::NoUnit(_))));
     }
 
+    fn first_revision(revision: Revision, at: Timestamp) -> Revision {
+        let restored = Restored {
+            at,
+            taken_at: at,
+            revision,
+            requested_by: String::new(),
+            approved_by: None,
+            lag: BTreeMap::new(),
+        };
+        restored.generation()
+    }
+
     #[test]
     fn revisions_never_decrease() {
         let later = Timestamp::constant(1_800_000_001, 0);
@@ -254,7 +255,7 @@ mod tests {
             "the same backup again"
         );
         assert!(
-            first_revision(first, NOW).0 >= first.0 + REVISION_GAP_MIN,
+            first_revision(first, NOW).0 >= first.0 + (1 << 32),
             "the clock is stopped"
         );
         assert!(

@@ -20,6 +20,9 @@ pub enum DrillTarget {
     /// A unit, which is moved or whose primary is killed.
     #[serde(rename = "units")]
     Unit,
+    /// A region, which is powered off. That can lose acknowledged writes.
+    #[serde(rename = "regions")]
+    Region,
 }
 
 /// Injects a fault or moves a unit under load, and measures the effect on clients.
@@ -83,6 +86,7 @@ impl Params for Drill {
     fn target(&self) -> Target {
         match self.kind {
             DrillTarget::DataCenter => Target::new(DataCenterSpec::PLURAL, &self.object),
+            DrillTarget::Region => Target::new("regions", &self.object),
             DrillTarget::Unit => Target::new(UnitSpec::PLURAL, &self.object),
         }
     }
@@ -101,7 +105,9 @@ impl fmt::Display for Drill {
         match (kind, moves) {
             (_, Some(1)) => write!(f, "move {object}"),
             (_, Some(count)) => write!(f, "move {object} {count} times"),
-            (DrillTarget::DataCenter, None) => write!(f, "power off {object} for {seconds} s"),
+            (DrillTarget::DataCenter | DrillTarget::Region, None) => {
+                write!(f, "power off {object} for {seconds} s")
+            }
             (DrillTarget::Unit, None) => write!(f, "kill the primary of {object}"),
         }?;
 

@@ -23,7 +23,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Goal {
     /// Every unit serves.
     Serving,
-    /// In addition, every replica is in its sync set and every agent and gateway reports.
+    /// In addition, every replica is in its sync set, every etcd member votes, and every agent and gateway reports.
     Healthy,
 }
 
@@ -36,6 +36,15 @@ impl Goal {
             .find_map(|(name, view)| Some(format!("{name} {}", self.unmet_by(view)?)));
         if unit.is_some() || self == Self::Serving {
             return unit;
+        }
+
+        for (name, host) in &status.hosts {
+            if let Some(member) = host.member.as_ref().filter(|member| !member.is_voting()) {
+                return Some(format!(
+                    "the etcd member of {name} is {}: {}",
+                    member.state, member.message
+                ));
+            }
         }
 
         let agents = status

@@ -30,15 +30,10 @@ pub async fn request_and_run(
     options: &Options,
     progress: &dyn Fn(&str),
 ) -> Result<Report, Failure> {
-    let mut operation = None;
-    if let Some(params) = scenario.to_params(options) {
-        let params = Drill {
-            attended: !is_local(&environment.data),
-            ..params
-        };
-        let requested = request(client, &environment.data, &params).await?;
-        operation = Some(await_approval(client, requested, &options.cancel).await?);
-    }
+    let mut params = scenario.to_params(options);
+    params.attended |= !is_local(&environment.data);
+    let requested = request(client, &environment.data, &params).await?;
+    let operation = await_approval(client, requested, &options.cancel).await?;
 
     workflow::execute(
         environment,
@@ -46,7 +41,7 @@ pub async fn request_and_run(
         options,
         progress,
         Some(client),
-        operation,
+        Some(operation),
     )
     .await
 }

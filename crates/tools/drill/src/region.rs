@@ -4,47 +4,35 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_api::operation::{ForcePromote, Operation, OperationState, Params, SuspendSync};
+use dujiang_api::drill::HostFault;
+use dujiang_api::operation::{
+    ForcePromote, Operation, OperationSpec, OperationState, PARENT_LABEL, RecoverUnits,
+};
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::status::Status;
-use dujiang_api::{DcId, RegionId, UnitId};
+use dujiang_api::unit::FailureDomain;
+use dujiang_api::{DcId, HostId, RegionId, UnitId};
 use dujiang_client::{Client, Method};
-use dujiang_install::{DataDir, Failure};
+use dujiang_install::Failure;
+use dujiang_pki::Identity;
 use tokio::time::{Instant, sleep};
 
 use crate::context::{DrillContext, RECOVERY_TIMEOUT, WAIT_TIMEOUT, cancelled_early};
 use crate::environment::{Environment, not_found};
 use crate::faults::{Freeze, is_local};
-use crate::health::{ClientExt as _, Goal, connect};
+use crate::health::{ClientExt as _, Goal};
 use crate::journal::now_us;
 use crate::losses::{Acknowledged, LossReport};
 use crate::protocol::WorkloadRequest;
 use crate::{outage, processes};
 
-/// The lifetime of an approval request.
-const APPROVAL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns the data centers inside and outside `region`. Fails in production, or if etcd would lose its quorum.
+/// Returns the data centers inside and outside `region`.
 pub(crate) async fn partition(
     context: &DrillContext<'_>,
     region: &RegionId,
 ) -> Result<(Vec<DcId>, Vec<DcId>), Failure> {
-    if !is_local(&context.environment.data) {
-        return Err(Failure::rejected(
-            "this drill loses acknowledged writes, and runs only on the machine of `dujiang up`",
-        )
-        .hint("`dujiang drill dc-loss` works on any platform"));
-    }
-
-    let manifest = DataDir::open(&context.environment.data)?.manifest()?;
-    if manifest.settings.production {
-        return Err(Failure::rejected(
-            "this drill loses acknowledged writes, and the platform is in production",
-        )
-        .hint("`dujiang drill dc-loss` loses none"));
-    }
-
     let mut lost = Vec::new();
     let mut survivors = Vec::new();
     for dc in context
@@ -68,18 +56,6 @@ pub(crate) async fn partition(
         return Err(Failure::usage(format!("{region} is the only region")));
     }
 
-    let members = manifest.members();
-    let total = members.len();
-    let inside = members.keys().filter(|dc| lost.contains(dc)).count();
-    if inside > 0 && 2 * inside >= total {
-        return Err(Failure::rejected(format!(
-            "etcd would lose its quorum: {inside} of {total} members are in {region}"
-        ))
-        .hint(
-            "add a witness to the manifest; without one, recovery needs `dujiang store recover`",
-        ));
-    }
-
     Ok((lost, survivors))
 }
 
@@ -91,36 +67,99 @@ pub(crate) async fn run(
     lag: Duration,
     approver: Option<&Path>,
 ) -> Result<(), Failure> {
-    let data = &context.environment.data;
     let cancel = &context.options.cancel;
-    let approver = approver.map(|file| connect(data, Some(file))).transpose()?;
+    let approver = approver
+        .map(|file| connect_as(&context.client, file))
+        .transpose()?;
     let (lost, survivors) = partition(context, region).await?;
+    let hosts: BTreeSet<HostId> = before
+        .hosts
+        .iter()
+        .filter(|(_, host)| lost.contains(&host.dc))
+        .map(|(name, _)| name.clone())
+        .collect();
     let affected: Vec<_> = before
         .units
         .keys()
         .filter(|name| lost.contains(&before.units[*name].unit.status.home))
         .collect();
 
+    let is_local = is_local(&context.environment.data);
+    let injected_at = if is_local {
+        // The commits of any other unit would only block.
+        let mut stalled = affected.clone();
+        stalled.retain(|name| {
+            before.units[*name].unit.spec.failure_domain == FailureDomain::DataCenter
+        });
+
+        let _freezes = stall_replication(context, &stalled, &survivors, lag).await?;
+        context.power_off(operation, lost)?
+    } else {
+        context.event(
+            operation,
+            "injected",
+            &format!("killing the processes on the hosts of {region}"),
+        );
+        context
+            .inject_through_api(operation, HostFault::POWER_OFF_DELAY)
+            .await?
+    };
+    context.notify_workload(WorkloadRequest::AfterFault).await?;
+
+    for name in affected {
+        context.report.losses.entry(name.clone()).or_default();
+    }
+    let serving = cancel
+        .run_until_cancelled(Box::pin(recover(context, hosts, approver.as_ref())))
+        .await;
+    let serving = serving.and_then(|result| context.tolerate(result));
+    context.report.serving_after_s = serving.map(|()| injected_at.elapsed().as_secs_f64());
+
+    // Only writes from here on show that the survivors serve.
+    context.fault.injected_us = now_us();
+    (context.progress)("serving without the region");
+    context.sleep_until(Instant::now() + context.duration).await;
+
+    if !is_local {
+        let path = format!("/v1/operations/{}/fault", operation.name());
+        context.client.request(Method::DELETE, &path).send().await?;
+    }
+    Ok(())
+}
+
+fn connect_as(client: &Client, certificate: &Path) -> Result<Client, Failure> {
+    let identity = Identity::from_file(certificate).map_err(Failure::file("read", certificate))?;
+    Ok(Client::new(&client.endpoints(), &identity)?)
+}
+
+/// Freezes the surviving replicas of `units`, and returns once they are `lag` behind their last commit in the sync set.
+async fn stall_replication(
+    context: &mut DrillContext<'_>,
+    units: &[&UnitId],
+    survivors: &[DcId],
+    lag: Duration,
+) -> Result<Vec<Freeze>, Failure> {
     (context.progress)("stalling replication to the surviving data centers");
     let mut freezes = Vec::new();
-    for (dc, unit) in survivors
-        .iter()
-        .flat_map(|dc| affected.iter().map(move |unit| (dc, unit)))
-    {
-        let freeze = processes::replica(data, dc, unit).and_then(Freeze::inject);
-        freezes.push(
-            freeze.map_err(|error| {
+    for dc in survivors {
+        for unit in units {
+            let freeze =
+                processes::replica(&context.environment.data, dc, unit).and_then(Freeze::inject);
+            freezes.push(freeze.map_err(|error| {
                 Failure::because(format!("cannot freeze {unit} in {dc}"), &error)
-            })?,
-        );
+            })?);
+        }
     }
+
     let still_synchronous = |status: &Status| {
-        let name = affected.iter().find(|name| {
+        let name = units.iter().find(|name| {
             let set = status.units[**name].unit.status.desired_set();
             set.is_none_or(|set| set.members.iter().any(|dc| survivors.contains(dc)))
         })?;
         Some(format!("{name} still has a frozen replica in its sync set"))
     };
+
+    let cancel = &context.options.cancel;
     let stalled = cancel
         .run_until_cancelled(context.wait_for(WAIT_TIMEOUT, still_synchronous))
         .await;
@@ -129,117 +168,71 @@ pub(crate) async fn run(
         .run_until_cancelled(sleep(lag))
         .await
         .ok_or_else(cancelled_early)?;
-    let injected_at = context.power_off(operation, lost)?;
-    drop(freezes);
-    context.notify_workload(WorkloadRequest::AfterFault).await?;
 
-    for name in &affected {
-        context.report.losses.entry((*name).clone()).or_default();
-    }
-    let serving = cancel
-        .run_until_cancelled(recover(context, &affected, &survivors, approver.as_ref()))
-        .await;
-    let serving = serving.and_then(|result| context.tolerate(result));
-    context.report.serving_after_s = serving.map(|()| injected_at.elapsed().as_secs_f64());
-    // Only writes from here on show that the survivors serve.
-    context.fault.injected_us = now_us();
-    (context.progress)("serving without the region");
-    context.sleep_until(Instant::now() + context.duration).await;
-    Ok(())
+    Ok(freezes)
 }
 
-/// Waits until automatic failover is blocked, then forces the promotions and waits until all units serve.
+/// Waits until every automatic failover has happened or is blocked, and then recovers the units as the runbook does.
 async fn recover(
     context: &mut DrillContext<'_>,
-    affected: &[&UnitId],
-    survivors: &[DcId],
+    hosts: BTreeSet<HostId>,
     approver: Option<&Client>,
 ) -> Result<(), Failure> {
-    let not_blocked = |status: &Status| {
-        let name = affected
-            .iter()
-            .find(|name| !status.units[**name].waiting.starts_with("nothing-lost"))?;
-        Some(format!("{name}: {}", status.units[*name].waiting))
+    let undecided = |status: &Status| {
+        let mut reporting = status.hosts.iter().filter(|(_, host)| host.reporting);
+        if let Some((name, _)) = reporting.find(|(name, _)| hosts.contains(*name)) {
+            return Some(format!("{name} is still reporting"));
+        }
+
+        let (name, view) = status.units.iter().find(|(_, view)| {
+            !view.is_home_reporting() && !view.waiting.starts_with("nothing-lost")
+        })?;
+        Some(format!("{name}: {}", view.waiting))
     };
-    let status = context.wait_for(WAIT_TIMEOUT, not_blocked).await?;
+    let blocked = context.wait_for(WAIT_TIMEOUT, undecided).await?;
+    let parent = run_approved(context, &RecoverUnits { hosts }, approver).await?;
 
-    for &name in affected {
-        let view = &status.units[name];
-        let position = |dc| {
-            view.replicas
-                .get(dc)
-                .filter(|replica| replica.reporting)?
-                .report
-                .as_ref()?
-                .position
-        };
-
-        let candidate = survivors
-            .iter()
-            .filter_map(|dc| Some((position(dc)?, dc)))
-            .max();
-        let (_, to) =
-            candidate.ok_or_else(|| Failure::failed(format!("no replica of {name} survived")))?;
-        let promotion = submit_approved(
-            context,
-            &ForcePromote {
-                unit: name.clone(),
-                to: to.clone(),
-            },
-            approver,
-        )
-        .await?;
-
-        let loss = context.report.losses.entry(name.clone()).or_default();
-        loss.blocked_by.clone_from(&view.waiting);
-        if let Some(data_loss) = promotion
-            .status
-            .approval
-            .and_then(|approval| approval.data_loss)
+    for child in context
+        .client
+        .resources::<OperationSpec>()
+        .list(None)
+        .await?
+    {
+        if child.metadata.labels.get(PARENT_LABEL) != Some(&parent)
+            || child.status.state.is_unsuccessful()
         {
-            loss.estimate = data_loss.lag;
-            loss.unreported_ms = data_loss.unreported_ms;
+            continue;
         }
-    }
 
-    // A single data center has no standby to acknowledge commits.
-    if survivors.len() == 1 {
-        for name in status.units.keys() {
-            submit_approved(context, &SuspendSync { unit: name.clone() }, approver).await?;
-        }
-    }
-
-    let unmet = |status: &Status| {
-        let blocked = status.units.iter().find(|(_, view)| {
-            view.unit
+        if let Some(ForcePromote { unit, .. }) = child.spec.parse()
+            && let Some(view) = blocked.units.get(&unit)
+            && let Some(estimate) = child
                 .status
-                .desired_set()
-                .is_none_or(|set| set.members.len() < usize::from(set.required_acks))
-        });
-        blocked
-            .map(|(name, _)| format!("{name} is waiting for standbys"))
-            .or_else(|| Goal::Serving.unmet(status))
-    };
+                .approval
+                .and_then(|approval| approval.data_loss)
+        {
+            let loss = context.report.losses.entry(unit).or_default();
+            loss.blocked_by.clone_from(&view.waiting);
+            loss.estimate = estimate.lag;
+            loss.unreported_ms = estimate.unreported_ms;
+        }
+        context.report.approved_operations.push(child.metadata.name);
+    }
 
-    context.wait_for(RECOVERY_TIMEOUT, unmet).await.map(drop)
+    context
+        .wait_for(RECOVERY_TIMEOUT, |status| Goal::Serving.unmet(status))
+        .await
+        .map(drop)
 }
 
-/// Requests an operation and approves it as `approver`, or waits for another operator to.
-async fn submit_approved(
-    context: &mut DrillContext<'_>,
-    params: &impl Params,
+/// Requests the recovery, approves it as `approver` or waits for another operator to, and returns its name when it is done.
+async fn run_approved(
+    context: &DrillContext<'_>,
+    params: &RecoverUnits,
     approver: Option<&Client>,
-) -> Result<Operation, Failure> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let mut operation = loop {
-        match context.client.submit(params).await {
-            // The request is rejected until the unit's previous operation has finished.
-            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-            result => break result?,
-        }
-    };
+) -> Result<String, Failure> {
+    let mut operation = context.client.submit(params).await?;
     let name = operation.metadata.name.clone();
-
     if let Some(approver) = approver {
         operation = approver
             .request(Method::POST, &format!("/v1/operations/{name}/approve"))
@@ -247,24 +240,23 @@ async fn submit_approved(
             .await?;
     }
 
-    let deadline = Instant::now() + APPROVAL_TIMEOUT;
-    while operation.status.state == OperationState::Awaiting && Instant::now() < deadline {
-        (context.progress)(&format!(
-            "another operator must approve: dujiang approve {name}"
-        ));
+    // The server ends it if it is not approved or completed in time.
+    while !operation.status.state.is_finished() {
+        if operation.status.state == OperationState::Awaiting {
+            (context.progress)(&format!(
+                "another operator must approve: dujiang approve {name}"
+            ));
+        }
         sleep(POLL_INTERVAL).await;
         operation = context.client.operation(&name).await?;
     }
 
-    let state = operation.status.state;
-    if state == OperationState::Awaiting || state.is_unsuccessful() {
+    if operation.status.state.is_unsuccessful() {
         return Err(Failure::failed(format!(
             "{name} failed or was not approved"
         )));
     }
-
-    context.report.approved_operations.push(name);
-    Ok(operation)
+    Ok(name)
 }
 
 /// Completes each unit's data loss from the loss manifests, and returns the idempotency keys they list.

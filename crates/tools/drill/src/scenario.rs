@@ -31,7 +31,7 @@ pub enum Scenario {
     RegionLoss {
         /// The region whose data centers all fail.
         region: RegionId,
-        /// How long replication is stalled first.
+        /// How long replication is stalled first, on the machine of `dujiang up`.
         lag: Duration,
         /// Certificate of the operator who approves forced promotions. Without it the drill waits for approvals.
         approver: Option<PathBuf>,
@@ -116,24 +116,24 @@ impl Scenario {
         environment?.with_token(client).await
     }
 
-    /// The operation's parameters. A region loss has none, because it must not be requestable through the API.
-    pub(crate) fn to_params(&self, options: &Options) -> Option<Drill> {
+    /// The operation's parameters.
+    pub(crate) fn to_params(&self, options: &Options) -> Drill {
         let (kind, object, moves) = match self {
             Self::DcLoss(dc) => (DrillTarget::DataCenter, dc.to_string(), None),
             Self::PrimaryCrash(unit) => (DrillTarget::Unit, unit.to_string(), None),
             Self::Moves(unit, count) => (DrillTarget::Unit, unit.to_string(), Some(*count)),
-            Self::RegionLoss { .. } => return None,
+            Self::RegionLoss { region, .. } => (DrillTarget::Region, region.to_string(), None),
         };
         let seconds = u32::try_from(self.duration(options.duration).as_secs()).unwrap_or(u32::MAX);
 
-        Some(Drill {
+        Drill {
             kind,
             object,
             moves,
             seconds,
             rate: options.load.rate,
-            attended: false,
-        })
+            attended: kind == DrillTarget::Region,
+        }
     }
 
     pub(crate) fn from_params(
@@ -141,6 +141,13 @@ impl Scenario {
     ) -> Result<(Self, LoadSpec, Option<Duration>), Failure> {
         let scenario = match (&params.kind, params.moves) {
             (DrillTarget::DataCenter, _) => DcId::new(&params.object).map(Self::DcLoss),
+            (DrillTarget::Region, _) => {
+                RegionId::new(&params.object).map(|region| Self::RegionLoss {
+                    region,
+                    lag: Self::LAG,
+                    approver: None,
+                })
+            }
             (DrillTarget::Unit, None) => UnitId::new(&params.object).map(Self::PrimaryCrash),
             (DrillTarget::Unit, Some(count)) => {
                 UnitId::new(&params.object).map(|unit| Self::Moves(unit, count))
@@ -203,7 +210,7 @@ mod tests {
                 journal: PathBuf::new(),
                 cancel: CancellationToken::new(),
             };
-            assert_eq!(scenario.to_params(&options), Some(params));
+            assert_eq!(scenario.to_params(&options), params);
         }
 
         assert!(Scenario::from_params(&drill(DrillTarget::Unit, "NO NAME", None)).is_err());

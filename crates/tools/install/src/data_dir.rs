@@ -296,11 +296,6 @@ impl DataDir {
         self.join(HOSTS_DIR).join(dc.as_str())
     }
 
-    /// The data directory of a host's etcd member.
-    pub fn etcd_dir(&self) -> PathBuf {
-        self.join("etcd")
-    }
-
     fn replica_dirs(&self) -> impl Iterator<Item = PathBuf> {
         children(&self.join(HOSTS_DIR))
             .chain([self.path.clone()])

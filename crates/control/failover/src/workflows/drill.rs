@@ -3,7 +3,7 @@
 use dujiang_access::Action;
 use dujiang_api::drill::{Drill, DrillTarget};
 use dujiang_api::operation::{Operation, OperationState};
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::platform::{DataCenter, DataCenterSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -50,7 +50,8 @@ impl Workflow for DrillWorkflow {
             (DrillTarget::DataCenter, None) => {
                 drop(ctx.app.require::<DataCenterSpec>(&params.object).await?);
             }
-            (DrillTarget::DataCenter, Some(_)) => {
+            (DrillTarget::Region, None) => check_region_loss(ctx, caller, params)?,
+            (DrillTarget::DataCenter | DrillTarget::Region, Some(_)) => {
                 return Err(ApiError::invalid("params.moves: only units can be moved"));
             }
         }
@@ -88,4 +89,47 @@ impl Workflow for DrillWorkflow {
     async fn run(_: &mut Context, _: &Drill, (): (), _: &mut Operation) -> ApiResult<Progress> {
         Err(rejected("drills run outside the server"))
     }
+}
+
+/// This drill loses acknowledged writes, and needs the control plane to recover.
+fn check_region_loss(ctx: &Context, caller: &Caller, params: &Drill) -> ApiResult<()> {
+    let cache = ctx.app.cache();
+    let region = &params.object;
+    if cache.settings().production {
+        return Err(rejected(
+            "this drill loses acknowledged writes, and the platform is in production; `dujiang drill dc-loss` loses none",
+        ));
+    }
+    if !params.attended || !caller.has_certificate() {
+        return Err(rejected(
+            "this drill loses acknowledged writes; run `dujiang drill region-loss` with an operator certificate",
+        ));
+    }
+
+    let is_inside = |dc: &DataCenter| dc.spec.region.as_str() == region;
+    if !cache.datacenters.values().any(is_inside) {
+        return Err(ApiError::not_found("Region", region));
+    }
+
+    let members = || {
+        cache
+            .hosts
+            .iter()
+            .filter(|(_, host)| host.spec.is_store_member())
+    };
+    let total = members().count();
+    let remaining = members()
+        .filter(|(name, host)| {
+            ctx.app.is_reporting(name)
+                && !cache.datacenters.get(&host.spec.dc).is_some_and(is_inside)
+        })
+        .count();
+    if total > 0 && 2 * remaining <= total {
+        return Err(rejected(format!(
+            "etcd would lose its quorum: {remaining} of {total} members run outside {region}; \
+             add a witness, or rehearse docs/runbooks/RegionLoss.md"
+        )));
+    }
+
+    Ok(())
 }

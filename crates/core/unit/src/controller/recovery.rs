@@ -35,7 +35,9 @@ pub fn next_recovery(view: &View, lost: &BTreeSet<HostId>) -> Recovery {
     };
     let survivors: Vec<&DcId> = replicas.iter().filter(|dc| !is_lost(dc)).collect();
 
-    if survivors.len() == replicas.len() || status.phase == Phase::Initializing {
+    let is_electing = matches!(status.phase, Phase::Electing | Phase::Promoting { .. });
+    let is_unused = status.phase == Phase::Initializing || view.unit.metadata.deleted_at.is_some();
+    if is_unused || survivors.len() == replicas.len() && !is_electing {
         return Recovery::Complete;
     }
     if survivors.is_empty() {
@@ -44,7 +46,6 @@ pub fn next_recovery(view: &View, lost: &BTreeSet<HostId>) -> Recovery {
 
     if let Some(ReplicaState::Primary {
         epoch,
-        open: true,
         confirmed: Some(set),
         ..
     }) = view.fresh(&status.home).map(|report| &report.state)

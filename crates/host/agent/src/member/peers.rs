@@ -36,26 +36,14 @@ impl Peers {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Whether an agent answers at `address` within two seconds.
-    pub async fn is_running(&self, address: IpAddr) -> bool {
-        self.get(address, "/healthz").await.is_some()
-    }
-
     async fn member(&self, address: IpAddr) -> Option<(IpAddr, MemberReport)> {
-        let response = self.get(address, MEMBER_PATH).await?;
-        Some((address, response.json().await.ok()?))
-    }
-
-    async fn get(&self, address: IpAddr, path: &str) -> Option<reqwest::Response> {
         let agent = SocketAddr::new(address, HostSpec::PORT_AGENT);
-        let request = self.0.get(format!("https://{agent}{path}"));
+        let request = self.0.get(format!("https://{agent}{MEMBER_PATH}"));
+        let response = request.timeout(TIMEOUT).send().await.ok()?;
 
-        request
-            .timeout(TIMEOUT)
-            .send()
-            .await
-            .ok()?
-            .error_for_status()
-            .ok()
+        Some((
+            address,
+            response.error_for_status().ok()?.json().await.ok()?,
+        ))
     }
 }

@@ -13,9 +13,7 @@ use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::PLACED;
 use dujiang_api::unit::{Durability, Phase};
 use dujiang_api::{ConditionStatus, DcId};
-use dujiang_install::{DataDir, Failure};
-use dujiang_service::process::Record;
-use dujiang_service::{files, proc};
+use dujiang_install::Failure;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::context::Context;
@@ -81,11 +79,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             ""
         };
         let tables = render(&status, args.output == StatusFormat::Wide, paint);
-        output::bytes(
-            [clear_screen, &tables, &paragraphs(witness(context), paint)]
-                .concat()
-                .as_bytes(),
-        )
+        output::bytes([clear_screen, &tables].concat().as_bytes())
     };
 
     context.block_on(async {
@@ -104,29 +98,37 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     })
 }
 
-/// A witness does not report to the API server, so its state is read from the local data directory.
-fn witness(context: &Context) -> Option<Cell> {
-    let name = DataDir::open(context.data())
-        .ok()?
-        .manifest()
-        .ok()?
-        .witness?
-        .name;
-    let record =
-        files::read_json::<Record>(&context.data().join(format!("dc/{name}/run/etcd.json")));
-    let is_running = record.ok().flatten().is_some_and(|record| {
-        proc::stat(record.pid)
-            .is_ok_and(|stat| stat.is_alive() && stat.start_ticks == record.start_ticks)
-    });
+/// Counts the voting etcd members, and says what is wrong with each other one.
+fn store_members(status: &Status, add: &mut impl FnMut(Tone, String)) {
+    let members: Vec<_> = status
+        .hosts
+        .iter()
+        .filter_map(|(name, host)| Some((name, host.member.as_ref()?)))
+        .collect();
+    if members.is_empty() {
+        return;
+    }
 
-    Some(if is_running {
-        format!("the witness {name} is running").into()
-    } else {
-        Cell::new(
-            format!("the witness {name} is down: etcd would lose its quorum with either region"),
+    let voting = members
+        .iter()
+        .filter(|(_, member)| member.is_voting())
+        .count();
+    add(
+        Tone::Plain,
+        format!("etcd members voting: {voting} of {}", members.len()),
+    );
+
+    for (name, member) in members.iter().filter(|(_, member)| !member.is_voting()) {
+        let cause = if member.message.is_empty() {
+            "its agent does not report it"
+        } else {
+            &member.message
+        };
+        add(
             Tone::Bad,
-        )
-    })
+            format!("etcd member {name} ({}): {cause}", member.state),
+        );
+    }
 }
 
 /// Renders the status as tables, followed by warnings and operations in progress.
@@ -362,6 +364,7 @@ fn notes(status: &Status) -> Vec<Cell> {
         add(Tone::Bad, format!("store alarm: {alarm}"));
     }
 
+    store_members(status, &mut add);
     for (name, host) in &status.hosts {
         if let Some(problem) = &host.credential_problem {
             add(Tone::Bad, problem.clone());

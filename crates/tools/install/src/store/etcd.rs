@@ -1,203 +1,140 @@
 //! Reads and creates etcd data directories offline, through a temporary single-member cluster.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dujiang_agent::{ETCD, peer_url};
-use dujiang_api::{DcId, Revision};
+use dujiang_agent::member::{etcd_program, peer_url};
+use dujiang_api::Revision;
 use dujiang_pki::{EtcdFiles, Identity, KeyStore, Role, SpiffeId};
-use dujiang_service::{files, ports};
+use dujiang_service::ports;
 use dujiang_store::backup::Snapshot;
 use dujiang_store::{EtcdStore, Store as _};
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::data_dir::DataDir;
 use crate::failure::Failure;
+use crate::host::HostConfig;
 
-const ETCDCTL: &str = "/usr/bin/etcdctl";
-const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Enough for a snapshot of 512 MiB.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Reads all records of a stopped member. Works on a copy, so that the member's data stays unchanged.
-pub(super) async fn read_member(data: &DataDir, dc: &DcId) -> Result<Snapshot, Failure> {
-    let member = data.etcd_dir(dc);
-    let scratch = data.join("run/recover");
-    let copy = scratch.join("etcd");
-    files::remove_dir(&scratch)
-        .and_then(|()| files::create_private_dir(&scratch))
-        .and_then(|()| files::copy_dir(&member, &copy))
-        .map_err(Failure::file("copy", &member))?;
-
-    let etcd = Box::pin(TemporaryEtcd::start(data, &copy, dc)).await?;
+/// Reads all records from `copy`, a copy of a member's directory, which no member can use afterwards.
+pub(super) async fn read(
+    data: &DataDir,
+    host: &HostConfig,
+    copy: &Path,
+) -> Result<Snapshot, Failure> {
+    let etcd = Box::pin(TemporaryEtcd::start(
+        data,
+        host,
+        copy,
+        "--force-new-cluster",
+    ))
+    .await?;
     let listing = etcd
         .store
         .list("")
         .await
-        .map_err(Failure::file("read", &member))?;
+        .map_err(Failure::file("read", copy))?;
     etcd.stop().await?;
-    files::remove_dir(&scratch).map_err(Failure::file("remove", &scratch))?;
 
-    Snapshot::of(&listing).map_err(Failure::file("read", &member))
+    Snapshot::of(&listing).map_err(Failure::file("read", copy))
 }
 
-/// Creates the data directory `staging/NAME` of each member of a new cluster that holds `entries`.
-pub(super) async fn create_cluster(
+/// Creates `dir` for the host as the only member of a new cluster that holds `entries`, which are sorted by key.
+pub(super) async fn create(
     data: &DataDir,
-    staging: &Path,
-    members: &BTreeMap<DcId, IpAddr>,
-    revision: Revision,
+    host: &HostConfig,
+    dir: &Path,
+    generation: Revision,
     entries: &[(String, Bytes)],
 ) -> Result<(), Failure> {
-    let first = members
-        .keys()
-        .next()
-        .ok_or_else(|| Failure::failed("the new cluster has no members"))?;
-    let seed = staging.join("seed.etcd");
-    let snapshot = staging.join("snapshot.db");
-    let mut etcd = Box::pin(TemporaryEtcd::start(data, &seed, first)).await?;
-    etcd.store
-        .fill(revision, entries)
+    // The token determines the cluster's ID, so etcd rejects the members of any other generation.
+    let token = format!("--initial-cluster-token=dujiang-{generation}");
+    let mut etcd = Box::pin(TemporaryEtcd::start(data, host, dir, &token)).await?;
+    Box::pin(etcd.store.fill(generation, entries))
         .await
-        .map_err(Failure::file("write", &seed))?;
-    let written = etcd
+        .map_err(Failure::file("write", dir))?;
+
+    let listing = etcd
         .store
         .list("")
         .await
-        .map_err(Failure::file("read", &seed))?
-        .entries;
-    if !written
+        .map_err(Failure::file("read", dir))?;
+    let written = listing
+        .entries
         .into_iter()
-        .map(|entry| (entry.key, entry.value))
-        .eq(entries.iter().cloned())
-    {
+        .map(|entry| (entry.key, entry.value));
+    if !written.eq(entries.iter().cloned()) {
         return Err(Failure::failed(
             "the new store differs from the records written to it",
         ));
     }
-    etcdctl(|save| {
-        save.args(["--endpoints", &etcd.endpoint])
-            .args(etcd.files.client_options());
-        save.args(["snapshot", "save"]).arg(&snapshot)
-    })
-    .await?;
-    etcd.stop().await?;
 
-    let cluster: Vec<String> = members
-        .iter()
-        .map(|(dc, &host)| format!("{dc}={}", peer_url(host)))
-        .collect();
-    for (dc, &host) in members {
-        etcdctl(|restore| {
-            restore
-                .args(["snapshot", "restore"])
-                .arg(&snapshot)
-                .arg("--data-dir")
-                .arg(staging.join(dc.as_str()));
-            restore.args([
-                "--name",
-                dc.as_str(),
-                "--initial-cluster",
-                &cluster.join(","),
-            ]);
-            restore.args(["--initial-advertise-peer-urls", &peer_url(host)]);
-
-            // A new cluster token keeps members of the replaced cluster from joining.
-            restore.args(["--initial-cluster-token", &format!("dujiang-{revision}")])
-        })
-        .await?;
-    }
-    Ok(())
+    etcd.stop().await
 }
 
-/// A private single-member cluster on a free loopback port, whose data is discarded afterwards.
+/// The host's member as a cluster of its own. It listens on free loopback ports, where no other member finds it.
 struct TemporaryEtcd {
     child: Child,
-    endpoint: String,
-    files: EtcdFiles,
-    store: EtcdStore,
+    store: Box<EtcdStore>,
 }
 
 impl TemporaryEtcd {
-    /// Starts etcd on `dir`. Existing data becomes a new cluster without the other members.
-    async fn start(data: &DataDir, dir: &Path, name: &DcId) -> Result<Self, Failure> {
-        let (files, identity) = identities(data, dir, name)
+    async fn start(
+        data: &DataDir,
+        host: &HostConfig,
+        dir: &Path,
+        flag: &str,
+    ) -> Result<Self, Failure> {
+        let (files, identity) = identities(data, host, dir)
             .map_err(|error| Failure::because("cannot load the store CA", &error))?;
-        let free_url = || {
-            let port =
-                ports::reserve().map_err(|error| Failure::because("cannot reserve a port", &error));
-            port.map(|port| format!("https://127.0.0.1:{port}"))
-        };
         let endpoint = free_url()?;
-        let peer = free_url()?;
-        let mut command = Command::new(ETCD);
-        command
-            .args(["--name", name.as_str(), "--data-dir"])
+        let peer = peer_url(host.spec.address);
+        let log = dir.with_extension("log");
+        let stderr = std::fs::File::create(&log).map_err(Failure::file("create", &log))?;
+
+        let mut child = Command::new(etcd_program().map_err(Failure::failed)?)
+            .args(["--name", host.name.as_str(), flag, "--data-dir"])
             .arg(dir)
-            .args(files.member_options());
-        command.args([
-            "--listen-client-urls",
-            &endpoint,
-            "--advertise-client-urls",
-            &endpoint,
-        ]);
-        command.args([
-            "--listen-peer-urls",
-            &peer,
-            "--initial-advertise-peer-urls",
-            &peer,
-        ]);
-        command.args([
-            "--initial-cluster",
-            &format!("{name}={peer}"),
-            "--log-level",
-            "error",
-        ]);
-        command.args(dir.exists().then_some("--force-new-cluster"));
-        command
+            .args(files.member_options())
+            .args([
+                format!("--listen-client-urls={endpoint}"),
+                format!("--advertise-client-urls={endpoint}"),
+                format!("--listen-peer-urls={}", free_url()?),
+                format!("--initial-advertise-peer-urls={peer}"),
+                format!("--initial-cluster={}={peer}", host.name),
+            ])
+            // It elects itself, so it need not wait for anyone.
+            .args(["--heartbeat-interval=20", "--election-timeout=200"])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .kill_on_drop(true);
+            .stderr(stderr)
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|error| Failure::because("cannot run etcd", &error))?;
 
-        let mut child = command.spawn().map_err(|error| {
-            Failure::because(format!("cannot run {ETCD}"), &error)
-                .hint("install it with `apt-get install etcd-server`")
-        })?;
         let deadline = Instant::now() + START_TIMEOUT;
-        while Instant::now() < deadline {
-            if let Ok(Some(status)) = child.try_wait() {
-                return Err(Failure::failed(format!(
-                    "etcd exited while opening {}: {status}",
-                    dir.display()
-                )));
+        while Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
+            if let Ok(store) = Box::pin(EtcdStore::connect(&[endpoint.as_str()], &identity)).await {
+                let store = Box::new(store);
+                return Ok(Self { child, store });
             }
-
-            if let Ok(store) = EtcdStore::connect(&[endpoint.as_str()], &identity).await {
-                return Ok(Self {
-                    child,
-                    endpoint,
-                    files,
-                    store,
-                });
-            }
-
             sleep(POLL_INTERVAL).await;
         }
 
-        Err(Failure::failed(format!(
-            "etcd timed out while opening {}",
-            dir.display()
-        )))
+        Err(
+            Failure::failed(format!("etcd cannot open {}", dir.display()))
+                .hint(format!("see {}", log.display())),
+        )
     }
 
+    /// Everything that etcd has acknowledged is on disk.
     async fn stop(mut self) -> Result<(), Failure> {
         self.child
             .kill()
@@ -206,44 +143,24 @@ impl TemporaryEtcd {
     }
 }
 
+fn free_url() -> Result<String, Failure> {
+    let port =
+        ports::reserve().map_err(|error| Failure::because("cannot reserve a port", &error))?;
+    Ok(format!("https://127.0.0.1:{port}"))
+}
+
 /// Issues the member's certificate, stored next to `dir`, and a client identity.
 fn identities(
     data: &DataDir,
+    host: &HostConfig,
     dir: &Path,
-    name: &DcId,
 ) -> Result<(EtcdFiles, Identity), dujiang_pki::Error> {
     let ca = KeyStore::open(data.path())?.store_ca();
     let file = dir.with_extension("pem");
-    let member = SpiffeId::in_dc(ca.platform(), name, Role::Store);
+    let member = SpiffeId::in_dc(ca.platform(), &host.spec.dc, Role::Store);
     ca.issue_for(&member, &[Ipv4Addr::LOCALHOST.into()], CERTIFICATE_LIFETIME)?
         .write(&file)?;
+
     let client = SpiffeId::control(ca.platform());
     Ok((EtcdFiles::of(&file)?, Identity::from_ca(ca, &client, &[])?))
-}
-
-/// Runs etcdctl with the arguments that `configure` adds, and returns its standard output.
-pub(crate) async fn etcdctl(
-    configure: impl FnOnce(&mut Command) -> &mut Command,
-) -> Result<Vec<u8>, Failure> {
-    let mut command = Command::new(ETCDCTL);
-    configure(&mut command)
-        .env("ETCDCTL_API", "3")
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-
-    let output = timeout(SNAPSHOT_TIMEOUT, command.output()).await;
-    let output = output
-        .map_err(|_| Failure::failed("etcdctl timed out"))?
-        .map_err(|error| {
-            Failure::because(format!("cannot run {ETCDCTL}"), &error)
-                .hint("install it with `apt-get install etcd-client`")
-        })?;
-    if output.status.success() {
-        return Ok(output.stdout);
-    }
-
-    Err(Failure::failed(format!(
-        "etcdctl failed: {}",
-        String::from_utf8_lossy(&output.stderr).trim()
-    )))
 }

@@ -1,11 +1,15 @@
-//! Offline replacement of the control store: restore from a backup, and recovery from the last etcd member.
+//! Replaces the control store without a control plane: restores a backup, or recovers the last etcd member.
+//!
+//! Both create a cluster of one member in a new generation. The other members' agents notice that, and join it.
 
 mod authn;
+mod control_host;
 mod etcd;
+mod records;
 pub mod recovery;
-mod replace;
+mod restore;
 
 pub use authn::authenticate;
-pub(crate) use etcd::etcdctl;
-pub(crate) use replace::resume;
-pub use replace::{Replacement, restore};
+pub use control_host::ControlHost;
+pub use records::Replacement;
+pub use restore::{RestoreOptions, reinstall, restore};

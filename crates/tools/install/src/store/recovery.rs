@@ -1,97 +1,199 @@
-//! Four-eyes recovery of the control store from its last etcd member, after a loss of quorum.
+//! Four-eyes recovery from the loss of the store's quorum, on any surviving control host.
 //!
-//! The store is unavailable, so the operation awaits its approval in a file in the data directory.
+//! The store is unavailable, so the request awaits its approval in a file. The approval also covers `recover-units` for the
+//! hosts that were unreachable at the request, which the new control plane finds in its store.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
-use dujiang_api::operation::{Operation, OperationSpec, RecoverStore};
+use dujiang_agent::member::{CONFIRMATION_TTL, MemberRecord, Stage};
+use dujiang_api::member::MemberReport;
+use dujiang_api::operation::{Operation, OperationSpec, RecoverStore, RecoverUnits};
 use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::status::{Restored, Status, UnitView};
-use dujiang_api::{DcId, UnitId};
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, HostId, Revision, UnitId};
+use dujiang_apiserver::operations::child_operation;
 use dujiang_failover::restore::RestorePlan;
+use dujiang_store::resources;
+use futures_util::future::join_all;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
-use super::etcd;
-use super::replace::{self, RECOVERY_FILE, Replacement};
-use crate::data_dir::DataDir;
+use super::control_host::{ControlHost, POLL_INTERVAL, is_listening};
+use super::records::{self, Replacement};
 use crate::failure::Failure;
-use crate::manifest::Manifest;
 
+const REQUEST_FILE: &str = "run/store-recover.json";
 const APPROVAL_TTL: Duration = Duration::from_secs(24 * 3600);
+/// A member's report is at most this old, so one that still votes afterwards has a quorum.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A recovery that awaits approval.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Request {
     /// The operation's name, which the approver passes.
     pub id: String,
+    /// The hosts whose agents were unreachable. Commits that only they hold are given up.
+    pub lost: BTreeSet<HostId>,
     /// The last known replication lag of each unit's replicas.
     pub lag: BTreeMap<UnitId, BTreeMap<DcId, ReplicationLag>>,
+    /// The generation of the store to recover.
+    generation: Revision,
     operation: Operation,
 }
 
+/// Why the store must not be recovered now.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Refusal {
+    #[error("the control plane is healthy and needs no recovery: the member at {0} has a quorum")]
+    Healthy(IpAddr),
+    #[error("the store was already recovered or restored; this host joins the member at {0}")]
+    Superseded(IpAddr),
+    #[error("the quorum was lost moments ago, so the other members may not be fenced yet")]
+    Recent,
+}
+
+fn check(record: &MemberRecord, reports: &BTreeMap<IpAddr, MemberReport>) -> Result<(), Refusal> {
+    for (address, report) in reports {
+        if report.generation > record.generation {
+            return Err(Refusal::Superseded(*address));
+        }
+        if report.is_voting() {
+            return Err(Refusal::Healthy(*address));
+        }
+    }
+
+    // A member that lost the quorum together with this one is fenced when this one is. One that answers learns at once.
+    let is_complete = record
+        .control_hosts
+        .iter()
+        .all(|address| reports.contains_key(address));
+    if is_complete
+        || reports
+            .values()
+            .all(|report| report.confirmed_age_ms.is_none())
+    {
+        return Ok(());
+    }
+    Err(Refusal::Recent)
+}
+
+/// Waits until the quorum is known to be lost, and returns the generation of the local member.
+async fn wait_until_recoverable(host: &ControlHost) -> Result<Revision, Failure> {
+    let started = Instant::now();
+    loop {
+        let record = host.record()?;
+        if record.stage == Stage::Learner || !host.member.has_data() {
+            return Err(
+                Failure::rejected("this host has no complete copy of the store")
+                    .hint("use another control host, or `dujiang store restore`"),
+            );
+        }
+
+        let reports = host.reports().await?;
+        host.own(&reports)?;
+        match check(&record, &reports) {
+            Ok(()) => return Ok(record.generation),
+            Err(Refusal::Healthy(_)) if started.elapsed() < REPORT_AGE_MAX => {}
+            Err(Refusal::Recent) if started.elapsed() < 2 * CONFIRMATION_TTL => {}
+            Err(refusal) => return Err(Failure::rejected(refusal)),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Stores a request, replacing any earlier one. `last_status` comes from a surviving control server.
-pub fn request(
-    data: &DataDir,
-    params: &RecoverStore,
+pub async fn request(
+    host: &ControlHost,
+    reason: &str,
     operator: &str,
     last_status: Option<&Status>,
-    now: Timestamp,
 ) -> Result<Request, Failure> {
-    single_member_manifest(data, &params.from)?;
+    let generation = wait_until_recoverable(host).await?;
+
+    let hosts = records::hosts(&host.read().await?.entries)?;
+    let probes = join_all(
+        hosts
+            .values()
+            .map(|other| is_listening(other.agent_address())),
+    )
+    .await;
+    let lost: BTreeSet<HostId> = hosts
+        .into_keys()
+        .zip(probes)
+        .filter_map(|(name, is_running)| (is_running != Some(true)).then_some(name))
+        .collect();
+
     let id = format!("recover-store-{:08x}", rand::random::<u32>());
-    let spec = OperationSpec::new(params).by(operator);
-    let summary = format!(
-        "recovery from the etcd member in {}: {}",
-        params.from, params.reason
-    );
-    let operation = dujiang_workflow::request(&id, spec, &summary, Some(APPROVAL_TTL), now);
+    let from = host.config.name.clone();
+    let summary = format!("recovery from the etcd member of {from}: {reason}");
+    let spec = OperationSpec::new(&RecoverStore {
+        from,
+        reason: reason.to_owned(),
+    })
+    .by(operator);
     let units = last_status.into_iter().flat_map(|status| &status.units);
 
     let request = Request {
-        id,
+        operation: dujiang_workflow::request(
+            &id,
+            spec,
+            &summary,
+            Some(APPROVAL_TTL),
+            Timestamp::now(),
+        ),
         lag: units
             .map(|(name, view)| (name.clone(), lag(view)))
             .collect(),
-        operation,
+        id,
+        lost,
+        generation,
     };
-    data.write(RECOVERY_FILE, &request)?;
+    host.data.write(REQUEST_FILE, &request)?;
 
     Ok(request)
 }
 
-/// Approves the request and replaces the store with a single-member cluster. The platform must be stopped.
+/// Approves the request, and hands the agent a new store. Also returns the name of its `recover-units` operation.
 pub async fn approve(
-    data: &DataDir,
+    host: &ControlHost,
     id: &str,
     operator: &str,
-    now: Timestamp,
-) -> Result<Replacement, Failure> {
-    let _lock = replace::lock_stopped(data)?;
-    if let Some(resumed) = replace::resume(data)
-        .await?
-        .filter(|resumed| resumed.operation == id)
-    {
-        return Ok(resumed);
-    }
-
+) -> Result<(Replacement, String), Failure> {
     let not_found = || {
-        Failure::usage(format!("recovery request {id} was not found"))
-            .hint("create one with `dujiang store recover --from DC --reason TEXT --request`")
+        Failure::usage(format!("recovery request {id} was not found on this host"))
+            .hint("create one with `dujiang store recover --reason TEXT --request`")
     };
-    let request = data
-        .read::<Request>(RECOVERY_FILE)?
-        .filter(|request| request.id == id);
+    let current = host.record()?.generation;
+    let request = host
+        .data
+        .read::<Request>(REQUEST_FILE)?
+        .filter(|request| request.id == id && request.generation == current);
     let Request {
-        lag, mut operation, ..
+        lost,
+        lag,
+        mut operation,
+        ..
     } = request.ok_or_else(not_found)?;
-    let RecoverStore { from, reason } = operation.spec.parse().ok_or_else(not_found)?;
-    dujiang_workflow::approve(&mut operation, operator, now)
-        .map_err(|error| Failure::rejected(error.to_string()))?;
+    let RecoverStore { reason, .. } = operation.spec.parse().ok_or_else(not_found)?;
 
-    let manifest = single_member_manifest(data, &from)?;
-    let content = etcd::read_member(data, &from).await?;
+    let now = Timestamp::now();
+    dujiang_workflow::approve(&mut operation, operator, now).map_err(Failure::rejected)?;
+    wait_until_recoverable(host).await?;
+
+    let summary = format!("serve without the hosts [{}]", join(&lost));
+    let mut units = child_operation(
+        &operation,
+        OperationSpec::new(&RecoverUnits { hosts: lost }),
+        &summary,
+        now,
+    );
+    units.status.approval.clone_from(&operation.status.approval);
+
+    let content = host.read().await?;
     let restored = Restored {
         at: now,
         taken_at: now,
@@ -100,46 +202,30 @@ pub async fn approve(
         approved_by: Some(operator.to_owned()),
         lag,
     };
-
     let plan = RestorePlan {
         restored,
         operation,
         excluded_units: BTreeSet::new(),
     };
-    replace::run(data, &manifest, &content.entries, plan).await
-}
 
-/// Returns the manifest of the recovered platform, or an error if `dc` cannot be its only member.
-fn single_member_manifest(data: &DataDir, dc: &DcId) -> Result<Manifest, Failure> {
-    let manifest = data.manifest()?;
-    if !data.has_etcd() {
-        return Err(
-            Failure::usage("this platform does not use etcd").hint("use `dujiang store restore`")
-        );
-    }
+    let (mut entries, replacement) = records::convert(&content.entries, &plan)?;
+    entries.push((
+        units.key(),
+        resources::encode(&units).map_err(Failure::failed)?,
+    ));
+    entries.sort_unstable();
+    let staged = host.stage(replacement.generation, &entries).await?;
 
-    if manifest
-        .witness
-        .as_ref()
-        .is_some_and(|witness| witness.name == *dc)
-    {
-        return Err(
-            Failure::usage(format!("{dc} is a witness and has no control server"))
-                .hint("choose a data center"),
-        );
-    }
+    // The other members may have returned meanwhile.
+    let record = MemberRecord {
+        generation: current,
+        ..host.record()?
+    };
+    check(&record, &host.reports().await?).map_err(Failure::rejected)?;
+    host.commit(&staged, replacement.generation)?;
+    host.data.remove(REQUEST_FILE)?;
 
-    if !manifest.members().contains_key(dc) || !data.etcd_dir(dc).exists() {
-        return Err(Failure::usage(format!(
-            "{dc} has no etcd member in {}",
-            data.etcd_dir(dc).display()
-        )));
-    }
-
-    Ok(Manifest {
-        member_names: [dc.clone()].into(),
-        ..manifest
-    })
+    Ok((replacement, units.metadata.name))
 }
 
 /// The lag of every replica, including zero for the primary.
@@ -159,61 +245,43 @@ fn lag(view: &UnitView) -> BTreeMap<DcId, ReplicationLag> {
 
 #[cfg(test)]
 mod tests {
-    use jiff::ToSpan as _;
+    use dujiang_api::member::MemberState;
 
     use super::*;
-    use crate::store::replace::tests::{empty_backup, platform};
 
-    #[tokio::test]
-    async fn restores_all_members_then_recovers_from_one() {
-        let (_dir, data) = platform(true);
-        let restored = replace::restore(&data, &empty_backup(), BTreeSet::new())
-            .await
-            .unwrap();
-        assert_eq!((restored.replaced.len(), data.etcd_members().len()), (3, 3));
-        for dc in data.etcd_members() {
-            assert_eq!(
-                etcd::read_member(&data, &dc).await.unwrap().entries.len(),
-                restored.entries,
-                "{dc}"
-            );
-        }
-
-        let now = Timestamp::now();
-        let params = RecoverStore {
-            from: "guiyang-1".parse().unwrap(),
-            reason: "earthquake".to_owned(),
+    #[test]
+    fn recovers_only_when_no_member_can_serve() {
+        let own = IpAddr::from([10, 3, 0, 1]);
+        let other = IpAddr::from([10, 1, 0, 1]);
+        let record = MemberRecord {
+            control_hosts: [other].into(),
+            ..MemberRecord::default()
         };
-        let id = request(&data, &params, "ann", None, now).unwrap().id;
-        for (operator, hours, expected) in [
-            ("ann", 1, "another operator"),
-            ("bob", 25, "request it again"),
+
+        let fenced = MemberReport::default();
+        let confirmed = MemberReport {
+            confirmed_age_ms: Some(1),
+            ..fenced.clone()
+        };
+        let voting = MemberReport {
+            state: MemberState::Voting,
+            ..confirmed.clone()
+        };
+        let later = MemberReport {
+            generation: Revision(1),
+            ..fenced.clone()
+        };
+
+        for (local, remote, expected) in [
+            (&fenced, None, Ok(())),
+            (&confirmed, None, Err(Refusal::Recent)),
+            (&confirmed, Some(&confirmed), Ok(())),
+            (&fenced, Some(&voting), Err(Refusal::Healthy(other))),
+            (&fenced, Some(&later), Err(Refusal::Superseded(other))),
         ] {
-            let error = approve(&data, &id, operator, now + hours.hours())
-                .await
-                .unwrap_err();
-            assert!(error.message().contains(expected), "{error}");
+            let mut reports = BTreeMap::from([(own, local.clone())]);
+            reports.extend(remote.map(|report| (other, report.clone())));
+            assert_eq!(check(&record, &reports), expected, "{reports:?}");
         }
-        approve(&data, &id, "bob", now).await.unwrap();
-        assert_eq!(
-            data.manifest().unwrap().member_names,
-            [params.from.clone()].into()
-        );
-        let entries = etcd::read_member(&data, &params.from)
-            .await
-            .unwrap()
-            .entries;
-        let record: Restored = entries
-            .iter()
-            .find_map(|entry| serde_json::from_str(&entry.value).ok())
-            .unwrap();
-        assert_eq!(
-            (&*record.requested_by, record.approved_by.as_deref()),
-            ("ann (earthquake)", Some("bob"))
-        );
-        assert!(
-            approve(&data, &id, "bob", now).await.is_err(),
-            "a request is used once"
-        );
     }
 }

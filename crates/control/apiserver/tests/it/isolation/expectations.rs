@@ -81,8 +81,7 @@ pub(super) fn parameter(name: &str) -> Value {
         "operator" | "request" => json!("li"),
         "days" => json!(30),
         "keys" => json!(["platform-ca"]),
-        "without" => json!(["a"]),
-        "command" => json!(["a"]),
+        "command" | "hosts" | "without" => json!(["a"]),
         "check" => json!(false),
         "kind" => json!("units"),
         "copy" | "dc" | "from" | "host" | "member" | "pool" | "process" | "reason" | "stage"
@@ -91,9 +90,8 @@ pub(super) fn parameter(name: &str) -> Value {
         "as_of" => json!("2020-01-01T00:00:00Z"),
         // These are optional, and name no resource in a scope.
         "attended" | "change" | "commit" | "full" | "home" | "moves" | "rate" | "recovery_key"
-        | "seconds" | "selector" | "series" | "slots" | "terminate" | "trusted_upload" => {
-            Value::Null
-        }
+        | "region" | "seconds" | "selector" | "series" | "slots" | "terminate"
+        | "trusted_upload" => Value::Null,
         _ => panic!(
             "give the parameter {name} a value; if it names a resource, also list it in references.rs"
         ),
@@ -185,6 +183,7 @@ pub(super) const DENIED: &[&str] = &[
     "POST /v1/operations",
     "POST /v1/operations/{name}/approve",
     "POST /v1/operations/{name}/cancel",
+    "DELETE /v1/operations/{name}/fault",
     "POST /v1/operations/{name}/fault",
     "POST /v1/operations/{name}/pause",
     "POST /v1/operations/{name}/reject",

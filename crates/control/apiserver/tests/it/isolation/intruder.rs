@@ -256,7 +256,7 @@ async fn no_workflow_reaches_another_tenant() {
         }
 
         let schema = &workflow["schema"];
-        let required = schema["required"].as_array().unwrap();
+        let required = schema["required"].as_array().cloned().unwrap_or_default();
         let params: Value = schema["properties"]
             .as_object()
             .unwrap()

@@ -8,6 +8,7 @@ pub(crate) mod harness;
 mod keys;
 mod lifecycle;
 mod platform;
+mod recovery;
 mod upgrade;
 mod waves;
 
@@ -24,6 +25,7 @@ const COVERED: &[&[&str]] = &[
     delivery::KINDS,
     keys::KINDS,
     platform::KINDS,
+    recovery::KINDS,
     upgrade::KINDS,
     waves::KINDS,
 ];

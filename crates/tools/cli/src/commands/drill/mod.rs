@@ -67,7 +67,7 @@ enum Command {
     RegionLoss {
         /// The region
         region: RegionId,
-        /// How long replication is stalled first [default: 5s]
+        /// How long replication is stalled first, under `dujiang up` only [default: 5s]
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lag: Option<Duration>,
         /// How long the region stays down once the survivors serve [default: 15s]

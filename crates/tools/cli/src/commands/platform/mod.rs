@@ -1,12 +1,13 @@
 //! `dujiang platform`: operations on the platform as a whole.
 
+mod region;
 mod upgrade;
 
 use dujiang_install::Failure;
 
 use crate::context::Context;
 
-/// Upgrade Dujiang itself
+/// Upgrade Dujiang itself, recover from the loss of a region, or fail back
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -37,11 +38,21 @@ Examples:
     /// Make an upgrade permanent, and migrate the stored records
     #[command(after_help = "Example:\n  dujiang platform finalize")]
     Finalize(upgrade::RunOptions),
+    /// Make all units serve without a lost region; another operator must approve it
+    ///
+    /// Commits that only the region holds are lost. If the control plane was lost with it, use `dujiang store recover`.
+    #[command(after_help = "Example:\n  dujiang platform recover --region chengdu")]
+    Recover(region::RecoverArgs),
+    /// Move every unit back to its spec.home, as soon as its replica there has caught up
+    #[command(after_help = "Example:\n  dujiang platform failback")]
+    Failback(region::FailbackArgs),
 }
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
+        Command::Recover(args) => region::recover(args, context),
+        Command::Failback(args) => region::fail_back(args, context),
         Command::Status(args) => upgrade::status(args, context),
         Command::Upgrade(args) => upgrade::upgrade(args, context),
         Command::Rollback(options) => upgrade::roll_back(options, context),

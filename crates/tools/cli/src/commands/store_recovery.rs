@@ -1,0 +1,299 @@
+//! `dujiang store restore`, `recover` and `resume`, which run on a control host because the control plane is down.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use dujiang_api::operation::Operation;
+use dujiang_api::status::Status;
+use dujiang_api::validation::join;
+use dujiang_api::{HostId, UnitId};
+use dujiang_client::Client;
+use dujiang_install::data_dir::{is_local_platform, key_dir};
+use dujiang_install::store::{self, ControlHost, RestoreOptions, recovery};
+use dujiang_install::{DataDir, Failure};
+use dujiang_pki::{KeyStore, SealingKey};
+use dujiang_repository::StoreBackup;
+use dujiang_store::backup::{BACKUP_BYTES_MAX, Header};
+
+use crate::context::Context;
+use crate::format;
+use crate::operations::{self, FollowOptions};
+use crate::output::{self, Format};
+use crate::progress::{Progress, confirm};
+
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
+const UNITS_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Replace the control store with a backup, on any control host
+///
+/// Every member of the store must be stopped. When they start, they discard their data and copy the restored store.
+/// Databases are not changed: each unit waits for all of its replicas, and elects the one that has every acknowledged
+/// commit. Resource changes since the backup are lost: apply newer units again, and pass deleted ones to --exclude-unit.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  dujiang store restore province.store
+  dujiang store restore province.store --recovery-key recovery-key --host guiyang-1a")]
+pub(super) struct RestoreArgs {
+    /// The backup
+    file: PathBuf,
+    /// A unit that was deleted after the backup; can be repeated
+    #[arg(long, value_name = "UNIT")]
+    exclude_unit: Vec<UnitId>,
+    /// A member that does not answer because it has no power; can be repeated
+    #[arg(long, value_name = "IP")]
+    powered_off: Vec<IpAddr>,
+    /// The key that opens the backup [default: this host's key]
+    #[arg(long, value_name = "FILE")]
+    recovery_key: Option<PathBuf>,
+    /// Install this control host of the backup in an empty data directory, after the loss of all of them
+    #[arg(long, requires = "recovery_key")]
+    host: Option<HostId>,
+    /// Skip the confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Recover the platform on a surviving control host, after the store has lost its quorum
+///
+/// One operator requests it and another approves it, each with their own certificate. The approval makes this host's etcd
+/// member a new store, promotes the surviving replicas, and lets them commit without a standby where none is left.
+/// Commits that only the unreachable hosts hold are lost. Make sure first that those hosts are DOWN, and not only cut off.
+/// When they return, they are fenced and join again by themselves.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  dujiang store recover --reason earthquake --request --identity li.pem
+  dujiang store recover --approve recover-store-0192f3a1 --identity wang.pem")]
+pub(super) struct RecoverArgs {
+    /// The reason, which is recorded in the operation
+    #[arg(long, value_name = "TEXT", required_unless_present = "approve")]
+    reason: Option<String>,
+    /// Submit the request; another operator must approve it within 24 hours
+    #[arg(long, required_unless_present = "approve")]
+    request: bool,
+    /// Approve and execute another operator's request
+    #[arg(long, value_name = "REQUEST", conflicts_with_all = ["reason", "request"])]
+    approve: Option<String>,
+}
+
+/// Start a fenced store although a control host is missing, on any other control host
+///
+/// After an outage, etcd waits for all control hosts, because the platform may have been recovered on one of them. Use this
+/// only if you know that it was not. Otherwise two platforms serve the same data.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang store resume")]
+pub(super) struct ResumeArgs {
+    /// Skip the confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) fn restore(
+    args: &RestoreArgs,
+    format: Format,
+    context: &Context,
+) -> Result<(), Failure> {
+    let path = key_dir(context.data());
+    let backup = read_backup(args, &path)?;
+    let Header {
+        platform,
+        taken_at,
+        revision,
+        ..
+    } = &backup.records.header;
+    if !args.yes {
+        confirm(&format!(
+            "Restore the control store of {platform} to {taken_at:.0} (revision {revision})? \
+             Later resource changes are lost; databases are not changed."
+        ))?;
+    }
+
+    if let Some(name) = &args.host {
+        store::reinstall(&path, name, &backup.records, &backup.keys)?;
+    }
+
+    let data = DataDir::open(&path)?;
+    let options = RestoreOptions {
+        excluded_units: args.exclude_unit.iter().cloned().collect(),
+        powered_off: args.powered_off.iter().copied().collect(),
+    };
+    let result = context.block_on(Box::pin(store::restore(&data, &backup.records, &options)))?;
+    if format == Format::Json {
+        return output::json(&result);
+    }
+
+    output::line(format_args!(
+        "restored {} records; the old store is kept beside the new one",
+        result.entries
+    ))?;
+    output::line(if is_local_platform(context.data()) {
+        "next: dujiang up"
+    } else {
+        "next, on this host and then on the other members: systemctl enable --now dujiang"
+    })
+}
+
+fn read_backup(args: &RestoreArgs, data: &Path) -> Result<StoreBackup, Failure> {
+    let file = &args.file;
+    if std::fs::metadata(file)
+        .map_err(Failure::file("read", file))?
+        .len()
+        > BACKUP_BYTES_MAX
+    {
+        return Err(Failure::usage(format!(
+            "{} exceeds the limit of {BACKUP_BYTES_MAX} bytes",
+            file.display()
+        )));
+    }
+
+    let hint = "pass --recovery-key FILE, or use another backup";
+    let bytes = std::fs::read(file).map_err(Failure::file("read", file))?;
+    let opened = if let Some(key) = &args.recovery_key {
+        StoreBackup::open(
+            &bytes,
+            &SealingKey::read(key).map_err(Failure::file("read", key))?,
+        )
+    } else {
+        let keys = KeyStore::open(data)
+            .map_err(|error| Failure::because("this is not a control host", &error).hint(hint))?;
+        StoreBackup::open(&bytes, &keys.host_key().sealing_key())
+    };
+
+    opened.map_err(|error| {
+        Failure::usage(format!("cannot restore {}: {error}", file.display())).hint(hint)
+    })
+}
+
+/// Opens the local control host, and returns it with the name of the authenticated operator.
+async fn open(context: &Context) -> Result<(ControlHost, String), Failure> {
+    let data = DataDir::open(&key_dir(context.data()))?;
+    let host = ControlHost::open(&data)?;
+    let operator = Box::pin(store::authenticate(&context.operator()?, &data)).await?;
+
+    Ok((host, operator))
+}
+
+pub(super) fn resume(args: &ResumeArgs, format: Format, context: &Context) -> Result<(), Failure> {
+    if !args.yes {
+        confirm(
+            "Are you sure that nobody has recovered or restored the store on a missing control host?",
+        )?;
+    }
+
+    context.block_on(Box::pin(async {
+        let (host, operator) = open(context).await?;
+        host.resume(&operator).await
+    }))?;
+
+    match format {
+        Format::Json => output::json(&serde_json::json!({"resumed": true})),
+        Format::Table => output::line("the control store has a quorum again"),
+    }
+}
+
+pub(super) fn recover(
+    args: &RecoverArgs,
+    format: Format,
+    context: &Context,
+) -> Result<(), Failure> {
+    context.block_on(Box::pin(async {
+        let (host, operator) = open(context).await?;
+        let own = host.config.spec.control_address().to_string();
+        let client = Client::new(&[own], &context.operator()?)?;
+
+        if let Some(id) = &args.approve {
+            return Box::pin(approve(&host, &client, id, &operator, format)).await;
+        }
+
+        let progress = Progress::new();
+        progress.update("checking that the quorum is lost");
+        let last_status: Option<Status> = client.get("/v1/status?last=true").await.ok();
+        let reason = args.reason.as_deref().unwrap_or_default();
+        let request = Box::pin(recovery::request(
+            &host,
+            reason,
+            &operator,
+            last_status.as_ref(),
+        ))
+        .await?;
+
+        progress.clear();
+        print_request(&host, &request, format)
+    }))
+}
+
+fn print_request(
+    host: &ControlHost,
+    request: &recovery::Request,
+    format: Format,
+) -> Result<(), Failure> {
+    if format == Format::Json {
+        return output::json(request);
+    }
+
+    if !request.lost.is_empty() {
+        output::line(format_args!(
+            "commits that only these hosts hold will be lost: {}",
+            join(&request.lost)
+        ))?;
+    }
+
+    let dc = &host.config.spec.dc;
+    if request.lag.is_empty() {
+        output::line("the last replication lag is unknown")?;
+    }
+    for (unit, replicas) in &request.lag {
+        let lag = replicas
+            .get(dc)
+            .map_or_else(|| "unknown".to_owned(), |lag| format::lag(*lag));
+        output::line(format_args!(
+            "last known replication lag of {unit} in {dc}: {lag}"
+        ))?;
+    }
+
+    output::line(format_args!(
+        "another operator must approve it on this host: dujiang store recover --approve {}",
+        request.id
+    ))
+}
+
+async fn approve(
+    host: &ControlHost,
+    client: &Client,
+    id: &str,
+    operator: &str,
+    format: Format,
+) -> Result<(), Failure> {
+    let progress = Progress::new();
+    progress.update("replacing the control store");
+    let (replacement, name) = Box::pin(recovery::approve(host, id, operator)).await?;
+
+    progress.update("starting the control plane");
+    host.wait_until_voting(replacement.generation).await?;
+
+    let started = Instant::now();
+    let operation: Operation = loop {
+        match client.get(&format!("/v1/operations/{name}")).await {
+            Ok(operation) => break operation,
+            Err(_) if started.elapsed() < CONTROL_TIMEOUT => {
+                tokio::time::sleep(POLL_INTERVAL).await
+            }
+            Err(error) => {
+                let hint = format!(
+                    "the store is recovered; continue with `dujiang operation watch {name}`"
+                );
+                return Err(Failure::from(error).hint(hint));
+            }
+        }
+    };
+
+    progress.clear();
+    let options = FollowOptions {
+        timeout: UNITS_TIMEOUT,
+        output: format,
+    };
+    operations::follow(client, operation, &options).await
+}

@@ -1,0 +1,54 @@
+//! The records that go into a new store.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dujiang_api::host::{Host, HostSpec};
+use dujiang_api::{HostId, Kind as _, Revision, tolerant};
+use dujiang_failover::restore::{self, RestorePlan};
+use dujiang_store::backup::BackupEntry;
+use serde::Serialize;
+
+use crate::failure::Failure;
+
+/// The result of a restore or recovery.
+#[derive(Debug, Serialize)]
+pub struct Replacement {
+    /// Name of the operation that records it in the new store.
+    pub operation: String,
+    /// Number of records in the new store.
+    pub entries: usize,
+    /// The new store's first revision.
+    pub generation: Revision,
+}
+
+/// The keys and values of the new store, sorted by key, and their summary.
+pub(super) fn convert(
+    records: &[BackupEntry],
+    plan: &RestorePlan,
+) -> Result<(Vec<(String, Bytes)>, Replacement), Failure> {
+    let entries = restore::entries(records, plan).map_err(|error| {
+        Failure::because("cannot restore the records", &error).hint("nothing was changed")
+    })?;
+    let replacement = Replacement {
+        operation: plan.operation.name().to_owned(),
+        entries: entries.len(),
+        generation: plan.restored.generation(),
+    };
+
+    Ok((entries, replacement))
+}
+
+/// The hosts among the records.
+pub(super) fn hosts(records: &[BackupEntry]) -> Result<BTreeMap<HostId, HostSpec>, Failure> {
+    let mut hosts = BTreeMap::new();
+    for BackupEntry { key, value, .. } in records {
+        if let Some((HostSpec::PLURAL, name)) = key.split_once('/') {
+            let host: Host = tolerant::from_str(value)
+                .map_err(|error| Failure::because(format!("cannot read {key}"), &error))?;
+            hosts.insert(HostId::new(name).map_err(Failure::failed)?, host.spec);
+        }
+    }
+
+    Ok(hosts)
+}

@@ -1,0 +1,303 @@
+//! Replaces the control store with a backup.
+//!
+//! The old store is untouched until one rename, so an interrupted restore has either its whole effect or none.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use bytes::Bytes;
+use dujiang_api::host::HostSpec;
+use dujiang_api::operation::{OperationSpec, RestoreStore};
+use dujiang_api::protocol::Secret;
+use dujiang_api::status::Restored;
+use dujiang_api::{HostId, Kind as _, Revision, UnitId};
+use dujiang_failover::restore::RestorePlan;
+use dujiang_pki::KeyStore;
+use dujiang_service::{control_servers, files};
+use dujiang_store::{Backup, RedbStore};
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::control_host::{ControlHost, is_listening};
+use super::records::{self, Replacement};
+use crate::data_dir::{DataDir, REDB_FILE, is_installed_host, is_local_platform};
+use crate::failure::Failure;
+use crate::host::HostConfig;
+use crate::os_user::current_user;
+use crate::processes;
+
+/// What the operator knows, and a backup does not.
+#[derive(Debug, Clone, Default)]
+pub struct RestoreOptions {
+    /// Units that were deleted after the backup.
+    pub excluded_units: BTreeSet<UnitId>,
+    /// The addresses of members that do not answer because they have no power.
+    pub powered_off: BTreeSet<IpAddr>,
+}
+
+/// Makes an empty directory that of the backup's control host `name`, with the backup's root `keys`, for a [`restore`]
+/// after the loss of all control hosts.
+pub fn reinstall(
+    path: &Path,
+    name: &HostId,
+    backup: &Backup,
+    keys: &Secret,
+) -> Result<(), Failure> {
+    let hosts = records::hosts(&backup.entries)?;
+    let spec = hosts.get(name).filter(|host| host.control);
+    let spec =
+        spec.ok_or_else(|| Failure::usage(format!("{name} is not a control host in the backup")))?;
+    if is_installed_host(path) || is_local_platform(path) {
+        return Err(
+            Failure::usage(format!("{} is already installed", path.display())).hint("omit --host"),
+        );
+    }
+
+    let data = DataDir::create(path)?;
+    let keys = KeyStore::import(data.path(), keys)
+        .map_err(|error| Failure::because("cannot install the root keys", &error))?;
+    let servers = control_servers::nearest_first(hosts.values(), &spec.dc);
+    control_servers::save(data.path(), &servers).map_err(Failure::file("write to", path))?;
+
+    let config = HostConfig {
+        platform: keys.current().platform.clone(),
+        name: name.clone(),
+        spec: spec.clone(),
+    };
+    config.save(&data)
+}
+
+/// Replaces the store in `data`, which has the root keys. Fails unless every member of the store is known to be stopped.
+pub async fn restore(
+    data: &DataDir,
+    backup: &Backup,
+    options: &RestoreOptions,
+) -> Result<Replacement, Failure> {
+    let keys = KeyStore::open(data.path())
+        .map_err(|error| Failure::because("cannot load the root keys", &error))?;
+    let platform = keys.current().platform.clone();
+    let source = &backup.header.platform;
+    if source != platform.as_str() {
+        return Err(Failure::usage(format!(
+            "the backup is of platform {source}, not {platform}"
+        )));
+    }
+
+    let (mut entries, replacement) = records::convert(&backup.entries, &plan(backup, options))?;
+    if !is_installed_host(data.path()) {
+        Box::pin(replace_redb(data, replacement.generation, entries)).await?;
+        return Ok(replacement);
+    }
+
+    let host = ControlHost::open(data)?;
+    let HostConfig { name, spec, .. } = &host.config;
+    let hosts = records::hosts(&backup.entries)?;
+    if hosts
+        .get(name)
+        .is_none_or(|stored| !stored.control || stored.address != spec.address)
+    {
+        return Err(
+            Failure::rejected(format!("{name} is not a control host in the backup"))
+                .hint("restore it on an older control host, or use a later backup"),
+        );
+    }
+
+    let mut members = host.record()?.control_hosts;
+    members.extend(
+        hosts
+            .values()
+            .filter(|other| other.is_store_member())
+            .map(|other| other.address),
+    );
+    check_stopped(&members, options).await?;
+
+    unpin_host_key(&mut entries, name)
+        .map_err(|error| Failure::because("cannot read the host's record", &error))?;
+    let staged = host.stage(replacement.generation, &entries).await?;
+    host.commit(&staged, replacement.generation)?;
+    Ok(replacement)
+}
+
+/// A stopped member asks this host before it starts. One that runs behind a partition would go on serving the old store.
+async fn check_stopped(
+    members: &BTreeSet<IpAddr>,
+    options: &RestoreOptions,
+) -> Result<(), Failure> {
+    for address in members {
+        match is_listening(SocketAddr::new(*address, HostSpec::PORT_ETCD_PEER)).await {
+            Some(true) => {
+                return Err(Failure::rejected(format!("the platform is running: {address} serves the store"))
+                    .hint("run `systemctl stop dujiang` on every control host and witness, or `dujiang down`"));
+            }
+            None if !options.powered_off.contains(address) => {
+                return Err(Failure::rejected(format!(
+                    "{address} does not answer, and may be serving the store"
+                ))
+                .hint(format!(
+                    "if you are sure that it has no power, pass --powered-off {address}"
+                )));
+            }
+            Some(false) | None => {}
+        }
+    }
+
+    Ok(())
+}
+
+/// The host may have been installed again since the backup. Its next report pins the key that it has now.
+fn unpin_host_key(entries: &mut [(String, Bytes)], name: &HostId) -> serde_json::Result<()> {
+    let own = HostSpec::key(name.as_str());
+    for (_, value) in entries.iter_mut().filter(|(key, _)| *key == own) {
+        // Untyped, so that the fields of a later version are kept.
+        let mut record: Value = serde_json::from_slice(value)?;
+        if let Some(Value::Object(status)) = record.get_mut("status") {
+            status.remove("host_key");
+        }
+        *value = serde_json::to_vec(&record)?.into();
+    }
+
+    Ok(())
+}
+
+async fn replace_redb(
+    data: &DataDir,
+    generation: Revision,
+    entries: Vec<(String, Bytes)>,
+) -> Result<(), Failure> {
+    let lock = data.lock()?.ok();
+    if lock.is_none() || !processes::list(data.path(), None).is_empty() {
+        return Err(
+            Failure::rejected("the platform is running").hint("stop it with `dujiang down` first")
+        );
+    }
+
+    let file = data.join(REDB_FILE);
+    let dir = files::parent(&file);
+    let staged = file.with_extension("next");
+    fs::create_dir_all(dir)
+        .and_then(|()| files::remove_file(&staged))
+        .map_err(Failure::file("create", &staged))?;
+    RedbStore::create_with(&staged, generation, entries)
+        .await
+        .map_err(Failure::file("create", &staged))?;
+
+    let replaced = file.with_extension(format!("replaced-{}", Timestamp::now().as_microsecond()));
+    files::if_exists(fs::hard_link(&file, replaced))
+        .and_then(|_| fs::rename(&staged, &file))
+        .and_then(|()| files::sync_dir(dir))
+        .map_err(Failure::file("replace", &file))
+}
+
+fn plan(backup: &Backup, options: &RestoreOptions) -> RestorePlan {
+    let at = Timestamp::now();
+    let taken_at = backup.header.taken_at;
+    let revision = backup.header.revision;
+
+    let spec = OperationSpec::new(&RestoreStore { taken_at, revision }).by(&current_user());
+    let name = format!("restore-store-{}", at.as_millisecond());
+    let summary = format!("restore of revision {revision}");
+
+    RestorePlan {
+        restored: Restored {
+            at,
+            taken_at,
+            revision,
+            requested_by: current_user(),
+            approved_by: None,
+            lag: BTreeMap::new(),
+        },
+        operation: dujiang_workflow::request(&name, spec, &summary, None, at),
+        excluded_units: options.excluded_units.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use dujiang_pki::IssuancePolicy;
+    use dujiang_store::backup::{BackupEntry, Snapshot};
+    use serde_json::json;
+
+    use super::*;
+    use crate::data_dir::tests::scratch;
+
+    const PLATFORM: &str = "test";
+
+    fn backup(control_hosts: &[(&str, &str)]) -> Backup {
+        let entry = |(name, address): &(&str, &str)| BackupEntry {
+            key: HostSpec::key(name),
+            revision: Revision(1),
+            value: json!({
+                "apiVersion": dujiang_api::resource::API_VERSION,
+                "kind": HostSpec::KIND,
+                "metadata": {"name": name},
+                "spec": {"dc": name, "address": address, "control": true},
+                "status": {"phase": "active"},
+            })
+            .to_string(),
+        };
+
+        let snapshot = Snapshot {
+            revision: Revision(9),
+            entries: control_hosts.iter().map(entry).collect(),
+        };
+        Backup::new(snapshot, PLATFORM, "1", Timestamp::now())
+    }
+
+    fn keys() -> Secret {
+        let keys = KeyStore::in_memory(&PLATFORM.parse().unwrap(), IssuancePolicy::default());
+        keys.unwrap().current().export()
+    }
+
+    #[tokio::test]
+    async fn restores_on_empty_disk_once_all_members_are_stopped() {
+        let (_dir, path) = scratch();
+        let backup = backup(&[("a", "127.0.251.1"), ("b", "127.0.251.2")]);
+        let options = RestoreOptions::default();
+        reinstall(&path, &"a".parse().unwrap(), &backup, &keys()).unwrap();
+        let data = DataDir::open(&path).unwrap();
+
+        let running = TcpListener::bind(("127.0.251.2", HostSpec::PORT_ETCD_PEER)).unwrap();
+        let refusal = restore(&data, &backup, &options).await.unwrap_err();
+        assert!(
+            refusal.message().contains("127.0.251.2 serves"),
+            "{refusal}"
+        );
+        assert!(!ControlHost::open(&data).unwrap().member.has_data());
+        drop(running);
+
+        let replacement = restore(&data, &backup, &options).await.unwrap();
+        let host = ControlHost::open(&data).unwrap();
+        assert_eq!(host.record().unwrap().generation, replacement.generation);
+
+        let content = host.read().await.unwrap();
+        assert_eq!(content.entries.len(), replacement.entries);
+        assert!(content.revision > replacement.generation);
+    }
+
+    #[tokio::test]
+    async fn keeps_old_redb_file_whether_or_not_it_fails() {
+        let (_dir, path) = scratch();
+        let data = DataDir::create(&path).unwrap();
+        KeyStore::import(&path, &keys()).unwrap();
+        let options = RestoreOptions::default();
+
+        let file = data.join(REDB_FILE);
+        let obstacle = file.with_extension("next");
+        fs::create_dir_all(&obstacle).unwrap();
+        fs::write(&file, "old").unwrap();
+        restore(&data, &backup(&[]), &options).await.unwrap_err();
+        assert_eq!(fs::read(&file).unwrap(), b"old");
+
+        fs::remove_dir(&obstacle).unwrap();
+        fs::write(&obstacle, "left by an interrupted restore").unwrap();
+        restore(&data, &backup(&[]), &options).await.unwrap();
+
+        let mut kept = crate::data_dir::children(files::parent(&file));
+        assert!(kept.any(|other| other != file && fs::read(&other).unwrap() == b"old"));
+        assert_ne!(fs::read(&file).unwrap(), b"old");
+    }
+}
