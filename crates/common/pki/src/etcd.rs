@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::bundle::{Bundle, write_secret};
 use crate::error::Error;
+use crate::pem::{self, CERTIFICATE};
 use crate::spiffe::STORE_COMMON_NAME;
 
 /// A bundle issued by the store CA, and a separate file with the CA certificate.
@@ -14,7 +15,33 @@ pub struct EtcdFiles {
     ca: PathBuf,
 }
 
+/// How the CAs with which etcd has started compare with those in its bundle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoadedTrust {
+    /// They are the same.
+    Current,
+    /// They lack a pending version, or include a retired one.
+    Outdated,
+    /// They lack the active version.
+    Obsolete,
+}
+
 impl EtcdFiles {
+    /// Compares a bundle with the CA file that [`Self::of`] has last written. `None` if either is unreadable.
+    pub fn loaded_trust(identity: &Path) -> Option<LoadedTrust> {
+        let loaded = fs::read_to_string(identity.with_extension("ca")).ok()?;
+        let loaded = pem::blocks(&loaded, CERTIFICATE);
+        let wanted = pem::blocks(Bundle::read(identity).ok()?.ca_certificate(), CERTIFICATE);
+
+        Some(if !loaded.contains(wanted.first()?) {
+            LoadedTrust::Obsolete
+        } else if loaded.len() == wanted.len() && wanted.iter().all(|ca| loaded.contains(ca)) {
+            LoadedTrust::Current
+        } else {
+            LoadedTrust::Outdated
+        })
+    }
+
     /// Writes the CA certificate next to the bundle, because etcd rejects a CA file that contains a key.
     pub fn of(identity: &Path) -> Result<Self, Error> {
         let ca = identity.with_extension("ca");

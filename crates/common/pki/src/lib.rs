@@ -54,7 +54,7 @@ pub use crypto::Fingerprint;
 pub use dujiang_api::keys::{KeyName, Recipient};
 pub use engine::{EngineCertificate, EngineIdentity};
 pub use error::Error;
-pub use etcd::EtcdFiles;
+pub use etcd::{EtcdFiles, LoadedTrust};
 pub use host_key::HostKey;
 pub use hsm::{Hsm, HsmAlgorithm};
 pub use identity::Identity;

@@ -154,7 +154,7 @@ impl Controller for Outcomes {
     }
 }
 
-/// Deletes old releases, and files that belong to none.
+/// Deletes old releases. Each server then removes their files.
 pub(crate) struct Retention;
 
 #[async_trait]

@@ -47,7 +47,7 @@ pub(crate) struct CertificateManager {
     host: HostId,
     platform: PlatformId,
     /// True if a member of the store runs here.
-    pub(crate) member: bool,
+    member: bool,
     control: Client,
 }
 

@@ -1,4 +1,4 @@
-//! Observes whether the host's processes have followed a rotation of the platform CA, and a control host's root keys.
+//! Observes whether the host's processes have followed a rotation of a CA, and a control host's root keys.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use dujiang_api::error::chain;
 use dujiang_api::keys::KeyName;
 use dujiang_api::report::InstanceReport;
-use dujiang_pki::{AllowedPeers, Bundle, Connector, KeyStore, Role};
+use dujiang_pki::{AllowedPeers, Bundle, Connector, EtcdFiles, KeyStore, LoadedTrust, Role};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -43,17 +43,41 @@ pub(crate) async fn observe(shared: Arc<Shared>, resources: watch::Receiver<Reso
                 .or(obstacle);
         }
 
-        // On a store member, the supervisor of etcd reports this key.
-        if !shared.certificates.member
-            && let Some(stamp) = current.platform.key_stamps.get(&KeyName::StoreCa)
-        {
-            shared.loaded_keys.set(KeyName::StoreCa, stamp);
-        }
+        let store_ca = check_store_ca(&shared, &current);
+        obstacle = obstacle.or(store_ca.map(str::to_owned));
 
         let usable = root_keys.as_ref().and_then(|check| check.usable.clone());
         shared.loaded_keys.set_progress(usable, obstacle);
         sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Reports the assigned stamp of the store CA, or returns what does not have it yet.
+fn check_store_ca(shared: &Shared, resources: &ResourceCache) -> Option<&'static str> {
+    let stamp = resources.platform.key_stamps.get(&KeyName::StoreCa)?;
+    if shared.loaded_keys.has(KeyName::StoreCa, stamp) {
+        return None;
+    }
+
+    if shared.options.member.is_some() {
+        let file = shared.options.role_identity_file(Role::Store);
+        if !Bundle::read(&file).is_ok_and(|bundle| bundle.stamp() == *stamp) {
+            return Some("the store certificate is not renewed");
+        }
+        if EtcdFiles::loaded_trust(&file) != Some(LoadedTrust::Current) {
+            return Some("etcd has not restarted yet");
+        }
+        if !shared
+            .member
+            .report()
+            .is_some_and(|member| member.is_voting())
+        {
+            return Some("its etcd member does not vote");
+        }
+    }
+
+    shared.loaded_keys.set(KeyName::StoreCa, stamp);
+    None
 }
 
 /// Follows the copy that the local control server installs.

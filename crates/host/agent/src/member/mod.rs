@@ -2,6 +2,7 @@
 //!
 //! The agent adds its own member to the cluster, and keeps it stopped while the store may have been replaced elsewhere.
 
+mod ca_restart;
 mod directory;
 mod fence;
 mod handle;

@@ -19,6 +19,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::ca_restart::CaRestart;
 use super::directory::{MemberDir, MemberRecord, Stage};
 use super::fence::Confirmation;
 use super::handle::MemberHandle;
@@ -104,6 +105,7 @@ impl Member {
             handle: Arc::clone(handle),
             resources: resources.clone(),
             local: None,
+            ca_restart: CaRestart::default(),
             other_learner: None,
             dir,
             processes,
@@ -130,6 +132,7 @@ struct Reconciler {
     record: MemberRecord,
     confirmation: Confirmation,
     processes: Processes,
+    ca_restart: CaRestart,
     peers: Peers,
     handle: Arc<MemberHandle>,
     resources: watch::Receiver<ResourceCache>,
@@ -260,6 +263,7 @@ impl Reconciler {
             )));
         }
 
+        Box::pin(self.reload_cas()).await?;
         if self.record.stage == Stage::Learner {
             Box::pin(self.catch_up(sponsor)).await?;
         }
@@ -286,6 +290,30 @@ impl Reconciler {
             .map(|peer| peer.generation)
             .fold(known, Ord::max);
         (answers, latest)
+    }
+
+    /// Stops etcd if it needs other CAs and it is its turn. The rest of the reconciliation starts it again.
+    async fn reload_cas(&mut self) -> io::Result<()> {
+        if !self.processes.is_etcd_running() {
+            return Ok(());
+        }
+
+        // If the store fails here, the probe that follows reports it.
+        let bundle = self.options.role_identity_file(Role::Store);
+        let is_due = timeout(
+            PROBE_TIMEOUT,
+            self.ca_restart.is_due(&bundle, self.local.as_deref()),
+        )
+        .await;
+        if let Ok(Ok(true)) = is_due {
+            self.publish(
+                MemberState::Unavailable,
+                "etcd restarts to load its CAs".to_owned(),
+            );
+            self.local = None;
+            self.processes.stop_etcd().await?;
+        }
+        Ok(())
     }
 
     async fn abort(&mut self) -> io::Result<()> {
