@@ -1,4 +1,4 @@
-//! Transfers etcd leadership in a test platform.
+//! Transfers etcd leadership in a test platform, and edits its records.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,6 +6,7 @@ use std::process::Command;
 
 use dujiang_api::DcId;
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::cluster::{Cluster, DATA_CENTERS};
 
@@ -65,6 +66,17 @@ pub fn move_leader(cluster: &Cluster, dc: &DcId) -> io::Result<()> {
             "etcd has no leader, or no member in the data center",
         )),
     }
+}
+
+/// Replaces a record of the control store behind the servers' backs.
+pub fn edit_record(cluster: &Cluster, key: &str, edit: &dyn Fn(&mut Value)) -> io::Result<()> {
+    let endpoint = format!("https://{}:2379", cluster.host(0));
+    let key = format!("/dujiang/{key}");
+    let stored = etcdctl(cluster, &endpoint, &["get", "--print-value-only", &key])?;
+
+    let mut record: Value = serde_json::from_slice(&stored)?;
+    edit(&mut record);
+    etcdctl(cluster, &endpoint, &["put", &key, &record.to_string()]).map(drop)
 }
 
 /// Runs etcdctl with a member's certificate.

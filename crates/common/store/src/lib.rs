@@ -10,6 +10,7 @@ pub mod fenced;
 mod layer;
 pub mod limits;
 pub mod model;
+pub mod offline;
 mod redb_store;
 pub mod resources;
 pub mod store;

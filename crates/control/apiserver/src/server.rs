@@ -34,6 +34,8 @@ const API_LIMITS: Limits = Limits {
 };
 
 /// The store without the leader's fence, transactions and auditing. Every server has it as an extension.
+///
+/// Its records are as stored, which suits backups. Read and write resources through `Cluster::versioned` instead.
 #[derive(Debug, Clone)]
 pub struct UnfencedStore(pub Arc<dyn Store>);
 
@@ -215,7 +217,8 @@ impl Server {
     /// Reports in the status of the settings what is in effect on this server. With `serves_console`, it also serves the
     /// console as they say.
     pub fn follow_settings(&mut self, serves_console: bool) {
-        let UnfencedStore(store) = self.app.extension::<UnfencedStore>().clone();
+        // A follower writes its status too, so this bypasses the fence.
+        let store: Arc<dyn Store> = self.app.versioned.clone();
         let api = serves_console.then(|| self.router.clone());
         self.listeners
             .spawn(Follower::new(self.app.clone(), store, api).run());

@@ -12,8 +12,9 @@ use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Kind as _, UnitId};
 use dujiang_apiserver::CREDENTIAL_PREFIXES;
 use dujiang_cache::RESTORE_KEY;
+use dujiang_service::build;
 use dujiang_store::backup::BackupEntry;
-use dujiang_store::{Entry, resources};
+use dujiang_store::offline::OfflineRecords;
 use dujiang_unit::controller::mark_stale;
 
 /// The parameters of a restore.
@@ -78,12 +79,13 @@ pub fn entries(
     );
     operation.status.set_state(OperationState::Succeeded);
 
+    let records = OfflineRecords::new(build::current(), backup)?;
     let mut entries = BTreeMap::new();
     for entry in retained.into_values() {
-        entries.insert(entry.key.clone(), convert(entry, &plan.restored)?);
+        entries.insert(entry.key.clone(), convert(&records, entry, &plan.restored)?);
     }
 
-    entries.insert(operation.key(), resources::encode(&operation)?);
+    entries.insert(operation.key(), records.encode(&operation)?);
     entries.insert(
         RESTORE_KEY.to_owned(),
         serde_json::to_vec(&plan.restored)?.into(),
@@ -91,44 +93,35 @@ pub fn entries(
     Ok(entries.into_iter().collect())
 }
 
-fn convert(entry: &BackupEntry, restored: &Restored) -> dujiang_store::Result<Bytes> {
-    let BackupEntry {
-        key,
-        revision,
-        value,
-    } = entry.clone();
-    let entry = Entry {
-        key,
-        value: value.into(),
-        revision,
-        created: revision,
-        lease: None,
-    };
-
+fn convert(
+    records: &OfflineRecords<'_>,
+    entry: &BackupEntry,
+    restored: &Restored,
+) -> dujiang_store::Result<Bytes> {
     let cause = format!("the store was restored to revision {}", restored.revision);
     match entry.key.split_once('/') {
         Some((UnitSpec::PLURAL, _)) => {
-            let mut unit: Unit = resources::decode(&entry)?;
+            let mut unit: Unit = records.decode(entry)?;
             let reason = format!(
                 "{cause}, when the unit was in {} under epoch {}",
                 unit.status.home, unit.status.epoch
             );
             unit.status = mark_stale(&unit.spec, &unit.status, reason, restored.at);
-            resources::encode(&unit)
+            records.encode(&unit)
         }
-        Some((OperationSpec::PLURAL, _)) => {
-            let mut operation: Operation = resources::decode(&entry)?;
-            if !operation.status.state.is_finished() {
+        Some((OperationSpec::PLURAL, _)) => match records.decode::<OperationSpec>(entry) {
+            Ok(mut operation) if !operation.status.state.is_finished() => {
                 operation.status.fail(
                     "failed",
                     format!("{cause}; the outcome is unknown"),
                     restored.at,
                 );
+                records.encode(&operation)
             }
-
-            resources::encode(&operation)
-        }
-        _ => Ok(entry.value),
+            // An unreadable one does not run, and must not prevent a recovery.
+            _ => Ok(entry.value.clone().into()),
+        },
+        _ => Ok(entry.value.clone().into()),
     }
 }
 

@@ -211,7 +211,8 @@ impl CertificateManager {
         }
 
         // The gateway's certificate must list the applications' current DNS names.
-        if matches!(name.role(), Role::Gateway | Role::DmzGateway) && resources.synced {
+        let knows_names = resources.synced && !resources.platform.is_incomplete;
+        if matches!(name.role(), Role::Gateway | Role::DmzGateway) && knows_names {
             let required = if name.role() == Role::Gateway {
                 &resources.platform.dns_names
             } else {

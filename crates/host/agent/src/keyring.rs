@@ -63,6 +63,11 @@ impl KeyringFile {
         resources: &ResourceCache,
         host: &HostId,
     ) {
+        // A new one would lack the keys of whatever the control plane cannot read.
+        if resources.platform.is_incomplete && self.get().is_some() {
+            return;
+        }
+
         let is_current = |keyring: &Keyring| {
             has_current_versions(keyring, resources)
                 && is_complete(keyring, resources, host)

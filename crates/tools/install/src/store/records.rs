@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dujiang_api::host::{Host, HostSpec};
-use dujiang_api::{HostId, Kind as _, Revision, tolerant};
+use dujiang_api::{HostId, Kind as _, Revision};
 use dujiang_failover::restore::{self, RestorePlan};
+use dujiang_service::build;
 use dujiang_store::backup::BackupEntry;
+use dujiang_store::offline::OfflineRecords;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -41,10 +43,13 @@ pub(super) fn convert(
 
 /// The hosts among the records.
 pub(super) fn hosts(records: &[BackupEntry]) -> Result<BTreeMap<HostId, HostSpec>, Failure> {
+    let offline = OfflineRecords::new(build::current(), records).map_err(Failure::failed)?;
     let mut hosts = BTreeMap::new();
-    for BackupEntry { key, value, .. } in records {
+    for entry in records {
+        let key = &entry.key;
         if let Some((HostSpec::PLURAL, name)) = key.split_once('/') {
-            let host: Host = tolerant::from_str(value)
+            let host: Host = offline
+                .decode(entry)
                 .map_err(|error| Failure::because(format!("cannot read {key}"), &error))?;
             hosts.insert(HostId::new(name).map_err(Failure::failed)?, host.spec);
         }

@@ -16,7 +16,8 @@ use dujiang_api::validation::join;
 use dujiang_api::{DcId, HostId, Revision, UnitId};
 use dujiang_apiserver::operations::child_operation;
 use dujiang_failover::restore::RestorePlan;
-use dujiang_store::resources;
+use dujiang_service::build;
+use dujiang_store::offline::OfflineRecords;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -209,9 +210,11 @@ pub async fn approve(
     };
 
     let (mut entries, replacement) = records::convert(&content.entries, &plan)?;
+    let offline =
+        OfflineRecords::new(build::current(), &content.entries).map_err(Failure::failed)?;
     entries.push((
         units.key(),
-        resources::encode(&units).map_err(Failure::failed)?,
+        offline.encode(&units).map_err(Failure::failed)?,
     ));
     entries.sort_unstable();
     let staged = host.stage(replacement.generation, &entries).await?;

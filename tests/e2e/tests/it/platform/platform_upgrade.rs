@@ -9,11 +9,13 @@ use dujiang_api::status::Status;
 use dujiang_api::version::Build;
 use dujiang_api::{DcId, UnitId};
 use dujiang_bank_tools::workload::Mix;
+use dujiang_drill::health::ClientExt as _;
 use dujiang_drill::processes::Kind;
-use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, binaries};
+use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT, binaries};
+use dujiang_e2e::etcd::edit_record;
 use dujiang_fleet::NEXT_BUILD;
 
-use super::support::{assert_clean, dc, failure, until_acknowledged};
+use super::support::{assert_clean, dc, failure, stop_without_failure, unit, until_acknowledged};
 
 const OLD: &str = Build::RELEASE.version;
 const NEW: &str = NEXT_BUILD.version;
@@ -85,6 +87,34 @@ async fn platform(cluster: &Cluster, command: &str) -> Status {
     cluster.wait_healthy().await.unwrap()
 }
 
+/// Payments continue for longer than a lease while the records of the bank and of a unit are unreadable.
+async fn check_foreign_records(cluster: &Cluster) {
+    let load = cluster.load(RATE, Mix::default(), 2).await.unwrap();
+    let primary = cluster.postmaster(&dc(0), &unit(1)).unwrap().unwrap();
+    let control = cluster.control().unwrap();
+
+    for (format, unreadable, payments) in
+        [(NEXT_BUILD.format, 2, 120), (Build::RELEASE.format, 0, 20)]
+    {
+        for key in ["applications/bank", "units/unit-1"] {
+            edit_record(cluster, key, &|record| {
+                record["$format"] = format.into();
+                record["spec"]["new_option"] = false.into();
+            })
+            .unwrap();
+        }
+
+        let unmet = |status: &Status| {
+            (status.unreadable.len() != unreadable).then(|| format!("{:?}", status.unreadable))
+        };
+        control.wait_for(TIMEOUT, unmet).await.unwrap();
+        until_acknowledged(&load, load.progress().acknowledged + payments).await;
+    }
+
+    assert!(primary.is_alive());
+    stop_without_failure(load).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn platform_upgrades_and_rolls_back_under_load() {
@@ -96,6 +126,8 @@ async fn platform_upgrades_and_rolls_back_under_load() {
         .unwrap()
         .with_binaries(versions.join(OLD));
     let cluster = cluster.up_ha().await.unwrap();
+    Box::pin(check_foreign_records(&cluster)).await;
+
     let before = layout(&cluster, &cluster.wait_healthy().await.unwrap());
     let load = cluster.load(RATE, Mix::default(), 1).await.unwrap();
     until_acknowledged(&load, 20).await;
