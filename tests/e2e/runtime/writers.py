@@ -4,10 +4,13 @@ A writer reconnects only after an error, so one without errors has not reconnect
 acknowledged commits that the database lacks.
 """
 
+import contextlib
+import os
 import re
 import signal
 import subprocess
 import tempfile
+from pathlib import Path
 
 from applications import PROGRAMS
 from cluster import IMAGE, TIMEOUT, run, unique, wait_for
@@ -43,6 +46,18 @@ class PsycopgWriter(NumberedWriter):
         self.result = self.result or self.shop.invoke("stop_writer", client=self.name)
 
 
+def beside(instance):
+    """The prefix of a command that runs in the network namespace of a described instance."""
+    if instance["network"] == os.readlink("/proc/self/ns/net"):
+        return []
+
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if os.readlink(process / "ns/net") == instance["network"]:
+                return ["nsenter", f"--net={process}/ns/net"]
+    raise AssertionError(f"no process is in {instance['network']}")
+
+
 class Subprocess:
     """A child process whose output is collected in a file."""
 
@@ -68,7 +83,8 @@ class JdbcWriter(NumberedWriter):
     def __init__(self, shop):
         super().__init__(shop, "jdbc")
         java = ["java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "--class-path", "/usr/share/java/postgresql.jar"]
-        self.child = Subprocess(*java, PROGRAMS / "JdbcWriter.java", shop.describe()["env"]["JDBC_DATABASE_URL"], self.name)
+        instance = shop.describe()
+        self.child = Subprocess(*beside(instance), *java, PROGRAMS / "JdbcWriter.java", instance["env"]["JDBC_DATABASE_URL"], self.name)
 
     def stop(self):
         self.child.process.communicate(b"\n", TIMEOUT)
@@ -85,9 +101,13 @@ class PgbenchWriter:
     name = "pgbench"
 
     def __init__(self, shop):
-        self.shop, url = shop, shop.describe()["env"]["DATABASE_URL"]
-        run("pgbench", "--initialize", "--init-steps=dtGp", url)
-        self.child = Subprocess("pgbench", "-M", "prepared", "--no-vacuum", "--client=2", "--rate=20", "--time=3600", url)
+        self.shop = shop
+        instance = shop.describe()
+        url = instance["env"]["DATABASE_URL"]
+        pgbench = [*beside(instance), "pgbench"]
+
+        run(*pgbench, "--initialize", "--init-steps=dtGp", url)
+        self.child = Subprocess(*pgbench, "-M", "prepared", "--no-vacuum", "--client=2", "--rate=20", "--time=3600", url)
 
     def count(self):
         return self.shop.sql("SELECT count(*) FROM pgbench_history")[0][0]

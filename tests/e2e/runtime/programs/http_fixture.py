@@ -80,6 +80,7 @@ class Actions:
             "instance": INSTANCE,
             "uid": os.getuid(),
             "pid": os.getpid(),
+            "network": os.readlink("/proc/self/ns/net"),
             "env": dict(os.environ),
             "path": self.request.path,
             "headers": {name.lower(): value for name, value in self.request.headers.items()},
