@@ -26,6 +26,7 @@ mod rebuild;
 mod region;
 mod renewal;
 mod rotation;
+mod runbook;
 mod runtimes;
 mod shared;
 mod signals;

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use dujiang_api::member::MemberState;
+use dujiang_api::operation::{ForcePromote, OperationSpec};
 use dujiang_api::status::{Status, UnitView};
 use dujiang_api::{DcId, UnitId};
 use dujiang_bank_tools::workload::Mix;
@@ -13,7 +15,12 @@ use dujiang_drill::violations;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT, WITNESS};
 use tokio::time::Instant;
 
-use super::support::{RATE, dc, drill, fast_cluster, measured, set_region_power, unit};
+use super::runbook::Operators;
+use super::support::{
+    RATE, dc, drill, fast_cluster, measured, set_region_power, unit, until_acknowledged,
+};
+
+const RUNBOOK: &str = "runbooks/RegionLoss";
 
 /// The identity of a second operator.
 async fn second_operator(cluster: &Cluster) -> std::path::PathBuf {
@@ -172,137 +179,110 @@ async fn assert_losses_accounted(cluster: &Cluster) {
     }
 }
 
-/// Retries a request until it is accepted, approves it as a second operator and returns it.
-async fn request_and_approve(
-    cluster: &Cluster,
-    args: &[&str],
-    approver: &str,
-) -> serde_json::Value {
-    let deadline = Instant::now() + TIMEOUT;
-    let args = [&["unit"], args, &["--request", "-o", "json"]].concat();
-    let request = loop {
-        match cluster.dujiang(&args).await {
-            Ok(request) => break request,
-            Err(rejected) => assert!(Instant::now() < deadline, "{rejected}"),
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    };
-
-    let request: serde_json::Value = serde_json::from_str(&request).unwrap();
-    let name = request["metadata"]["name"].as_str().unwrap();
-    let own = cluster
-        .dujiang(&["approve", name, "--yes"])
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(own.contains("another operator"), "{own}");
-
-    cluster
-        .dujiang(&["approve", name, "--yes", "--identity", approver])
-        .await
-        .unwrap();
-    request
-}
-
-/// The region takes etcd's quorum with it. Two operators recover the store and promote the surviving
-/// replicas.
+/// The region takes etcd's quorum with it. Two operators follow the runbook, and the region returns twice: alone, and
+/// then with the recovered platform.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn recovers_from_region_loss_without_quorum() {
     let cluster = Cluster::start_ha().await.unwrap();
-    let bob = second_operator(&cluster)
-        .await
-        .to_string_lossy()
-        .into_owned();
+    let operators = Operators::new(&cluster).await;
     let load = cluster.load(RATE, Mix::PAYMENTS, 52).await.unwrap();
-    let paid = async |more: u64| {
-        let deadline = Instant::now() + TIMEOUT;
-        let expected = load.progress().acknowledged + more;
-        while load.progress().acknowledged < expected {
-            assert!(Instant::now() < deadline, "no payments");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    paid(100).await;
+    until_acknowledged(&load, 100).await;
+
     set_region_power(&cluster, false);
-    let deadline = Instant::now() + TIMEOUT;
-    while cluster
-        .control()
-        .unwrap()
-        .status()
-        .await
-        .is_ok_and(|status| !status.leader.is_empty())
-    {
-        assert!(
-            Instant::now() < deadline,
-            "there is a leader without a quorum"
-        );
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    let last = dc(2);
-    let reason = ["--reason", "chengdu is lost", "--request", "-o", "json"];
-    let request = [&["store", "recover", "--from", last.as_str()][..], &reason].concat();
-    let request: serde_json::Value =
-        serde_json::from_str(&cluster.dujiang(&request).await.unwrap()).unwrap();
-    cluster.down().await.unwrap();
-    let id = request["id"].as_str().unwrap();
-    cluster
-        .dujiang(&["store", "recover", "--approve", id, "--identity", &bob])
+    operators.follow(RUNBOOK, "Recover without a quorum").await;
+    until_acknowledged(&load, load.progress().acknowledged + 100).await;
+
+    let control = cluster.control().unwrap();
+    let mut promotions = control
+        .resources::<OperationSpec>()
+        .list(None)
         .await
         .unwrap();
-
-    // `up` returns only when all units serve, which needs the promotions below.
-    let mut up = cluster.command(&["up", "--detach"]).spawn().unwrap();
-    let pending = |status: &Status| {
-        let is_blocked = |view: &UnitView| view.waiting.contains("must report first");
-        let other = status.units.iter().find(|(_, view)| !is_blocked(view));
-        other.map(|(name, view)| format!("{name}: {}", view.waiting))
-    };
-    let deadline = Instant::now() + TIMEOUT;
-    // The run state does not exist until `up` has written it.
-    let control = loop {
-        match cluster.control() {
-            Ok(control) => break control,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    };
-    control.wait_for(TIMEOUT, pending).await.unwrap();
-    for number in 1..=3 {
-        let unit = unit(number).to_string();
-        let request = request_and_approve(
-            &cluster,
-            &["force-promote", &unit, "--dc", last.as_str()],
-            &bob,
-        )
-        .await;
-
+    promotions.retain(|operation| operation.spec.is::<ForcePromote>());
+    assert_eq!(promotions.len(), 3, "{promotions:#?}");
+    for promotion in promotions {
         // The estimate must survive the loss of the servers that received the reports.
-        let lag = &request["status"]["approval"]["data_loss"]["lag"];
+        let approval = promotion.status.approval.unwrap();
+        assert_eq!(approval.by.as_deref(), Some("wang"));
         assert!(
-            lag["bytes"].is_u64() && lag["transactions"].is_u64(),
-            "{unit}: {request:#}"
+            approval
+                .data_loss
+                .unwrap()
+                .lag
+                .unwrap()
+                .transactions
+                .is_some()
         );
     }
-    for number in 1..=3 {
-        request_and_approve(&cluster, &["suspend-sync", unit(number).as_str()], &bob).await;
-    }
-    cluster.wait_serving().await.unwrap();
-    assert!(up.wait().await.unwrap().success(), "up does not return");
-    paid(100).await;
 
+    // The old majority returns, and cannot learn of the recovery.
+    operators.set_power(&dc(2), false).await;
     set_region_power(&cluster, true);
+    for number in 0..2 {
+        operators.until_member(number, MemberState::Fenced).await;
+    }
+    for kind in [Kind::Etcd, Kind::Control, Kind::Postmaster] {
+        let running = cluster.processes(&kind, None).unwrap();
+        assert!(running.is_empty(), "{running:?}");
+    }
+
+    operators.set_power(&dc(2), true).await;
     let status = cluster.wait_healthy().await.unwrap();
     assert!(
         status
             .units
             .values()
-            .all(|view| view.unit.status.home == last),
+            .all(|view| view.unit.status.home == dc(2)),
         "unnecessary failover"
     );
+
+    fail_back(&cluster, &operators).await;
     load.stop().await.unwrap();
     // The last acknowledged writes may exist only in the lost region.
     assert_losses_accounted(&cluster).await;
+}
+
+async fn fail_back(cluster: &Cluster, operators: &Operators<'_>) {
+    operators.follow(RUNBOOK, "Fail back").await;
+    for (name, view) in cluster.wait_healthy().await.unwrap().units {
+        assert_eq!(view.unit.status.home, view.unit.spec.home, "{name}");
+    }
+
+    operators.follow(RUNBOOK, "Report the losses").await;
+}
+
+/// With a witness, the runbook and the drill need nothing but the API.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn recovers_and_drills_region_loss_from_a_laptop() {
+    let cluster = Cluster::prepare_with_witness()
+        .unwrap()
+        .up_ha()
+        .await
+        .unwrap();
+    let operators = Operators::new(&cluster).await;
+
+    set_region_power(&cluster, false);
+    let unnoticed = |status: &Status| {
+        let is_reporting = (0..2).any(|number| status.agents[&dc(number)].reporting);
+        (is_reporting || status.leader != dc(2).as_str())
+            .then(|| "the loss is not noticed".to_owned())
+    };
+    cluster
+        .control()
+        .unwrap()
+        .wait_for(TIMEOUT, unnoticed)
+        .await
+        .unwrap();
+    operators.follow(RUNBOOK, "Recover with a quorum").await;
+
+    set_region_power(&cluster, true);
+    fail_back(&cluster, &operators).await;
+
+    operators
+        .follow("guides/disaster-recovery", "Rehearse")
+        .await;
 }
 
 /// A witness preserves etcd's quorum whichever region is lost. The failover rules are unchanged.
@@ -328,10 +308,7 @@ async fn witness_preserves_quorum() {
         "it has no data and no units"
     );
     let output = cluster.dujiang(&["status"]).await.unwrap();
-    assert!(
-        output.contains(&format!("the witness {WITNESS} is running")),
-        "{output}"
-    );
+    assert!(output.contains("etcd members voting: 3 of 3"), "{output}");
 
     // The surviving control server executes the forced promotions.
     let report = lose_chengdu(&cluster, 53).await;
@@ -390,7 +367,7 @@ async fn witness_preserves_quorum() {
         .dujiang(&["status"])
         .await
         .unwrap()
-        .contains(&format!("the witness {WITNESS} is down"))
+        .contains(&format!("etcd member {WITNESS} (unknown)"))
     {
         assert!(Instant::now() < deadline, "the witness is still there");
     }

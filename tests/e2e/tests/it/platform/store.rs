@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
+use dujiang_agent::member::MemberDir;
+use dujiang_api::member::MemberState;
 use dujiang_api::operation::Failover;
 use dujiang_api::{DcId, Epoch, UnitId};
 use dujiang_bank_tools::workload::Mix;
@@ -12,7 +14,8 @@ use dujiang_drill::health::ClientExt as _;
 use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
 
-use super::support::{RATE, assert_clean, cluster, dc, set_region_power, unit};
+use super::runbook::{Operators, request_in};
+use super::support::{RATE, assert_clean, cluster, dc, set_region_power, unit, until_acknowledged};
 
 /// Enough payments per step to reveal data loss.
 const PAYMENTS: u64 = 200;
@@ -90,17 +93,10 @@ async fn backup_and_restore(cluster: &Cluster) {
         .keys()
         .map(|unit| (unit.clone(), persisted_state(cluster, unit)));
     let last_primary: BTreeMap<UnitId, (Epoch, DcId)> = last_primary.collect();
-    let output = cluster
-        .dujiang(&["store", "restore", &file, "--yes", "-o", "json"])
+    cluster
+        .dujiang(&["store", "restore", &file, "--yes"])
         .await
         .unwrap();
-    let result: serde_json::Value = serde_json::from_str(&output).unwrap();
-    for path in result["replaced"].as_array().unwrap() {
-        assert!(
-            std::path::Path::new(path.as_str().unwrap()).exists(),
-            "{path} is kept"
-        );
-    }
     cluster.up().await.unwrap();
     let after = cluster.wait_healthy().await.unwrap();
     for (name, view) in &after.units {
@@ -167,107 +163,148 @@ async fn etcd_restore_reverts_no_unit() {
 #[ignore = "full: whole-platform scenario"]
 async fn two_operators_recover_lost_quorum() {
     let cluster = Cluster::start_ha().await.unwrap();
+    let operators = Operators::new(&cluster).await;
     let load = cluster.load(RATE, Mix::default(), 31).await.unwrap();
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while load.progress().acknowledged < PAYMENTS {
-        assert!(tokio::time::Instant::now() < deadline, "no payments");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    let last = dc(2);
-    let reason = ["--reason", "chengdu is lost", "--request", "-o", "json"];
-    let request_args = [&["store", "recover", "--from", last.as_str()][..], &reason].concat();
-    let rejected = cluster
-        .dujiang(&request_args)
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(
-        rejected.contains("the control plane is healthy"),
-        "{rejected}"
-    );
-    // Lose the region under load.
-    set_region_power(&cluster, false);
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while cluster
-        .control()
-        .unwrap()
-        .status()
-        .await
-        .is_ok_and(|status| !status.leader.is_empty())
-    {
-        assert!(
-            tokio::time::Instant::now() < deadline,
-            "there is a leader without a quorum"
-        );
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    let request = "guiyang-1a# dujiang store recover --reason flood --request --identity li.pem";
+    operators
+        .assert_refused(request, "the control plane is healthy")
+        .await;
+    until_acknowledged(&load, PAYMENTS).await;
 
-    let output = cluster.dujiang(&request_args).await.unwrap();
-    let request: serde_json::Value = serde_json::from_str(&output).unwrap();
-    let id = request["id"].as_str().unwrap();
-    let approve = ["store", "recover", "--approve", id];
-    let rejected = cluster.dujiang(&approve).await.unwrap_err().to_string();
-    assert!(rejected.contains("the platform is running"), "{rejected}");
-    cluster.down().await.unwrap();
-    let rejected = cluster.dujiang(&approve).await.unwrap_err().to_string();
-    assert!(
-        rejected.contains("another operator must approve"),
-        "{rejected}"
-    );
-    let bob = cluster
-        .journal()
-        .with_file_name("bob.pem")
-        .to_string_lossy()
-        .into_owned();
-    let as_bob = [&approve[..], &["--identity", &bob]].concat();
-    std::fs::write(&bob, "").unwrap();
-    let rejected = cluster.dujiang(&as_bob).await.unwrap_err().to_string();
-    assert!(rejected.contains("cannot load the identity"), "{rejected}");
-    let agent = cluster
-        .data()
-        .join("dc")
-        .join(last.as_str())
-        .join("identity/agent.pem");
-    let agent = [&approve[..], &["--identity", agent.to_str().unwrap()]].concat();
-    let rejected = cluster.dujiang(&agent).await.unwrap_err().to_string();
-    assert!(rejected.contains("not that of an operator"), "{rejected}");
-    std::fs::remove_file(&bob).unwrap();
-    cluster
-        .dujiang(&["operator", "create", "bob", "--out", &bob])
-        .await
-        .unwrap();
-    cluster.dujiang(&as_bob).await.unwrap();
-
-    // The region returns; its stale etcd members must not restart.
+    // Two members lose their data under load. Their databases survive, so nothing needs to be forced.
+    for number in 0..2 {
+        operators.set_power(&dc(number), false).await;
+        std::fs::remove_dir_all(member(&cluster, number).etcd()).unwrap();
+    }
     set_region_power(&cluster, true);
-    cluster.up().await.unwrap();
+    for number in 0..2 {
+        operators.until_member(number, MemberState::NoData).await;
+    }
+
+    let output = operators.run(request).await.unwrap();
+    let id = request_in(&output);
+    let approve = |identity: &str| {
+        format!("guiyang-1a# dujiang store recover --approve {id} --identity {identity}")
+    };
+    std::fs::write(operators.dir.join("empty.pem"), "").unwrap();
+    for (identity, expected) in [
+        ("li.pem", "another operator must approve"),
+        ("empty.pem", "cannot load the identity"),
+        (
+            "data/dc/guiyang-1/identity/agent.pem",
+            "not that of an operator",
+        ),
+    ] {
+        operators.assert_refused(&approve(identity), expected).await;
+    }
+
+    operators.run(&approve("wang.pem")).await.unwrap();
+    operators
+        .assert_refused(&approve("wang.pem"), "was not found")
+        .await;
+    cluster.wait_healthy().await.unwrap();
     load.stop().await.unwrap();
-    let status = cluster.wait_healthy().await.unwrap();
-    assert_eq!(status.leader, dc(2).as_str());
-    assert_eq!(cluster.processes(&Kind::Etcd, None).unwrap().len(), 1);
+    assert_eq!(cluster.processes(&Kind::Etcd, None).unwrap().len(), 3);
+
     let operations = cluster
         .dujiang(&["get", "operations", "-o", "json"])
         .await
         .unwrap();
-    for word in ["recover-store-", "chengdu is lost", "approved by bob"] {
+    for word in ["recover-store-", "flood", "approved by wang"] {
         assert!(operations.contains(word), "{word}: {operations}");
     }
     assert_clean(&cluster.verify().await.unwrap(), PAYMENTS);
+}
 
-    // A backup and a restore give every data center a member again.
-    let file = cluster
-        .journal()
-        .with_file_name("records.store")
-        .to_string_lossy()
-        .into_owned();
-    cluster.dujiang(&["store", "backup", &file]).await.unwrap();
-    cluster.down().await.unwrap();
-    cluster
-        .dujiang(&["store", "restore", &file, "--yes"])
+fn member(cluster: &Cluster, number: usize) -> MemberDir {
+    MemberDir::of(&cluster.data().join("dc").join(DATA_CENTERS[number]))
+}
+
+/// A replicated control plane and nothing else.
+async fn control_plane() -> Cluster {
+    let cluster = Cluster::prepare().unwrap().without_applications().unwrap();
+    cluster.up_ha().await.unwrap()
+}
+
+async fn power_all_off(operators: &Operators<'_>) {
+    for number in 0..DATA_CENTERS.len() {
+        operators.set_power(&dc(number), false).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn repairs_member_without_data() {
+    let cluster = control_plane().await;
+    let operators = Operators::new(&cluster).await;
+
+    // The host that founded the store loses it, and is the first to start.
+    power_all_off(&operators).await;
+    std::fs::remove_dir_all(member(&cluster, 0).etcd()).unwrap();
+    operators.set_power(&dc(0), true).await;
+    operators.until_member(0, MemberState::Fenced).await;
+    for number in 1..3 {
+        operators.set_power(&dc(number), true).await;
+    }
+
+    let started = tokio::time::Instant::now();
+    let advice = "etcd member chengdu-1 (no-data)";
+    while !cluster
+        .dujiang(&["status"])
+        .await
+        .is_ok_and(|status| status.contains(advice))
+    {
+        assert!(started.elapsed() < TIMEOUT, "the status omits the member");
+    }
+    assert!(!member(&cluster, 0).etcd().exists());
+
+    for number in 1..3 {
+        operators.until_member(number, MemberState::Voting).await;
+    }
+    operators
+        .follow("runbooks/StoreMemberDown", "Repair a member")
+        .await;
+    cluster.wait_healthy().await.unwrap();
+
+    // The repaired member is half of the quorum, in a start without the third control host.
+    power_all_off(&operators).await;
+    set_region_power(&cluster, true);
+    operators.until_member(0, MemberState::Fenced).await;
+    operators
+        .follow("runbooks/NoLeader", "Start without a control host")
+        .await;
+    operators.until_member(1, MemberState::Voting).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn restore_takes_effect_on_every_member() {
+    let cluster = control_plane().await;
+    let operators = Operators::new(&cluster).await;
+    let add_host = format!(
+        "laptop$ dujiang host add later --dc chengdu-1 --address {}9",
+        cluster.host(0)
+    );
+    operators
+        .run("laptop$ dujiang store backup province.store")
         .await
         .unwrap();
-    cluster.up().await.unwrap();
+    operators.run(&add_host).await.unwrap();
+
+    // The other two members still have a quorum.
+    operators.set_power(&dc(2), false).await;
+    let restore = "guiyang-1a# dujiang store restore province.store --yes";
+    operators.assert_refused(restore, "serves the store").await;
+
+    operators
+        .follow("runbooks/StoreRestore", "Restore a backup")
+        .await;
     cluster.wait_healthy().await.unwrap();
-    assert_eq!(cluster.processes(&Kind::Etcd, None).unwrap().len(), 3);
-    assert_clean(&cluster.verify().await.unwrap(), PAYMENTS);
+
+    for (number, server) in cluster.control().unwrap().per_endpoint().iter().enumerate() {
+        let status = server.wait_for(TIMEOUT, |_| None).await.unwrap();
+        assert!(status.restored.is_some());
+        assert_eq!(status.hosts.len(), DATA_CENTERS.len());
+        assert_eq!(member(&cluster, number).replaced().unwrap().len(), 1);
+    }
 }
