@@ -1,8 +1,16 @@
 //! Verifies the hash chain of evidence reports, which reveals removed, inserted and modified reports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
 
 use crate::{Envelope, EnvelopeError, PublicKey, Report};
+
+/// Stands for the predecessor of the oldest report.
+const MISSING: &str = "a missing report";
+
+/// For each report, those that follow it: at most one for each restore of the store.
+type Successors = BTreeMap<String, BTreeMap<Option<Timestamp>, String>>;
 
 /// A chain verification failure.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +52,7 @@ pub enum ChainError {
 }
 
 /// Verifies reports, keyed by storage name, and returns them oldest first. Only the oldest may lack its
-/// predecessor.
+/// predecessor, and only a restore of the store may start a branch.
 pub fn check(
     envelopes: &BTreeMap<String, Envelope>,
     keys: &[PublicKey],
@@ -66,44 +74,58 @@ pub fn check(
         reports.insert(name.clone(), (opened, envelope.bytes().map_err(report)?));
     }
 
-    let mut next: BTreeMap<Option<String>, String> = BTreeMap::new();
+    let mut successors = Successors::new();
+    let mut oldest: Option<(&str, &str)> = None;
     for (id, (report, _)) in &reports {
-        let mut previous = None;
-        if let Some(link) = &report.previous
-            && let Some((_, bytes)) = reports.get(&link.id)
-        {
+        let link = report.previous.as_ref();
+        let previous = link.map_or("", |link| link.id.as_str());
+        let restored_at = link.and_then(|link| link.restored_at);
+        let forked = |other: &str, previous: &str| ChainError::Forked {
+            first: other.to_owned(),
+            second: id.clone(),
+            previous: previous.to_owned(),
+        };
+
+        let parent = if let Some((link, (_, bytes))) = link.zip(reports.get(previous)) {
             if !link.digest.matches(bytes) {
                 return Err(ChainError::Changed {
                     id: id.clone(),
                     previous: link.id.clone(),
                 });
             }
-            previous = Some(link.id.clone());
-        }
+            previous
+        } else {
+            let (other, missing) = *oldest.get_or_insert((id.as_str(), previous));
+            if missing != previous {
+                return Err(forked(other, MISSING));
+            }
+            MISSING
+        };
 
-        if let Some(other) = next.insert(previous.clone(), id.clone()) {
-            let previous = previous.unwrap_or_else(|| "a missing report".to_owned());
-            return Err(ChainError::Forked {
-                first: other,
-                second: id.clone(),
-                previous,
-            });
+        let siblings = successors.entry(parent.to_owned()).or_default();
+        if let Some(other) = siblings.insert(restored_at, id.clone()) {
+            return Err(forked(&other, parent));
         }
     }
 
-    Ok(in_order(next, reports))
+    Ok(in_order(successors, reports))
 }
 
 fn in_order(
-    mut next: BTreeMap<Option<String>, String>,
+    mut successors: Successors,
     mut reports: BTreeMap<String, (Report, Vec<u8>)>,
 ) -> Vec<Report> {
     let mut ordered = Vec::new();
-    let mut seen = BTreeSet::new();
-    let mut at = None;
-    while let Some(id) = next.remove(&at).filter(|id| seen.insert(id.clone())) {
+    let mut pending = vec![MISSING.to_owned()];
+    while let Some(id) = pending.pop() {
         ordered.extend(reports.remove(&id).map(|(report, _)| report));
-        at = Some(id);
+        pending.extend(
+            successors
+                .remove(&id)
+                .unwrap_or_default()
+                .into_values()
+                .rev(),
+        );
     }
 
     ordered
@@ -131,11 +153,41 @@ mod tests {
             previous = Some(Link {
                 id: id.to_owned(),
                 digest: envelope.digest(signer.algorithm()).unwrap(),
+                restored_at: None,
             });
             envelopes.insert(id.to_owned(), envelope);
         }
 
         envelopes
+    }
+
+    #[test]
+    fn branches_only_at_a_restore() {
+        let signer = Signer::generate(SignatureAlgorithm::Ed25519);
+        let mut all = sample_chain(&signer, &signer);
+        let link = all["c"].read_unverified().unwrap().previous.unwrap();
+
+        for restored_at in [None, Some(Timestamp::UNIX_EPOCH)] {
+            let previous = Some(Link {
+                restored_at,
+                ..link.clone()
+            });
+            let branch = Envelope::sign(
+                &Report {
+                    previous,
+                    ..report("e")
+                },
+                &signer,
+            );
+            all.insert("e".to_owned(), branch.unwrap());
+            assert_eq!(
+                check(&all, &[signer.public()]).is_ok(),
+                restored_at.is_some()
+            );
+        }
+
+        all.remove("b");
+        assert!(check(&all, &[signer.public()]).is_err());
     }
 
     #[test]

@@ -249,10 +249,14 @@ fn is_zero(count: &u64) -> bool {
 /// A reference to the preceding report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Link {
-    /// Its name.
+    /// Its name; empty if the store was restored from a backup without reports.
     pub id: String,
     /// Digest of its payload.
     pub digest: Digest,
+    /// When the store was last restored. The chain branches there, because the archive keeps what followed the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub restored_at: Option<Timestamp>,
 }
 
 /// The response of `GET /v1/evidence`.
@@ -260,6 +264,9 @@ pub struct Link {
 pub struct EvidenceList {
     /// Reports, newest first.
     pub items: Vec<EvidenceSummary>,
+    /// The months with further reports in the archive, if they were requested.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub archived_months: Vec<String>,
     /// The PEM-encoded verification key.
     pub key: String,
     /// Its fingerprint.

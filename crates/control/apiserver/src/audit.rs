@@ -11,7 +11,7 @@ use std::sync::{Arc, MutexGuard};
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Entry, Head, difference};
+use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Head, difference};
 use dujiang_access::quota::{AuditQuota, quota_key};
 use dujiang_api::{Code, Scope};
 use dujiang_cluster::codec::{self, Stored};
@@ -24,18 +24,11 @@ use tokio::sync::Mutex;
 use crate::error::{ApiError, ApiResult};
 
 /// Key prefix of the entries.
-const PREFIX: &str = "audit/";
+pub(crate) const PREFIX: &str = "audit/";
 /// Width of the zero-padded sequence number in a key.
-const DIGITS: usize = 12;
-/// Number of entries that are read with one prefix listing.
-const BLOCK: u64 = 1_000;
-/// Digits of a block's number.
-const BLOCK_DIGITS: usize = DIGITS - 3;
+pub(crate) const DIGITS: usize = 15;
 /// Key of the chain's head.
-const HEAD_KEY: &str = "audit-head";
-/// Number of entries retained, of about 500 bytes each. `dujiang audit export` archives them, and per-user
-/// quotas prevent flooding.
-pub(crate) const RETAINED_MAX: u64 = 10_000;
+pub(crate) const HEAD_KEY: &str = "audit-head";
 /// Attempts to append while other servers also do.
 const ATTEMPTS: usize = 16;
 /// Denials in one commit. Each takes up to two of a transaction's 128 writes.
@@ -190,9 +183,6 @@ impl AuditLog {
             for event in events {
                 let entry = newest.next(event.clone());
                 txn = txn.put(key(entry.seq), codec::encode(&entry)?);
-                if let Some(old) = entry.seq.checked_sub(RETAINED_MAX) {
-                    txn = txn.delete(key(old));
-                }
                 newest = entry.head();
             }
             txn = txn.put(HEAD_KEY, codec::encode(&newest)?);
@@ -212,37 +202,6 @@ impl AuditLog {
         Err(Error::Invalid {
             detail: "too many concurrent audit writes; nothing was changed".to_owned(),
         })
-    }
-
-    /// Returns up to `limit` matching entries below a sequence number, newest first.
-    pub(crate) async fn read(
-        &self,
-        before: Option<u64>,
-        limit: usize,
-        matches: impl Fn(&Entry) -> bool,
-    ) -> Result<Vec<Entry>> {
-        let newest = codec::read::<Head>(&*self.store, HEAD_KEY)
-            .await?
-            .map_or(0, |head| head.value.seq);
-        let mut next = before.map_or(newest, |before| newest.min(before.saturating_sub(1)));
-        let mut entries = Vec::new();
-        while next > 0 && next + RETAINED_MAX > newest && entries.len() < limit {
-            let block = next / BLOCK;
-            let listing = self
-                .store
-                .list(&format!("{PREFIX}{block:0BLOCK_DIGITS$}"))
-                .await?;
-            for entry in listing.entries.iter().rev() {
-                let entry: Entry = codec::decode(entry)?.value;
-                if entry.seq <= next && entries.len() < limit && matches(&entry) {
-                    entries.push(entry);
-                }
-            }
-
-            next = (block * BLOCK).saturating_sub(1);
-        }
-
-        Ok(entries)
     }
 }
 
@@ -269,7 +228,7 @@ pub(crate) fn event(
     }
 }
 
-fn key(seq: u64) -> String {
+pub(crate) fn key(seq: u64) -> String {
     format!("{PREFIX}{seq:0DIGITS$}")
 }
 
@@ -378,9 +337,19 @@ impl StoreLayer for Audited {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dujiang_access::audit::Entry;
     use dujiang_store::RedbStore;
     use jiff::SignedDuration;
     use serde_json::json;
+
+    async fn stored(audit_log: &AuditLog) -> Vec<Entry> {
+        let listing = audit_log.store().list(PREFIX).await.unwrap();
+        listing
+            .entries
+            .iter()
+            .map(|entry| codec::decode(entry).unwrap().value)
+            .collect()
+    }
 
     #[tokio::test]
     async fn summarizes_denials_over_quota() {
@@ -408,11 +377,7 @@ mod tests {
             .filter(|_| audit_log.record_denial(&event))
             .count();
         audit_log.flush_summaries(now).await.unwrap();
-        assert_eq!(
-            audit_log.read(None, 10, |_| true).await.unwrap(),
-            [],
-            "the quota is exhausted"
-        );
+        assert_eq!(stored(&audit_log).await, [], "the quota is exhausted");
 
         for _ in 0..2 {
             audit_log
@@ -420,7 +385,7 @@ mod tests {
                 .await
                 .unwrap();
 
-            let entries = audit_log.read(None, 10, |_| true).await.unwrap();
+            let entries = stored(&audit_log).await;
             assert_eq!((entries.len(), entries[0].user.as_str()), (1, "li"));
             assert_eq!(
                 entries[0].after["denials"]["li audit.read identity.forbidden"],

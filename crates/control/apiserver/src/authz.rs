@@ -12,9 +12,11 @@ use dujiang_api::operation::Target;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::scope::SCOPE_KINDS;
 use dujiang_api::{AccessClass, AuthzAttributes, Code, Document, DynKind, Kind, Scope, ScopeLevel};
+use dujiang_cluster::codec;
 use dujiang_pki::SpiffeId;
 use serde::de::DeserializeOwned;
 
+use crate::archive;
 use crate::body::{AuthorizationPending, RawJson};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
@@ -90,6 +92,21 @@ impl AuthzResource {
             exists: false,
             ..Self::of(kind, &placeholder)
         })
+    }
+
+    /// A resource that has moved to the archive. A former tenant's belongs to the platform.
+    async fn load_archived(app: &App, plural: &str, id: &str) -> ApiResult<Option<Self>> {
+        let Some(record) = archive::find_archived(app, plural, id).await? else {
+            return Ok(None);
+        };
+        if record.is_of_former_tenant(&app.cache()) {
+            return Ok(Some(Self::default()));
+        }
+
+        Ok(Some(Self::of(
+            app.kind(plural)?,
+            &codec::document(&record.into_entry())?,
+        )))
     }
 
     /// Merges in the attributes of its target.
@@ -256,7 +273,14 @@ impl AuthzRequest {
             return Ok(Scope::PLATFORM);
         }
 
-        let resource = AuthzResource::load(app, kind, name, requested).await?;
+        let mut resource = AuthzResource::load(app, kind, name, requested).await?;
+        if *action == Action::ResourcesRead
+            && !resource.exists
+            && let Some(archived) = Box::pin(AuthzResource::load_archived(app, kind, name)).await?
+        {
+            resource = archived;
+        }
+
         let class = self.class(app);
         let scope = if class == AccessClass::Restricted {
             Scope::PLATFORM

@@ -9,6 +9,7 @@ use dujiang_store::versioned::RecordTypes;
 use futures_util::future::BoxFuture;
 
 use crate::admission::AdmissionStep;
+use crate::archive::Collection;
 use crate::authn::{factors, users};
 use crate::deletion::GarbageCollector;
 use crate::flow_control::FlowControl;
@@ -18,7 +19,7 @@ use crate::revocation::HostRevocation;
 use crate::router::Routes;
 use crate::settings::SettingsAdmission;
 use crate::state::App;
-use crate::{handlers, host_keys, status, store_size, tasks};
+use crate::{audit_history, handlers, host_keys, status, store_size, tasks};
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
 type Constructor = Box<dyn Fn(&App) -> Arc<dyn Controller> + Send>;
@@ -33,6 +34,8 @@ pub struct Extensions {
     pub admission: Vec<Box<dyn AdmissionStep>>,
     /// Operation types.
     pub workflows: Workflows,
+    /// The records that move to the archive.
+    pub collections: Vec<Collection>,
     /// What a rotation of root keys waits for.
     pub key_consumers: Vec<Arc<dyn KeyConsumer>>,
     pub(crate) tasks: Vec<(&'static str, Task)>,
@@ -48,6 +51,7 @@ impl Default for Extensions {
             admission: vec![Box::new(HostRevocation), Box::new(SettingsAdmission)],
             workflows: operations::built_in(),
             key_consumers: Vec::new(),
+            collections: vec![audit_history::COLLECTION, operations::COLLECTION],
             tasks: Vec::new(),
             controllers: Vec::new(),
             state: axum::http::Extensions::new(),
@@ -69,9 +73,6 @@ impl Default for Extensions {
             cluster: app.cluster.clone(),
         });
         extensions.controller(operations::Runner::SETTINGS, operations::Runner::new);
-        extensions.controller(Settings::new("operation-retention"), |_| {
-            operations::Retention
-        });
 
         extensions.state(host_keys::Attempts::default());
         extensions.workflows.register::<keys::RotateKeysWorkflow>();

@@ -6,7 +6,9 @@
 
 pub mod admission;
 pub mod approval;
+pub mod archive;
 mod audit;
+mod audit_history;
 mod authn;
 pub mod authz;
 pub mod body;
@@ -42,6 +44,7 @@ mod tasks;
 mod user_changes;
 pub mod visibility;
 
+pub use audit_history::resume_audit_log;
 pub use error::Error;
 pub use extensions::Extensions;
 pub use handlers::{issue_application_token, restrict_query};

@@ -20,6 +20,8 @@ use crate::state::App;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 /// Timeout of an application report: one query, plus attempts on unreachable gateways.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(70);
+/// Timeout of a store backup with its test restore.
+const BACKUP_TIME_MAX: Duration = Duration::from_secs(290);
 /// Timeout of a disk image upload.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Maximum length of a framework error message in a problem detail.
@@ -129,6 +131,7 @@ fn time_max(request: &Request) -> Duration {
     {
         Some(route) if route.ends_with("/reports/{report}") => REPORT_TIME_MAX,
         Some(route) if route.ends_with(UPLOAD_SUFFIX) => UPLOAD_TIME_MAX,
+        Some("/v1/store/backup") => BACKUP_TIME_MAX,
         _ => REQUEST_TIME_MAX,
     }
 }

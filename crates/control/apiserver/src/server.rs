@@ -25,7 +25,7 @@ use crate::keys::KeyConsumers;
 use crate::openapi::OpenApiDocument;
 use crate::settings::Follower;
 use crate::state::{App, ServerState, Trust};
-use crate::{console_listener, filters, middleware, scopes};
+use crate::{archive, console_listener, filters, middleware, scopes};
 
 /// Every host keeps about four connections open: a watch and reports, from its agent and from its gateway.
 const API_LIMITS: Limits = Limits {
@@ -122,6 +122,7 @@ impl Server {
             routes,
             admission,
             workflows,
+            collections,
             key_consumers,
             tasks,
             controllers,
@@ -134,6 +135,7 @@ impl Server {
         state.insert(routes.endpoints);
         state.insert(Chain::new(admission));
         state.insert(workflows);
+        state.insert(archive::Configuration::new(trust.keys.clone(), collections));
         state.insert(KeyConsumers(key_consumers));
         state.insert(UnfencedStore(Arc::clone(&store)));
         let statistics = Statistics::default();

@@ -79,7 +79,8 @@ pub struct ServerState {
     pub trust: Trust,
     /// Authorization policies.
     pub policies: PolicyLoader,
-    pub(crate) address: SocketAddr,
+    /// Address of the mTLS listener.
+    pub address: SocketAddr,
     /// The runtime of everything that must stay off the lease thread.
     pub(crate) workers: Handle,
     pub(crate) streams: Arc<Semaphore>,

@@ -7,22 +7,23 @@ use axum::extract::{Extension, Query, State};
 use axum::http::header;
 use axum::response::IntoResponse;
 use dujiang_access::Action;
-use dujiang_api::{Code, Scope};
+use dujiang_api::{Code, Scope, ScopeLevel};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::visibility::Visibility;
+use dujiang_cluster::codec;
 use dujiang_iaas::Allocation;
 use dujiang_iaas::billing::Month;
 use dujiang_iaas::billing::focus::Export;
 use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
 use dujiang_iaas::billing::rating::{CostReport, Estimate};
-use dujiang_iaas::kinds::{FlavorSpec, InvoiceSpec, TenantSpec};
+use dujiang_iaas::kinds::{FlavorSpec, TenantSpec};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use crate::usage;
+use crate::{history, usage};
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add_filtered(Action::BillingRead, routes!(costs));
@@ -46,34 +47,58 @@ struct Selection {
     intervals: Vec<Interval>,
 }
 
+/// The intervals that can count in a month, of the tenants that the caller sees at least in part.
+async fn intervals_of(
+    app: &App,
+    month: Month,
+    visibility: &Visibility,
+) -> ApiResult<Vec<Interval>> {
+    let tenants: BTreeSet<Scope> = visibility
+        .subtrees()
+        .iter()
+        .map(|scope| scope.truncate(ScopeLevel::Tenant))
+        .collect();
+    let mut current = Vec::new();
+    for tenant in &tenants {
+        current.extend(usage::intervals(app, tenant.tenant()).await?);
+    }
+
+    // Read second, because a month's intervals are deleted after it has been marked as invoiced.
+    let progress = codec::read::<i64>(&**app.store(), usage::PROGRESS_KEY).await?;
+    if progress.is_none_or(|progress| progress.value < month.seconds().end) {
+        return Ok(current);
+    }
+
+    let payers = match visibility {
+        Visibility::All => Visibility::All,
+        Visibility::Scopes(_) => Visibility::Scopes(tenants.into_iter().collect()),
+    };
+    let mut finished = Vec::new();
+    for (payer, intervals) in history::usage(app, month, &payers).await? {
+        let incomplete = || {
+            ApiError::new(
+                Code::ArchiveUnavailable,
+                format!("a part of the usage of {payer} in {month} is missing"),
+            )
+        };
+        finished.extend(intervals.ok_or_else(incomplete)?);
+    }
+    Ok(finished)
+}
+
 impl UsageQuery {
     async fn select(&self, app: &App, visibility: &Visibility) -> ApiResult<Selection> {
         let now = usage::stored_time(app).await?.max(app.now().as_second());
         let month = self.month.as_deref().map_or(Ok(Month::of(now)), str::parse);
         let month = month.map_err(|error| ApiError::invalid(format!("month: {error}")))?;
-        let Visibility::Scopes(scopes) = visibility else {
-            return Ok(Selection {
-                month,
-                now,
-                intervals: usage::intervals(app, None).await?,
-            });
-        };
-
-        let mut intervals = Vec::new();
-        let tenants = scopes
-            .iter()
-            .filter_map(Scope::tenant)
-            .collect::<BTreeSet<_>>();
-        for tenant in tenants {
-            intervals.extend(usage::intervals(app, Some(tenant)).await?);
-        }
+        let mut intervals = intervals_of(app, month, visibility).await?;
 
         // A share belongs to the paying tenant as a whole.
         intervals.retain(|interval| {
             let scope = interval
                 .environment()
                 .or_else(|| interval.payer.parse().ok());
-            scope.is_some_and(|scope| visibility.includes(&scope))
+            visibility.includes(&scope.unwrap_or_default())
         });
         Ok(Selection {
             month,
@@ -122,10 +147,7 @@ async fn export(
     } = query.select(&app, &visibility).await?;
     let tariff = usage::tariff(&app).await?;
     let tenants = app.resources.list::<TenantSpec>().await?;
-    let mut invoices = app.resources.list::<InvoiceSpec>().await?;
-    invoices.retain(|invoice| {
-        invoice.spec.month == month.to_string() && visibility.includes_resource(invoice)
-    });
+    let invoices = history::invoices(&app, month, &visibility).await?;
 
     let provider = app.trust.ca().platform().to_string();
     let write = move || {

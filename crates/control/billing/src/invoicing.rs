@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_api::platform::Empty;
 use dujiang_api::scope::name_of;
-use dujiang_api::{Kind as _, Resource, Scope};
+use dujiang_api::{Kind as _, Object, Resource, Revision, Scope};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_cluster::Cluster;
 use dujiang_cluster::codec;
@@ -18,13 +18,12 @@ use dujiang_iaas::money::Decimal;
 use dujiang_store::Txn;
 use uuid::Uuid;
 
-use crate::usage;
+use crate::history;
+use crate::usage::{self, PROGRESS_KEY};
 
-/// The key of the start of the first month without invoices.
-const PROGRESS_KEY: &str = "billing/invoiced-until";
 const INTERVAL: Duration = Duration::from_secs(30);
-/// How long invoiced usage remains available for exports: more than 13 months.
-const RETENTION_S: i64 = 400 * 86_400;
+/// Intervals that one transaction deletes.
+const DELETIONS_MAX: usize = 100;
 /// Adjustments per invoice, which all change in its transaction. Further ones wait for the next invoice.
 const ADJUSTMENTS_MAX: usize = 100;
 
@@ -79,19 +78,12 @@ async fn close_months(cluster: &Cluster, now: i64) -> ApiResult<()> {
             .map(|tenant| (tenant.metadata.name, Vec::new()))
             .collect();
 
-        for interval in usage::intervals(cluster, None).await? {
-            if failures.is_empty()
-                && interval
-                    .end
-                    .is_some_and(|end| end < month.seconds().start - RETENTION_S)
-            {
-                cluster.commit(Txn::new().delete(interval.key())).await?;
-            } else if interval.payer != UNALLOCATED {
-                by_payer
-                    .entry(interval.payer.clone())
-                    .or_default()
-                    .push(interval);
-            }
+        let all = usage::intervals(cluster, None).await?;
+        for interval in all.iter().filter(|interval| interval.payer != UNALLOCATED) {
+            by_payer
+                .entry(interval.payer.clone())
+                .or_default()
+                .push(interval.clone());
         }
 
         for (tenant, intervals) in by_payer {
@@ -103,14 +95,36 @@ async fn close_months(cluster: &Cluster, now: i64) -> ApiResult<()> {
         }
 
         if failures.is_empty() {
-            cluster
-                .commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month.seconds().end)?))
-                .await?;
+            finish_month(cluster, month, all).await?;
         }
         month = Month::of(month.seconds().end);
     }
 
     failures.into_values().next().map_or(Ok(()), Err)
+}
+
+/// Replaces the intervals that ended in an invoiced month by the month's record, so that no later scan reads them.
+async fn finish_month(
+    cluster: &Cluster,
+    month: Month,
+    mut intervals: Vec<Interval>,
+) -> ApiResult<()> {
+    let month_end = month.seconds().end;
+    history::record_usage(cluster, month, &intervals).await?;
+    cluster
+        .commit(Txn::new().put(PROGRESS_KEY, codec::encode(&month_end)?))
+        .await?;
+
+    // After a crash here, the next month deletes the rest.
+    intervals.retain(|interval| interval.end.is_some_and(|end| end <= month_end));
+    for batch in intervals.chunks(DELETIONS_MAX) {
+        let txn = batch
+            .iter()
+            .fold(Txn::new(), |txn, interval| txn.delete(interval.key()));
+        cluster.commit(txn).await?;
+    }
+
+    Ok(())
 }
 
 /// Creates a tenant's invoice unless it exists, and marks the adjustments that it includes.
@@ -134,6 +148,12 @@ async fn issue(
     let mut adjustments = cluster.resources.list::<AdjustmentSpec>().await?;
     adjustments
         .retain(|adjustment| *adjustment.scope() == scope && adjustment.status.billed_in.is_none());
+
+    // The tenant may already have received it, so it must not be computed again.
+    if let Some(invoice) = history::lost_invoice(cluster, month, &scope.id_of(&name)).await? {
+        adjustments.retain(|adjustment| invoice.spec.adjustments.contains_key(adjustment.name()));
+        return store(cluster, invoice.with_revision(Revision(0)), adjustments).await;
+    }
     adjustments.truncate(ADJUSTMENTS_MAX);
 
     let lines = adjustments
@@ -152,10 +172,18 @@ async fn issue(
     };
 
     let mut invoice = Resource::new(name, spec, Empty {}).in_scope(&scope);
-    let mut txn = Txn::new();
     invoice.metadata.uid = Uuid::new_v4().to_string();
     invoice.metadata.created_at = Some(cluster.now());
 
+    store(cluster, invoice, adjustments).await
+}
+
+async fn store(
+    cluster: &Cluster,
+    invoice: Object<InvoiceSpec>,
+    adjustments: Vec<Object<AdjustmentSpec>>,
+) -> ApiResult<()> {
+    let mut txn = Txn::new();
     txn.save(&invoice)?;
     for mut adjustment in adjustments {
         adjustment.status.billed_in = Some(invoice.name().to_owned());

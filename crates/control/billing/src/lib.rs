@@ -4,6 +4,7 @@
 
 mod controller;
 mod handlers;
+mod history;
 mod invoicing;
 mod usage;
 
@@ -13,6 +14,7 @@ use dujiang_cluster::controller::Settings;
 /// Adds the service to an API server that has the cloud's kinds.
 pub fn register(extensions: &mut Extensions) {
     handlers::routes(&mut extensions.routes);
+    extensions.collections.extend(history::COLLECTIONS);
     extensions.controller(Settings::new("metering"), |_| {
         controller::UsageRecorder::default()
     });

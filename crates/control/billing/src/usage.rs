@@ -12,6 +12,9 @@ use dujiang_iaas::kinds::PriceListSpec;
 /// The key of the billing time up to which the intervals are final.
 pub(crate) const CLOCK_KEY: &str = "billing/clock";
 
+/// The key of the start of the first month without invoices. Intervals that ended earlier have been deleted.
+pub(crate) const PROGRESS_KEY: &str = "billing/invoiced-until";
+
 /// The stored billing time in seconds; 0 before the first scan.
 pub(crate) async fn stored_time(cluster: &Cluster) -> ApiResult<i64> {
     Ok(codec::read(&**cluster.store(), CLOCK_KEY)

@@ -43,9 +43,7 @@ pub fn extensions(keys: KeyStore) -> Extensions {
     extensions.controller(evidence::recorder::SETTINGS, |app| {
         evidence::recorder::Recorder::new(app)
     });
-    extensions.controller(Settings::new("evidence-retention"), |_| {
-        evidence::archive::Retention
-    });
+    extensions.collections.push(evidence::reports::COLLECTION);
 
     extensions
 }

@@ -10,7 +10,7 @@ use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Kind as _, UnitId};
-use dujiang_apiserver::CREDENTIAL_PREFIXES;
+use dujiang_apiserver::{CREDENTIAL_PREFIXES, resume_audit_log};
 use dujiang_cache::RESTORE_KEY;
 use dujiang_service::build;
 use dujiang_store::backup::BackupEntry;
@@ -37,8 +37,8 @@ pub enum RestoreError {
     /// An excluded unit does not exist.
     #[error("cannot exclude {0}: the backup has no unit {0}")]
     NoUnit(UnitId),
-    /// The marker cannot be encoded.
-    #[error("cannot encode the restore marker")]
+    /// The marker or the audit entry cannot be written.
+    #[error("cannot record the restore")]
     Marker(#[from] serde_json::Error),
 }
 
@@ -85,6 +85,7 @@ pub fn entries(
         entries.insert(entry.key.clone(), convert(&records, entry, &plan.restored)?);
     }
 
+    resume_audit_log(&mut entries, &plan.restored)?;
     entries.insert(operation.key(), records.encode(&operation)?);
     entries.insert(
         RESTORE_KEY.to_owned(),

@@ -113,7 +113,7 @@ actions! {
     EvidenceRead = "evidence.read", Denied;
     /// Submit a drill's evidence.
     EvidenceCreate = "evidence.create", Change;
-    /// Download a backup of the control store.
+    /// Back up the control store.
     StoreBackup = "store.backup", Start;
     /// Read the last results of the controllers, which name resources of all tenants.
     ControllersRead = "controllers.read", Denied;

@@ -162,6 +162,6 @@ pub struct AccessTokenList {
 pub struct AuditPage {
     /// Newest first.
     pub items: Vec<Entry>,
-    /// The `before` parameter of the next page; `None` on the last page.
+    /// The `before` parameter of the next page; `None` on the last page. A search of the archive can return an empty page before that.
     pub next: Option<u64>,
 }

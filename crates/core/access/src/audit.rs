@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use data_encoding::HEXLOWER;
 use dujiang_api::Scope;
+use dujiang_api::status::Restored;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -20,6 +21,11 @@ pub const DONE: &str = "done";
 pub const AWAITING: &str = "awaiting";
 /// `result` of a request recorded before its execution; see [`crate::AuditLevel::Start`].
 pub const STARTED: &str = "started";
+
+/// `action` of the first entry in a restored store.
+const RESTORE: &str = "store.restore";
+/// The field of its `after` with the number of the last entry in the backup.
+const RESUMES_AFTER: &str = "resumes_after";
 
 /// Replacement for a redacted value.
 const MASK: &str = "***";
@@ -75,7 +81,7 @@ pub struct AuditEvent {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// Sequence number, consecutive from 1.
+    /// Sequence number, consecutive from 1. It skips ahead when the store is restored.
     pub seq: u64,
     /// Wall-clock time.
     #[schema(value_type = String, format = DateTime)]
@@ -173,6 +179,32 @@ impl Head {
         entry
     }
 
+    /// Builds the first entry of a store that was restored to this head.
+    ///
+    /// The archive may hold later entries of the replaced store. The number is the time in milliseconds, which exceeds theirs.
+    pub fn resume(&self, restored: &Restored) -> Entry {
+        let milliseconds = u64::try_from(restored.at.as_millisecond()).unwrap_or_default();
+        let skipped = Self {
+            seq: milliseconds.max(self.seq),
+            digest: self.digest.clone(),
+        };
+        let requester = &restored.requested_by;
+
+        skipped.next(AuditEvent {
+            at: restored.at,
+            user: restored.approved_by.as_ref().unwrap_or(requester).clone(),
+            via: AuthMethod::Certificate,
+            from: std::net::Ipv4Addr::LOCALHOST.to_string(),
+            action: RESTORE.to_owned(),
+            object: "store".to_owned(),
+            scope: Scope::PLATFORM,
+            before: Value::Null,
+            after: Value::from_iter([(RESUMES_AFTER, self.seq)]),
+            approval: restored.approved_by.is_some().then(|| requester.clone()),
+            result: DONE.to_owned(),
+        })
+    }
+
     /// Verifies `entry` and advances the head. The first entry may follow entries that retention has deleted.
     pub fn verify_next(&mut self, entry: &Entry) -> Result<(), ChainError> {
         if entry.digest != entry.compute_digest() {
@@ -196,7 +228,37 @@ impl Head {
     }
 }
 
+/// Verifies entries in ascending order, and returns the head. The entry of a restore links to the last one in its backup.
+pub fn verify(entries: &[Entry]) -> Result<Head, ChainError> {
+    let mut head = Head::default();
+
+    for (index, entry) in entries.iter().enumerate() {
+        if let Some(resumed) = entry.resumes_after()
+            && (resumed..entry.seq).contains(&head.seq)
+        {
+            let earlier = &entries[..index];
+            head.digest = match earlier.binary_search_by_key(&resumed, |earlier| earlier.seq) {
+                Ok(position) => earlier[position].digest.clone(),
+                // It has expired, or precedes the export.
+                Err(0) => entry.previous.clone(),
+                Err(_) => return Err(ChainError::Replaced(entry.seq)),
+            };
+            head.seq = entry.seq - 1;
+        }
+
+        head.verify_next(entry)?;
+    }
+
+    Ok(head)
+}
+
 impl Entry {
+    fn resumes_after(&self) -> Option<u64> {
+        self.after[RESUMES_AFTER]
+            .as_u64()
+            .filter(|_| self.action == RESTORE)
+    }
+
     /// The head of a chain that ends with this entry.
     pub fn head(&self) -> Head {
         Head {

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::archive::ArchiveSchedule;
 use crate::platform::Empty;
 use crate::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
 
@@ -20,10 +21,11 @@ pub(crate) enum PathError {
 }
 
 /// Storage for the encrypted backups and archived WAL of units. Units use the one named `default` unless they name another.
+/// The control plane keeps its records and store backups in the one named `archive`, or else in `default`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupRepositorySpec {
-    /// An existing directory that all database hosts share, or the key prefix in the bucket.
+    /// An existing directory that all database and control hosts share, or the key prefix in the bucket.
     #[schema(value_type = String)]
     pub path: PathBuf,
     /// S3-compatible object storage, instead of a directory.
@@ -32,6 +34,9 @@ pub struct BackupRepositorySpec {
     /// Intervals and retention.
     #[serde(default)]
     pub schedule: BackupSchedule,
+    /// The same for the control plane's records and store backups.
+    #[serde(default, skip_serializing_if = "ArchiveSchedule::is_default")]
+    pub archive: ArchiveSchedule,
 }
 
 /// A bucket, addressed by path over HTTPS.
@@ -44,10 +49,10 @@ pub struct S3Storage {
     pub bucket: String,
     /// The bucket's region.
     pub region: String,
-    /// A JSON file with `access_key` and `secret_key` on every database host.
+    /// A JSON file with `access_key` and `secret_key` on every database and control host.
     #[schema(value_type = String)]
     pub credentials_file: PathBuf,
-    /// The endpoint's CA certificate on every database host. Default: the system's trust store.
+    /// The endpoint's CA certificate on those hosts. Default: the system's trust store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub ca_file: Option<PathBuf>,
@@ -92,8 +97,8 @@ impl Kind for BackupRepositorySpec {
         ("Retention", "/spec/schedule/retention"),
     ];
     const ACCESS: AccessClass = AccessClass::Platform;
-    // Agents write to the path and read the credentials file with their own privileges.
-    const PRIVILEGED_FIELDS: &'static [&'static str] = &["path", "s3"];
+    // Agents write to the path and read the credentials file with their own privileges. A shorter retention erases audit entries.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["path", "s3", "archive"];
 
     fn initial_status(&self, _now: Timestamp) -> Empty {
         Empty {}
@@ -105,7 +110,12 @@ impl Kind for BackupRepositorySpec {
         _: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
-        let Self { path, s3, schedule } = &new.spec;
+        let Self {
+            path,
+            s3,
+            schedule,
+            archive,
+        } = &new.spec;
         errors.check("spec.path", check_path(path));
         if let Some(S3Storage {
             endpoint,
@@ -155,6 +165,27 @@ impl Kind for BackupRepositorySpec {
             schedule.archive_timeout_s,
             5..=600,
         );
+
+        for (field, value, range) in [
+            ("spec.archive.interval_s", archive.interval_s, 10..=1_800),
+            (
+                "spec.archive.retention_days",
+                archive.retention_days,
+                400..=36_600,
+            ),
+            (
+                "spec.archive.store_backup_hours",
+                archive.store_backup_hours,
+                1..=4,
+            ),
+            (
+                "spec.archive.store_backup_days",
+                archive.store_backup_days,
+                1..=366,
+            ),
+        ] {
+            errors.range(field, value, range);
+        }
     }
 }
 

@@ -115,6 +115,7 @@ error_codes! {
         NotLeader = "control.not_leader", 503, "This control server is not the leader; the request was not executed";
         Compacted = "store.compacted", 410, "The revision has been compacted; restart the watch";
         StoreUnavailable = "store.unavailable", 503, "The store is unavailable; the request was not executed";
+        ArchiveUnavailable = "archive.unavailable", 502, "The archive is unavailable";
         MetricsUnavailable = "metrics.unavailable", 503, "Metrics and logs are unavailable";
         QuotaExceeded = "quota.exceeded", 409, "The request exceeds a quota";
         NoCapacity = "capacity.exhausted", 409, "No pool has the capacity for the request";

@@ -4,6 +4,7 @@
 
 pub mod access_class;
 pub mod app_report;
+pub mod archive;
 pub mod auth;
 pub mod backend;
 pub mod backup;

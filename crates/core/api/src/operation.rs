@@ -165,15 +165,14 @@ impl Kind for OperationSpec {
     }
 
     fn check_deletion(operation: &Operation) -> Result<(), Problem> {
-        if operation.status.state.is_finished() {
-            return Ok(());
-        }
+        let reason = if operation.status.state.is_finished() {
+            "is a record and cannot be deleted; it moves to the archive by itself"
+        } else {
+            "is in progress; wait for it to finish or cancel it"
+        };
         Err(Problem::new(
             Code::Rejected,
-            format!(
-                "{} is in progress; wait for it to finish or cancel it",
-                operation.name()
-            ),
+            format!("{} {reason}", operation.name()),
         ))
     }
 

@@ -1,5 +1,7 @@
 //! Selects and prints resources of any kind, using only the API server's discovery document.
 
+use std::time::Duration;
+
 use dujiang_api::Scope;
 use dujiang_api::discovery::{Discovery, KindInfo};
 use dujiang_client::Client;
@@ -10,6 +12,9 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::scopes::ListScope;
 use crate::{format, output};
+
+/// The timeout of a request that may search the archive.
+pub(crate) const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The value of `--output` in resource commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

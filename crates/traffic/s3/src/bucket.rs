@@ -10,6 +10,7 @@ use axum::http::{Method, StatusCode};
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
 use dujiang_api::error::chain;
 use dujiang_assignment::BucketReport;
+use dujiang_backup::xml;
 use dujiang_service::lock;
 use jiff::Timestamp;
 use tokio::time::Instant;
@@ -17,7 +18,6 @@ use tokio::time::Instant;
 use crate::error::Error;
 use crate::request::S3Request;
 use crate::upstream::Upstream;
-use crate::xml;
 
 /// What the smallest object counts for, so that the quota also bounds the metadata.
 const OBJECT_BYTES_MIN: u64 = 16 << 10;

@@ -3,8 +3,8 @@
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::error::chain;
-
-use crate::xml;
+use dujiang_backup::signature::SignatureError;
+use dujiang_backup::xml;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -56,6 +56,18 @@ impl Error {
             xml::element("Message", &self.to_string()),
         ]
         .concat()
+    }
+}
+
+impl From<SignatureError> for Error {
+    fn from(error: SignatureError) -> Self {
+        match error {
+            SignatureError::Missing => Self::AccessDenied(
+                "sign the request with Signature Version 4 in the Authorization header",
+            ),
+            SignatureError::Mismatch => Self::Signature,
+            SignatureError::Skewed => Self::Skewed,
+        }
     }
 }
 

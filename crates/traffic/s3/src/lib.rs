@@ -16,9 +16,7 @@ mod gateway;
 mod monitor;
 mod proxy;
 mod request;
-mod signature;
 mod upstream;
-mod xml;
 
 use std::io;
 use std::net::SocketAddr;

@@ -9,6 +9,8 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{BoxError, Extension, Router};
 use dujiang_api::object_store::{LIVENESS_PATH, READINESS_PATH};
+use dujiang_backup::signature::{Credentials, Message, PAYLOAD_HASH, header_text};
+use dujiang_backup::xml;
 use dujiang_pki::{Peer, Role};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
@@ -20,8 +22,6 @@ use crate::connection_key::ConnectionKey;
 use crate::error::Error;
 use crate::gateway::Gateway;
 use crate::request::{DECODED_LENGTH, Operation, S3Request, check_key, parse_query};
-use crate::signature::{Credentials, Message, PAYLOAD_HASH, header_text};
-use crate::xml;
 
 /// The size of a list of keys or parts.
 const DOCUMENT_BYTES_MAX: usize = 2 << 20;

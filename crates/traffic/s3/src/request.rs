@@ -3,10 +3,10 @@
 //! SeaweedFS treats keys as file paths: it resolves `..` into other buckets, in a copy source and a batch deletion too.
 
 use axum::http::{HeaderMap, Method};
+use dujiang_backup::signature::{DATE, Message, PAYLOAD_HASH, Query, header_text};
 use percent_encoding::percent_decode_str;
 
 use crate::error::Error;
-use crate::signature::{DATE, Message, PAYLOAD_HASH, Query, header_text};
 
 pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
 pub(crate) const DECODED_LENGTH: &str = "x-amz-decoded-content-length";

@@ -11,6 +11,10 @@ use data_encoding::BASE64;
 use dujiang_api::bindings::BUCKET_REGION;
 use dujiang_api::object_store::ports;
 use dujiang_assignment::StorageAssignment;
+use dujiang_backup::signature::{
+    Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query,
+};
+use dujiang_backup::xml;
 use dujiang_pki::{StorageKey, anonymous_http_client};
 use dujiang_service::files;
 use jiff::Timestamp;
@@ -19,10 +23,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::request::{COPY_SOURCE, S3Request};
-use crate::signature::{
-    Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query,
-};
-use crate::xml;
 
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

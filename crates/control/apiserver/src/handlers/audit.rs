@@ -3,9 +3,11 @@
 use axum::extract::{Extension, Query, State};
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
+use dujiang_api::archive::Period;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use crate::audit_history::Search;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 use crate::visibility::Visibility;
@@ -29,9 +31,12 @@ pub(super) struct AuditQuery {
     action: Option<String>,
     /// Filters by result, such as `done` or an error code.
     result: Option<String>,
+    /// Only the entries of a month or a day in UTC.
+    #[param(value_type = Option<String>, example = "2026-11")]
+    period: Option<Period>,
 }
 
-/// Lists audit entries, newest first. A tenant's administrator gets those about the resources in their scope.
+/// Lists audit entries, newest first, including archived ones. A tenant's administrator gets those about the resources in their scope.
 #[utoipa::path(get, path = "/v1/audit", tag = "users", params(AuditQuery),
     responses((status = 200, body = AuditPage)))]
 pub(super) async fn list(
@@ -50,17 +55,16 @@ pub(super) async fn list(
         |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
 
     let matches = |entry: &Entry| {
-        visibility.includes(&entry.scope)
-            && is(&query.user, &entry.user)
+        is(&query.user, &entry.user)
             && is(&query.action, &entry.action)
             && is(&query.result, &entry.result)
     };
 
-    // The extra entry reveals whether there is a next page.
-    let mut items = app.audit_log.read(query.before, limit + 1, matches).await?;
-    let more = items.len() > limit;
-    items.truncate(limit);
-
-    let next = items.last().filter(|_| more).map(|last| last.seq);
-    Ok(axum::Json(AuditPage { items, next }))
+    let search = Search {
+        cluster: &app,
+        visibility: &visibility,
+        period: query.period.as_ref(),
+        matches: &matches,
+    };
+    Ok(axum::Json(search.page(query.before, limit).await?))
 }

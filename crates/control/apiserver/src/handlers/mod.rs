@@ -72,7 +72,6 @@ pub(crate) fn routes() -> Routes {
         Action::ControllersRead,
         routes!(controllers::list_controllers),
     );
-    all.add(Action::StoreBackup, routes!(store::backup));
     all.add(Action::StoreCompact, routes!(store::compact));
     all.add(Action::SessionsCreate, routes!(sessions::login));
     all.add(Action::SessionsCreate, routes!(oidc::start, oidc::complete));

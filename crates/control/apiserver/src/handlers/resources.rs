@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use dujiang_api::archive::Period;
 use dujiang_api::operation::{OperationResponse, OperationSpec};
 use dujiang_api::resource::ResourceList;
 use dujiang_api::selector::Selector;
@@ -24,7 +25,7 @@ use crate::precondition::{Precondition, WriteQuery, resource_response};
 use crate::scopes::{self, RequestScope};
 use crate::state::App;
 use crate::visibility::Visibility;
-use crate::{deletion, operations};
+use crate::{archive, deletion, operations};
 
 /// Maximum page size, which keeps a page below a few MiB.
 const PAGE_MAX: usize = 500;
@@ -42,6 +43,10 @@ pub(super) struct ListQuery {
     limit: Option<usize>,
     /// The previous page's `next`.
     after: Option<String>,
+    /// Lists the finished operations, invoices or adjustments of a month or a day in UTC, including archived ones. Without
+    /// `limit`, they form one page.
+    #[param(value_type = Option<String>, example = "2026-11")]
+    period: Option<Period>,
 }
 
 pub(super) fn parse_selector(text: Option<&str>) -> ApiResult<Selector> {
@@ -76,6 +81,12 @@ pub(super) async fn list(
         return Err(ApiError::invalid(format!(
             "limit: {limit} is not between 1 and {PAGE_MAX}"
         )));
+    }
+
+    if let Some(period) = &query.period {
+        return Box::pin(list_period(&app, kind, period, &visibility, &query))
+            .await
+            .map(Json);
     }
 
     let cache = app.cache.linearizable().await?;
@@ -116,6 +127,39 @@ pub(super) async fn list(
     }))
 }
 
+async fn list_period(
+    app: &App,
+    kind: &DynKind,
+    period: &Period,
+    visibility: &Visibility,
+    query: &ListQuery,
+) -> ApiResult<ResourceList> {
+    let plural = &kind.info.plural;
+    let collection = archive::collection_of(app, plural)
+        .ok_or_else(|| ApiError::invalid(format!("period: {plural} are not archived")))?;
+    let selector = parse_selector(query.selector.as_deref())?;
+    let revision = app.cache().revision;
+
+    let mut items = Vec::new();
+    for entry in archive::search(app, collection, period, visibility).await? {
+        let document = codec::document(&entry)?;
+        if Some(document.id()) > query.after.as_deref()
+            && selector.matches(&document.metadata.labels)
+        {
+            items.push(document);
+        }
+    }
+
+    let limit = query.limit.unwrap_or(usize::MAX);
+    let next = (items.len() > limit).then(|| items[limit - 1].id().to_owned());
+    items.truncate(limit);
+    Ok(ResourceList {
+        revision,
+        items,
+        next,
+    })
+}
+
 /// Lists operations, ordered by name.
 // `POST /v1/operations` shadows the generic route.
 #[utoipa::path(get, path = "/v1/operations", tag = "operations", params(ListQuery),
@@ -134,7 +178,7 @@ pub(super) async fn list_operations(
     .await
 }
 
-/// Reads a resource.
+/// Reads a resource, from the archive if it has moved there.
 #[utoipa::path(get, path = "/v1/{kind}/{name}", tag = "resources",
     params(("kind" = String, Path), ("name" = String, Path)),
     responses((status = 200, body = ref("#/components/schemas/Resource"), headers(("ETag" = String)))))]
@@ -143,8 +187,7 @@ pub(super) async fn get(
     Path((plural, name)): Path<(String, String)>,
 ) -> ApiResult<Response> {
     let kind = app.kind(&plural)?;
-    let entry = app
-        .entry(&plural, &name)
+    let entry = archive::find(&app, &plural, &name)
         .await?
         .ok_or_else(|| ApiError::not_found(&kind.info.kind, &name))?;
     Ok(resource_response(StatusCode::OK, &codec::document(&entry)?))

@@ -1,22 +1,12 @@
-//! `/v1/store`: backup and compaction of the control store.
+//! `/v1/store`: compaction of the control store.
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use dujiang_store::backup::Snapshot;
 
 use crate::caller::Operator;
-use crate::error::{ApiError, ApiResult};
+use crate::error::ApiResult;
 use crate::state::App;
 use crate::store_size;
-
-/// Returns all unleased entries at one revision.
-#[utoipa::path(get, path = "/v1/store/backup", tag = "platform",
-    responses((status = 200, body = Object)))]
-pub(super) async fn backup(State(app): State<App>, _: Operator) -> ApiResult<axum::Json<Snapshot>> {
-    let listing = app.store().list("").await?;
-    let content = Snapshot::of(&listing).map_err(ApiError::internal)?;
-    Ok(axum::Json(content))
-}
 
 /// Discards history, defragments all members and clears etcd's alarms. Watches must restart.
 #[utoipa::path(post, path = "/v1/store/compact", tag = "platform",

@@ -14,7 +14,7 @@ pub(crate) use administration::{built_in, defer_write};
 pub use controller::CONTROLLER;
 pub(crate) use controller::Runner;
 pub(crate) use handlers::routes;
-pub(crate) use retention::Retention;
+pub(crate) use retention::COLLECTION;
 pub use runner::{ServerDriver, StepError};
 pub use submission::{Submitted, child_operation, controller_operation, require_person, submit};
 pub(crate) use workflow::action_for;

@@ -217,6 +217,7 @@ impl TestServer {
         dujiang_cloud::register(&mut extensions, self.ca.keys().clone());
         dujiang_applications::register(&mut extensions);
         dujiang_databases::register(&mut extensions);
+        dujiang_archive::register(&mut extensions);
         dujiang_billing::register(&mut extensions);
         dujiang_waves::register(&mut extensions);
 

@@ -1,20 +1,23 @@
 //! HTTP handlers that list and read evidence, and accept the reports of drills.
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use dujiang_access::Action;
+use dujiang_api::archive::Period;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::{Code, OperationId};
-use dujiang_apiserver::body;
 use dujiang_apiserver::caller::{Operator, OperatorCertificate};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
+use dujiang_apiserver::{archive, body};
 use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Report, Verdict};
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::archive::{self, internal};
+use super::reports::{self, internal};
 use super::signing::EvidenceKey;
 
 pub(crate) fn routes(routes: &mut Routes) {
@@ -23,12 +26,26 @@ pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::EvidenceCreate, routes!(create_evidence));
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct EvidenceQuery {
+    /// The reports of a month or a day in UTC, including archived ones, instead of the recent ones.
+    #[param(value_type = Option<String>, example = "2026-11")]
+    period: Option<Period>,
+    /// Also returns the months that the archive holds.
+    #[serde(default)]
+    months: bool,
+}
+
 /// Lists reports. Clients should verify signatures with an independently obtained key.
-#[utoipa::path(get, path = "/v1/evidence", tag = "evidence", responses((status = 200, body = EvidenceList)))]
-async fn list_evidence(State(app): State<App>) -> ApiResult<Json<EvidenceList>> {
+#[utoipa::path(get, path = "/v1/evidence", tag = "evidence", params(EvidenceQuery), responses((status = 200, body = EvidenceList)))]
+async fn list_evidence(
+    State(app): State<App>,
+    Query(query): Query<EvidenceQuery>,
+) -> ApiResult<Json<EvidenceList>> {
     let key = EvidenceKey::of(&app).public()?;
     let mut items = Vec::new();
-    for (id, envelope) in archive::list(&app).await? {
+    for (id, envelope) in reports::list(&app, query.period.as_ref()).await? {
         let digest = envelope.digest(key.algorithm()).map_err(internal)?;
         let Report {
             kind,
@@ -50,8 +67,15 @@ async fn list_evidence(State(app): State<App>) -> ApiResult<Json<EvidenceList>> 
     }
 
     items.sort_by_key(|item| std::cmp::Reverse(item.started_at));
+    let archived_months = if query.months {
+        archive::months(&app, &reports::COLLECTION).await?
+    } else {
+        Vec::new()
+    };
+
     Ok(Json(EvidenceList {
         items,
+        archived_months,
         key: key.to_pem().map_err(internal)?,
         fingerprint: key.fingerprint(),
     }))
@@ -61,7 +85,7 @@ async fn list_evidence(State(app): State<App>) -> ApiResult<Json<EvidenceList>> 
 #[utoipa::path(get, path = "/v1/evidence/{id}", tag = "evidence", params(("id" = String, Path,)),
     responses((status = 200, body = Envelope)))]
 async fn get_evidence(State(app): State<App>, Path(id): Path<String>) -> ApiResult<Json<Envelope>> {
-    let envelope = archive::get(&app, &id).await?;
+    let envelope = reports::get(&app, &id).await?;
     envelope
         .map(Json)
         .ok_or_else(|| ApiError::new(Code::NotFound, format!("report {id:?} was not found")))
@@ -96,10 +120,10 @@ async fn create_evidence(
         created_at: app.now(),
         ..report
     };
-    let mut archived = archive::list(&app).await?;
+    let mut stored = reports::list(&app, None).await?;
 
     for operation in &report.operations {
-        let Some(envelope) = archived.remove(operation) else {
+        let Some(envelope) = stored.remove(operation) else {
             continue;
         };
 
@@ -125,6 +149,6 @@ async fn create_evidence(
 
     Ok((
         StatusCode::CREATED,
-        Json(archive::append(&app, report).await?),
+        Json(reports::append(&app, report).await?),
     ))
 }

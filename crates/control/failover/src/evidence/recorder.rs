@@ -15,7 +15,7 @@ use dujiang_cluster::controller::{Action, Controller, Event, Queue, SINGLETON, S
 use dujiang_service::lock;
 use jiff::Timestamp;
 
-use super::{archive, compose};
+use super::{compose, reports};
 
 /// Delay after an operation finishes, during which gateways report their cutover statistics.
 const SETTLE_DELAY: Duration = Duration::from_secs(4);
@@ -78,23 +78,17 @@ impl Controller for Recorder {
 
 /// Queues the operations that had finished by `revision`, and for which no earlier leader wrote a report.
 async fn queue_backlog(cluster: &Cluster, revision: Revision) -> ApiResult<Action> {
-    let reports = cluster.store().list(archive::PREFIX).await?.entries;
+    let reports = cluster.store().list(reports::PREFIX).await?.entries;
     let reported: BTreeSet<&str> = reports
         .iter()
-        .map(|entry| &entry.key[archive::PREFIX.len()..])
+        .map(|entry| &entry.key[reports::PREFIX.len()..])
         .collect();
-
-    // Operations are retained longer than reports, and a pruned report must not be signed again.
-    let oldest = reports.iter().map(|entry| entry.created).min();
-    let pruned_before = oldest
-        .filter(|_| reports.len() >= archive::RETAINED_MAX)
-        .unwrap_or_default();
 
     let workflows = cluster.extension::<Workflows>();
     for operation in cluster.cache().list::<OperationSpec>() {
         if operation.status.state.is_finished()
             && workflows.yields_evidence(&operation.spec.kind)
-            && (pruned_before..=revision).contains(&operation.metadata.revision)
+            && operation.metadata.revision <= revision
             && !reported.contains(operation.id())
         {
             cluster.events.trigger(NAME, operation.id());
@@ -162,7 +156,7 @@ async fn record(
         }
     }
 
-    archive::append(cluster, compose::report(&operation, facts, cluster.now())).await?;
+    reports::append(cluster, compose::report(&operation, facts, cluster.now())).await?;
     tracing::info!(operation = %id, "evidence written");
     Ok(())
 }

@@ -5,16 +5,18 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 
 use dujiang_access::api::AuditPage;
-use dujiang_access::audit::{DONE, Entry, Head};
+use dujiang_access::audit::{self, DONE, Entry};
 use dujiang_access::cef;
+use dujiang_api::archive::Period;
 use dujiang_api::scope::without_tags;
-use dujiang_client::Method;
+use dujiang_client::{Client, Method, Request};
 use dujiang_install::{Failure, VERSION};
 use dujiang_service::files;
 use serde_json::json;
 
 use crate::context::Context;
 use crate::output::{self, Format};
+use crate::resources::ARCHIVE_TIMEOUT;
 use crate::table::{Cell, Table, Tone};
 
 const PAGE_SIZE: usize = 1_000;
@@ -40,8 +42,7 @@ enum Command {
     List(List),
     /// Export the retained entries, oldest first, one per line
     ///
-    /// The platform retains the latest 10,000 entries, so export regularly. Consecutive exports can be
-    /// concatenated and verified as one chain.
+    /// Archived entries are included. Consecutive exports can be concatenated and verified as one chain.
     #[command(
         after_help = "Examples:\n  dujiang audit export audit.jsonl\n  dujiang audit export --after 1200 --format cef > /dev/tcp/siem/514"
     )]
@@ -62,6 +63,9 @@ struct List {
     /// Filter by result: done, awaiting, started, or an error code such as identity.forbidden
     #[arg(long)]
     result: Option<String>,
+    /// Filter by month or day in UTC, such as 2026-11 or 2026-11-05
+    #[arg(long, value_name = "DATE")]
+    period: Option<Period>,
     /// Maximum number of entries
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
@@ -111,10 +115,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }) => {
             let host = dujiang_service::proc::hostname();
             let mut text = String::new();
-            for entry in fetch_all(context)?
-                .iter()
-                .filter(|entry| entry.seq > *after)
-            {
+            for entry in &fetch_after(context, *after)? {
                 text += &match format {
                     ExportFormat::Cef => cef::line(entry, &host, VERSION),
                     ExportFormat::Jsonl => serde_json::to_string(entry).map_err(|error| {
@@ -142,59 +143,76 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Verify(Verify { file, output }) => {
             let entries = match file {
                 Some(file) => read(file)?,
-                None => fetch_all(context)?,
+                None => fetch_after(context, 0)?,
             };
             verify(&entries, *output)
         }
     }
 }
 
-fn list(args: &List, context: &Context) -> Result<(), Failure> {
-    let mut request = context
-        .client()?
+fn page_request(client: &Client, limit: usize, before: u64) -> Request {
+    client
         .request(Method::GET, "/v1/audit")
-        .query("limit", args.limit.to_string());
-    for (name, value) in [
-        ("user", &args.user),
-        ("action", &args.action),
-        ("result", &args.result),
-    ] {
-        if let Some(value) = value {
-            request = request.query(name, value);
-        }
-    }
-
-    let page: AuditPage = context.call(request.json())?;
-    match args.output {
-        Format::Json => page.items.iter().try_for_each(output::json_line),
-        Format::Table if page.items.is_empty() => output::line("no matching entries"),
-        Format::Table => table(&page.items).print(),
-    }
+        .query("limit", limit.to_string())
+        .query("before", before.to_string())
+        .timeout(ARCHIVE_TIMEOUT)
 }
 
-/// Fetches all retained entries, oldest first.
-fn fetch_all(context: &Context) -> Result<Vec<Entry>, Failure> {
-    // The hash chain spans all scopes.
-    let client = context.client()?.unscoped();
-    context.block_on(async {
-        let mut entries = Vec::new();
-        let mut next = None;
-        loop {
-            let before = next
-                .map(|next: u64| format!("&before={next}"))
-                .unwrap_or_default();
-            let page: AuditPage = client
-                .get(&format!("/v1/audit?limit={PAGE_SIZE}{before}"))
-                .await?;
-            entries.extend(page.items);
-            next = page.next;
+fn list(args: &List, context: &Context) -> Result<(), Failure> {
+    // Recent entries are printed even if the archive is unavailable.
+    let mut entries = Vec::new();
+    let result = search(args, context, &mut entries);
 
-            if next.is_none() {
-                entries.reverse();
-                return Ok(entries);
+    match args.output {
+        Format::Json => entries.iter().try_for_each(output::json_line)?,
+        Format::Table if !entries.is_empty() => table(&entries).print()?,
+        Format::Table if result.is_ok() => output::line("no matching entries")?,
+        Format::Table => {}
+    }
+    result
+}
+
+fn search(args: &List, context: &Context, entries: &mut Vec<Entry>) -> Result<(), Failure> {
+    let client = context.client()?;
+    let limit = usize::from(args.limit);
+    let mut next = Some(u64::MAX);
+
+    while let Some(before) = next.filter(|_| entries.len() < limit) {
+        let mut request = page_request(&client, limit - entries.len(), before);
+        for (name, value) in [
+            ("user", args.user.as_deref()),
+            ("action", args.action.as_deref()),
+            ("result", args.result.as_deref()),
+            ("period", args.period.as_ref().map(Period::as_str)),
+        ] {
+            if let Some(value) = value {
+                request = request.query(name, value);
             }
         }
-    })
+
+        let page: AuditPage = context.call(request.json())?;
+        entries.extend(page.items);
+        next = page.next;
+    }
+
+    Ok(())
+}
+
+/// Fetches all entries after a sequence number, oldest first.
+fn fetch_after(context: &Context, after: u64) -> Result<Vec<Entry>, Failure> {
+    // The hash chain spans all scopes.
+    let client = context.client()?.unscoped();
+    let mut entries = Vec::new();
+    let mut next = Some(u64::MAX);
+
+    while let Some(before) = next.filter(|before| before.saturating_sub(1) > after) {
+        let page: AuditPage = context.call(page_request(&client, PAGE_SIZE, before).json())?;
+        entries.extend(page.items.into_iter().filter(|entry| entry.seq > after));
+        next = page.next;
+    }
+
+    entries.reverse();
+    Ok(entries)
 }
 
 fn read(file: &Path) -> Result<Vec<Entry>, Failure> {
@@ -222,13 +240,10 @@ fn read(file: &Path) -> Result<Vec<Entry>, Failure> {
 }
 
 fn verify(entries: &[Entry], format: Format) -> Result<(), Failure> {
-    let mut head = Head::default();
-    for entry in entries {
-        head.verify_next(entry).map_err(|error| {
-            Failure::failed(error.to_string())
-                .hint("earlier entries are intact; compare with a previous export")
-        })?;
-    }
+    let head = audit::verify(entries).map_err(|error| {
+        Failure::failed(error.to_string())
+            .hint("earlier entries are intact; compare with a previous export")
+    })?;
 
     let first = entries.first().map(|entry| entry.seq);
     match (format, first) {

@@ -85,6 +85,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     dujiang_cloud::register(&mut extensions, keys.clone());
     dujiang_applications::register(&mut extensions);
     dujiang_databases::register(&mut extensions);
+    dujiang_archive::register(&mut extensions);
     dujiang_billing::register(&mut extensions);
     dujiang_waves::register(&mut extensions);
 

@@ -22,7 +22,7 @@ pipeline. They are listed before the confirmation.
 
 Examples:
   dujiang delete application web
-  dujiang delete operation move-unit-1-0190f3
+  dujiang delete volume data
   dujiang delete applications -l tier=test --dry-run")]
 pub struct Args {
     #[command(flatten)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dujiang_api::ScopeLevel;
+use dujiang_api::archive::Period;
 use dujiang_api::discovery::KindInfo;
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_client::{Client, Event, Method};
@@ -12,7 +13,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::resources::{ResourceFormat, Selection, id, name, scope, text};
+use crate::resources::{ARCHIVE_TIMEOUT, ResourceFormat, Selection, id, name, scope, text};
 use crate::table::{Cell, Table};
 use crate::{format, output};
 
@@ -27,6 +28,7 @@ Examples:
   dujiang get applications -l zone=internal
   dujiang get machines --scope emei/loans
   dujiang get environment emei/loans/dev
+  dujiang get invoices --period 2026-11
   dujiang get operations -A --watch")]
 pub struct Args {
     #[command(flatten)]
@@ -34,6 +36,9 @@ pub struct Args {
     /// After listing, print each change until Ctrl-C; -o json prints JSON lines
     #[arg(short, long)]
     watch: bool,
+    /// List the finished operations, invoices or adjustments of a month or day in UTC, including archived ones
+    #[arg(long, value_name = "DATE", conflicts_with_all = ["name", "watch"])]
+    period: Option<Period>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: ResourceFormat,
@@ -48,7 +53,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             return watch(args, &client, &kind).await;
         }
 
-        let items = args.selection.fetch(&client, &kind).await?;
+        let items = match &args.period {
+            Some(period) => search(args, &client, &kind, period).await?,
+            None => args.selection.fetch(&client, &kind).await?,
+        };
         let value = if args.selection.name.is_some() {
             json!(items[0])
         } else {
@@ -71,6 +79,24 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             table.print()
         })
     })
+}
+
+async fn search(
+    args: &Args,
+    client: &Client,
+    kind: &KindInfo,
+    period: &Period,
+) -> Result<Vec<Value>, Failure> {
+    let request = client
+        .request(Method::GET, &format!("/v1/{}", kind.plural))
+        .query("period", period.as_str())
+        .query(
+            "selector",
+            args.selection.selector.as_deref().unwrap_or_default(),
+        )
+        .timeout(ARCHIVE_TIMEOUT);
+
+    Ok(request.json::<ResourceList<Value>>().await?.items)
 }
 
 fn headings(kind: &KindInfo) -> Vec<String> {

@@ -62,6 +62,7 @@ pub mod snapshot;
 pub mod standards;
 pub mod status;
 pub mod store;
+mod store_backup;
 mod store_recovery;
 pub mod telemetry;
 pub mod token;

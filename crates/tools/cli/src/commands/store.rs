@@ -1,18 +1,15 @@
 //! `dujiang store`: backup, restore, quorum recovery and compaction of the control store.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use dujiang_api::HostId;
 use dujiang_api::operation::{OperationSpec, RepairMember};
 use dujiang_client::Method;
-use dujiang_install::{DataDir, Failure, VERSION};
-use dujiang_service::files;
-use dujiang_store::Backup;
-use dujiang_store::backup::Header;
-use jiff::Timestamp;
+use dujiang_install::Failure;
 use serde_json::json;
 
+use super::store_backup;
 use super::store_recovery::{self, RecoverArgs, RestoreArgs, ResumeArgs};
 use crate::context::Context;
 use crate::operations::{self, StartOptions};
@@ -36,14 +33,19 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Write a consistent, checksummed snapshot of the control store
+    /// Back up the control store and the root keys, to the repository or to a file
     ///
-    /// The file is written atomically with mode 0600. It does not contain the units' databases.
-    #[command(after_help = "Example:\n  dujiang store backup /srv/backup/two-regions.store")]
+    /// The backup is encrypted for the recovery key and the control hosts. It does not contain the units' databases.
+    #[command(
+        after_help = "Examples:\n  dujiang store backup\n  dujiang store backup two-regions.store"
+    )]
     Backup {
-        /// Output file
-        file: PathBuf,
+        /// Output file [default: the repository, followed by a test restore]
+        file: Option<PathBuf>,
     },
+    /// Show the state of the archive and of the store's backups
+    #[command(after_help = "Example:\n  dujiang store status")]
+    Status,
     Restore(RestoreArgs),
     Recover(RecoverArgs),
     Resume(ResumeArgs),
@@ -67,7 +69,8 @@ enum Command {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
-        Command::Backup { file } => back_up(file, args.output, context),
+        Command::Backup { file } => store_backup::back_up(file.as_deref(), args.output, context),
+        Command::Status => store_backup::status(args.output, context),
         Command::Restore(restore) => store_recovery::restore(restore, args.output, context),
         Command::Recover(recover) => store_recovery::recover(recover, args.output, context),
         Command::Resume(resume) => store_recovery::resume(resume, args.output, context),
@@ -94,33 +97,5 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 Format::Table => output::line("the control store was compacted"),
             }
         }
-    }
-}
-
-fn back_up(file: &Path, format: Format, context: &Context) -> Result<(), Failure> {
-    let platform = DataDir::open(context.data())?.manifest()?.platform;
-    let content = context.call(context.local_client()?.get("/v1/store/backup"))?;
-    let backup = Backup::new(content, platform.as_str(), VERSION, Timestamp::now());
-    let bytes = backup
-        .encode()
-        .map_err(|error| Failure::because("cannot encode the backup", &error))?;
-    Backup::decode(&bytes)
-        .map_err(|error| Failure::because("the backup failed verification", &error))?;
-
-    let file = std::path::absolute(file).map_err(Failure::file("resolve", file))?;
-    files::write_durably(&file, &bytes, files::MODE_SECRET)
-        .map_err(Failure::file("write", &file))?;
-
-    let Header {
-        revision, entries, ..
-    } = backup.header;
-    let file = file.to_string_lossy();
-    match format {
-        Format::Json => output::json(
-            &json!({"file": file, "platform": platform, "revision": revision, "entries": entries, "bytes": bytes.len()}),
-        ),
-        Format::Table => output::line(format_args!(
-            "wrote {entries} records at revision {revision} to {file}"
-        )),
     }
 }

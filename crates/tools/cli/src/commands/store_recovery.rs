@@ -8,12 +8,12 @@ use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
 use dujiang_api::validation::join;
 use dujiang_api::{HostId, UnitId};
+use dujiang_backup::StoreBackup;
 use dujiang_client::Client;
 use dujiang_install::data_dir::{is_local_platform, key_dir};
 use dujiang_install::store::{self, ControlHost, RestoreOptions, recovery};
 use dujiang_install::{DataDir, Failure};
 use dujiang_pki::{KeyStore, SealingKey};
-use dujiang_repository::StoreBackup;
 use dujiang_store::backup::{BACKUP_BYTES_MAX, Header};
 
 use crate::context::Context;

@@ -7,6 +7,8 @@ mod verify;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use dujiang_api::archive::Period;
+use dujiang_client::{Client, Method, Request};
 use dujiang_drill::export_report;
 use dujiang_evidence::{Envelope, EvidenceList, html};
 use dujiang_install::Failure;
@@ -15,6 +17,7 @@ use dujiang_service::files;
 use crate::context::Context;
 use crate::output::{self, Format, Paint};
 use crate::progress::Progress;
+use crate::resources::ARCHIVE_TIMEOUT;
 
 pub use print::print;
 
@@ -35,9 +38,12 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List the stored reports, newest first
+    /// List the recent reports, newest first
     #[command(after_help = "Examples:\n  dujiang evidence list\n  dujiang evidence list -o json")]
     List {
+        /// List those of a month or day in UTC instead, including archived ones
+        #[arg(long, value_name = "DATE")]
+        period: Option<Period>,
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
@@ -94,7 +100,7 @@ Examples:
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
-        Command::List { output } => list(context, *output),
+        Command::List { period, output } => list(context, period.as_ref(), *output),
         Command::Show { id, html, output } => show(context, id, html.as_deref(), *output),
         Command::Verify {
             files,
@@ -111,12 +117,23 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
 }
 
-fn list(context: &Context, format: Format) -> Result<(), Failure> {
-    let list: EvidenceList = context.call(context.client()?.unscoped().get("/v1/evidence"))?;
+fn list_request(client: &Client) -> Request {
+    client
+        .request(Method::GET, "/v1/evidence")
+        .timeout(ARCHIVE_TIMEOUT)
+}
+
+fn list(context: &Context, period: Option<&Period>, format: Format) -> Result<(), Failure> {
+    let mut request = list_request(&context.client()?.unscoped());
+    if let Some(period) = period {
+        request = request.query("period", period.as_str());
+    }
+
+    let list: EvidenceList = context.call(request.json())?;
     match format {
         Format::Json => output::json(&list),
         Format::Table if list.items.is_empty() => {
-            eprintln!("no reports yet: no move, failover or drill has finished");
+            eprintln!("no reports; --period YYYY-MM searches the archive");
             Ok(())
         }
         Format::Table => print::table(&list.items).print(),
@@ -171,12 +188,19 @@ fn key(context: &Context, format: Format) -> Result<(), Failure> {
     }
 }
 
-/// Fetches all stored reports by ID.
+/// Fetches all reports by ID, including archived ones.
 fn fetch_all(context: &Context) -> Result<BTreeMap<String, Envelope>, Failure> {
     let client = context.client()?.unscoped();
     let progress = Progress::new();
     let envelopes = context.block_on(async {
-        let list: EvidenceList = client.get("/v1/evidence").await?;
+        let mut list: EvidenceList = list_request(&client).query("months", "true").json().await?;
+        for month in &list.archived_months {
+            let older: EvidenceList = list_request(&client).query("period", month).json().await?;
+            list.items.extend(older.items);
+        }
+        list.items.sort_by(|left, right| left.id.cmp(&right.id));
+        list.items.dedup_by(|left, right| left.id == right.id);
+
         let mut envelopes = BTreeMap::new();
         for line in &list.items {
             progress.update(format_args!(

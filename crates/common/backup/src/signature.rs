@@ -2,22 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use data_encoding::HEXLOWER;
 use dujiang_api::protocol::Secret;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::Method;
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use ring::digest::{SHA256, digest};
 use ring::hmac::{self, HMAC_SHA256, Key};
 use serde::Deserialize;
 
-use crate::error::Error;
-
-pub(crate) const DATE: &str = "x-amz-date";
-pub(crate) const DATE_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-pub(crate) const PAYLOAD_HASH: &str = "x-amz-content-sha256";
+/// The header with the time of signing.
+pub const DATE: &str = "x-amz-date";
+/// Its format, for `strftime`.
+pub const DATE_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+/// The header with the body's SHA-256 in hexadecimal.
+pub const PAYLOAD_HASH: &str = "x-amz-content-sha256";
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SKEW_MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -28,29 +30,49 @@ const QUERY_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 const PATH_ESCAPES: &AsciiSet = &QUERY_ESCAPES.remove(b'/');
 
-/// Decoded query parameters.
-pub(crate) type Query = BTreeMap<String, String>;
+/// Why a request's signature is not accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum SignatureError {
+    #[error("the request has no signature of version 4")]
+    Missing,
+    #[error("the signature does not match")]
+    Mismatch,
+    #[error("the signature is too old or too new")]
+    Skewed,
+}
 
+/// Decoded query parameters.
+pub type Query = BTreeMap<String, String>;
+
+/// An access key, as a credentials file holds it.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Credentials {
-    pub(crate) access_key: String,
-    pub(crate) secret_key: Secret,
+pub struct Credentials {
+    /// Its ID.
+    pub access_key: String,
+    /// Its secret.
+    pub secret_key: Secret,
 }
 
 /// What a signature covers.
-pub(crate) struct Message<'a> {
-    pub(crate) method: &'a Method,
+pub struct Message<'a> {
+    /// The HTTP method.
+    pub method: &'a Method,
     /// Percent-encoded, as it is sent.
-    pub(crate) path: &'a str,
-    pub(crate) query: &'a Query,
-    pub(crate) headers: &'a HeaderMap,
+    pub path: &'a str,
+    /// The query parameters.
+    pub query: &'a Query,
+    /// All headers.
+    pub headers: &'a HeaderMap,
 }
 
-pub(crate) fn encode_path(path: &str) -> String {
+/// The canonical form of a path.
+pub fn encode_path(path: &str) -> String {
     utf8_percent_encode(path, PATH_ESCAPES).to_string()
 }
 
-pub(crate) fn encode_query(query: &Query) -> String {
+/// The canonical query string.
+pub fn encode_query(query: &Query) -> String {
     let pairs: Vec<String> = query
         .iter()
         .map(|(name, value)| {
@@ -65,7 +87,7 @@ pub(crate) fn encode_query(query: &Query) -> String {
 }
 
 /// A header's value; empty if it is missing or not ASCII.
-pub(crate) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+pub fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers
         .get(name)
         .and_then(|value| value.to_str().ok())
@@ -116,7 +138,7 @@ impl Message<'_> {
     }
 
     /// The `Authorization` header that signs all other headers, which include the host, [`DATE`] and [`PAYLOAD_HASH`].
-    pub(crate) fn sign(&self, credentials: &Credentials, region: &str) -> String {
+    pub fn sign(&self, credentials: &Credentials, region: &str) -> String {
         let day = header_text(self.headers, DATE)
             .split('T')
             .next()
@@ -136,12 +158,10 @@ impl Message<'_> {
     }
 
     /// Checks that it was recently signed with these credentials, for any region.
-    pub(crate) fn verify(&self, credentials: &Credentials, now: Timestamp) -> Result<(), Error> {
+    pub fn verify(&self, credentials: &Credentials, now: Timestamp) -> Result<(), SignatureError> {
         let fields = header_text(self.headers, "authorization")
             .strip_prefix(ALGORITHM)
-            .ok_or(Error::AccessDenied(
-                "sign the request with Signature Version 4 in the Authorization header",
-            ))?;
+            .ok_or(SignatureError::Missing)?;
         let field = |prefix: &str| {
             fields
                 .split(',')
@@ -156,7 +176,7 @@ impl Message<'_> {
         let names: Vec<&str> = field("SignedHeaders=").split(';').collect();
         // Repeating the name of a long header would multiply the text to hash.
         if access_key != credentials.access_key || names.len() > self.headers.len() {
-            return Err(Error::Signature);
+            return Err(SignatureError::Mismatch);
         }
 
         let key = signing_key(&credentials.secret_key, scope);
@@ -165,13 +185,13 @@ impl Message<'_> {
             self.string_to_sign(scope, &names).as_bytes(),
             &signature,
         )
-        .map_err(|_| Error::Signature)?;
+        .map_err(|_| SignatureError::Mismatch)?;
 
         let signed_at = DateTime::strptime(DATE_FORMAT, header_text(self.headers, DATE))
             .and_then(|time| Offset::UTC.to_timestamp(time));
         match signed_at {
             Ok(time) if now.duration_since(time).abs() <= SKEW_MAX => Ok(()),
-            _ => Err(Error::Skewed),
+            _ => Err(SignatureError::Skewed),
         }
     }
 }

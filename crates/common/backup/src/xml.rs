@@ -2,10 +2,11 @@
 
 use quick_xml::escape::{escape, unescape};
 
-pub(crate) const MEDIA_TYPE: &str = "application/xml";
+/// The `Content-Type` of requests and responses.
+pub const MEDIA_TYPE: &str = "application/xml";
 
 /// The raw content of each element with this name.
-pub(crate) fn all<'a>(document: &'a str, name: &str) -> Vec<&'a str> {
+pub fn all<'a>(document: &'a str, name: &str) -> Vec<&'a str> {
     let start = format!("<{name}>");
     let end = format!("</{name}>");
 
@@ -17,7 +18,7 @@ pub(crate) fn all<'a>(document: &'a str, name: &str) -> Vec<&'a str> {
 }
 
 /// The text of the first element with this name.
-pub(crate) fn text(document: &str, name: &str) -> Option<String> {
+pub fn text(document: &str, name: &str) -> Option<String> {
     let content = all(document, name)
         .into_iter()
         .next()
@@ -25,6 +26,7 @@ pub(crate) fn text(document: &str, name: &str) -> Option<String> {
     Some(unescape(content).ok()?.into_owned())
 }
 
-pub(crate) fn element(name: &str, text: &str) -> String {
+/// An element with escaped text.
+pub fn element(name: &str, text: &str) -> String {
     format!("<{name}>{}</{name}>", escape(text))
 }

@@ -1,0 +1,312 @@
+//! Objects below a prefix in an S3 bucket, with Object Lock if the bucket has it.
+//!
+//! A lock protects a version, not a key: anybody who can write can still hide it behind a delete marker or a newer
+//! version. Listings therefore cover all versions.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use data_encoding::{BASE64, HEXLOWER};
+use dujiang_api::backup::S3Storage;
+use dujiang_pki::anonymous_http_client;
+use dujiang_store::backup::BACKUP_BYTES_MAX;
+use jiff::Timestamp;
+use reqwest::header::{self, HeaderMap, HeaderValue};
+use reqwest::{Client, Method, Response, StatusCode};
+use ring::digest::{SHA256, digest};
+use tokio::sync::OnceCell;
+
+use crate::error::Error;
+use crate::signature::{
+    Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, Query, encode_path, encode_query,
+};
+use crate::xml;
+
+const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Enough to transfer the backup of a full store at 1 MiB/s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+
+#[derive(Debug)]
+pub(crate) struct Bucket {
+    client: Client,
+    storage: S3Storage,
+    credentials: Credentials,
+    /// Empty, or ends with a slash.
+    prefix: String,
+    has_object_lock: OnceCell<bool>,
+}
+
+/// A request; by default, `GET` of the bucket.
+#[derive(Default)]
+struct Request<'a> {
+    method: Method,
+    key: Option<&'a str>,
+    query: Query,
+    headers: HeaderMap,
+    body: Vec<u8>,
+}
+
+fn query(pairs: &[(&str, &str)]) -> Query {
+    pairs
+        .iter()
+        .map(|&(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}
+
+fn read_file(path: &Path) -> Result<String, Error> {
+    fs::read_to_string(path).map_err(|source| Error::File {
+        path: path.to_owned(),
+        source,
+    })
+}
+
+impl Bucket {
+    pub(crate) fn open(storage: &S3Storage, path: &Path) -> Result<Self, Error> {
+        let roots = read_file(
+            storage
+                .ca_file
+                .as_deref()
+                .unwrap_or(Path::new(SYSTEM_ROOTS)),
+        )?;
+        let client = anonymous_http_client(&roots)?
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(REQUEST_TIMEOUT)
+            .build()?;
+
+        // The parser's own message could quote the secret key.
+        let credentials =
+            serde_json::from_str(&read_file(&storage.credentials_file)?).map_err(|_| {
+                Error::File {
+                    path: storage.credentials_file.clone(),
+                    source: std::io::Error::other("expected JSON with access_key and secret_key"),
+                }
+            })?;
+
+        let mut prefix = path.to_string_lossy().trim_matches('/').to_owned();
+        if !prefix.is_empty() {
+            prefix.push('/');
+        }
+
+        Ok(Self {
+            client,
+            storage: storage.clone(),
+            credentials,
+            prefix,
+            has_object_lock: OnceCell::new(),
+        })
+    }
+
+    /// Signs and sends a request. Any status but 2xx is an error.
+    async fn send(&self, request: Request<'_>) -> Result<Response, Error> {
+        let Request {
+            method,
+            key,
+            query,
+            mut headers,
+            body,
+        } = request;
+        let endpoint = self.storage.endpoint.trim_end_matches(":443");
+        let path = encode_path(&match key {
+            Some(key) => format!("/{}/{}{key}", self.storage.bucket, self.prefix),
+            None => format!("/{}", self.storage.bucket),
+        });
+
+        let date = Timestamp::now().strftime(DATE_FORMAT).to_string();
+        let hash = HEXLOWER.encode(digest(&SHA256, &body).as_ref());
+        headers.insert(header::HOST, HeaderValue::from_str(endpoint)?);
+        headers.insert(DATE, HeaderValue::from_str(&date)?);
+        headers.insert(PAYLOAD_HASH, HeaderValue::from_str(&hash)?);
+        let message = Message {
+            method: &method,
+            path: &path,
+            query: &query,
+            headers: &headers,
+        };
+        let authorization = message.sign(&self.credentials, &self.storage.region);
+
+        let separator = if query.is_empty() { "" } else { "?" };
+        let url = format!(
+            "https://{endpoint}{path}{separator}{}",
+            encode_query(&query)
+        );
+        let request = self
+            .client
+            .request(method, url)
+            .headers(headers)
+            .header(header::AUTHORIZATION, authorization);
+        let response = request.body(body).send().await?;
+
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let code = xml::text(&response.text().await?, "Code").unwrap_or_default();
+        Err(Error::Status { status, code })
+    }
+
+    pub(crate) async fn has_object_lock(&self) -> Result<bool, Error> {
+        self.has_object_lock
+            .get_or_try_init(|| self.read_lock_configuration())
+            .await
+            .copied()
+    }
+
+    async fn read_lock_configuration(&self) -> Result<bool, Error> {
+        let request = Request {
+            query: query(&[("object-lock", "")]),
+            ..Request::default()
+        };
+
+        match self.send(request).await {
+            Ok(response) => {
+                let state = xml::text(&response.text().await?, "ObjectLockEnabled");
+                Ok(state.as_deref() == Some("Enabled"))
+            }
+            Err(Error::Status { status, code })
+                if status == StatusCode::NOT_IMPLEMENTED
+                    || code == "ObjectLockConfigurationNotFoundError" =>
+            {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) async fn put(
+        &self,
+        key: &str,
+        body: Vec<u8>,
+        retain_until: Option<Timestamp>,
+    ) -> Result<(), Error> {
+        let mut headers = HeaderMap::new();
+        if let Some(until) = retain_until
+            && self.has_object_lock().await?
+        {
+            // S3 locks only an upload that has a checksum.
+            let checksum = BASE64.encode(digest(&SHA256, &body).as_ref());
+            let until = format!("{until:.0}");
+            headers.insert("x-amz-checksum-sha256", HeaderValue::from_str(&checksum)?);
+            headers.insert(
+                "x-amz-object-lock-mode",
+                HeaderValue::from_static("COMPLIANCE"),
+            );
+            headers.insert(
+                "x-amz-object-lock-retain-until-date",
+                HeaderValue::from_str(&until)?,
+            );
+        }
+
+        let request = Request {
+            method: Method::PUT,
+            key: Some(key),
+            query: Query::new(),
+            headers,
+            body,
+        };
+        self.send(request).await.map(drop)
+    }
+
+    /// Reads a version, by default the current one.
+    pub(crate) async fn get(
+        &self,
+        key: &str,
+        version: Option<&str>,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        let request = Request {
+            key: Some(key),
+            query: version
+                .map(|id| query(&[("versionId", id)]))
+                .unwrap_or_default(),
+            ..Request::default()
+        };
+        let mut response = match self.send(request).await {
+            Err(Error::Status { code, .. }) if code == "NoSuchKey" => return Ok(None),
+            result => result?,
+        };
+
+        let mut content = Vec::new();
+        while let Some(chunk) = response.chunk().await? {
+            content.extend_from_slice(&chunk);
+            if content.len() as u64 > BACKUP_BYTES_MAX {
+                return Err(Error::TooLarge(key.to_owned()));
+            }
+        }
+        Ok(Some(content))
+    }
+
+    /// All pages of `ListObjectVersions`, concatenated.
+    async fn list_versions(&self, prefix: &str) -> Result<String, Error> {
+        let first = query(&[("versions", ""), ("delimiter", "/"), ("prefix", prefix)]);
+        let mut current = first.clone();
+        let mut pages = String::new();
+
+        loop {
+            let request = Request {
+                query: current.clone(),
+                ..Request::default()
+            };
+            let page = self.send(request).await?.text().await?;
+            pages.push_str(&page);
+            if xml::text(&page, "IsTruncated").ok_or(Error::Listing)? == "false" {
+                return Ok(pages);
+            }
+
+            let mut next = first.clone();
+            for (parameter, element) in [
+                ("key-marker", "NextKeyMarker"),
+                ("version-id-marker", "NextVersionIdMarker"),
+            ] {
+                let marker = xml::text(&page, element).filter(|marker| !marker.is_empty());
+                next.extend(marker.map(|marker| (parameter.to_owned(), marker)));
+            }
+            if next == current || next == first {
+                return Err(Error::Listing);
+            }
+            current = next;
+        }
+    }
+
+    /// The ids of a key's versions, newest first.
+    pub(crate) async fn versions(&self, key: &str) -> Result<Vec<String>, Error> {
+        let key = format!("{}{key}", self.prefix);
+        let listing = self.list_versions(&key).await?;
+
+        xml::all(&listing, "Version")
+            .into_iter()
+            .filter(|version| xml::text(version, "Key").as_ref() == Some(&key))
+            .map(|version| xml::text(version, "VersionId").ok_or(Error::Listing))
+            .collect()
+    }
+
+    pub(crate) async fn list(&self, dir: &str) -> Result<Vec<String>, Error> {
+        let prefix = format!("{}{dir}/", self.prefix);
+        let listing = self.list_versions(&prefix).await?;
+
+        let mut names = Vec::new();
+        for (element, field) in [("Version", "Key"), ("CommonPrefixes", "Prefix")] {
+            for item in xml::all(&listing, element) {
+                let key = xml::text(item, field).ok_or(Error::Listing)?;
+                let name = key.strip_prefix(&prefix).ok_or(Error::Listing)?;
+                names.push(name.trim_end_matches('/').to_owned());
+            }
+        }
+        Ok(names)
+    }
+
+    pub(crate) async fn delete(&self, key: &str) -> Result<(), Error> {
+        for version in self.versions(key).await? {
+            let request = Request {
+                method: Method::DELETE,
+                key: Some(key),
+                query: query(&[("versionId", version.as_str())]),
+                ..Request::default()
+            };
+            self.send(request).await?;
+        }
+
+        Ok(())
+    }
+}

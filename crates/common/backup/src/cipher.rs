@@ -1,0 +1,82 @@
+//! Compresses and encrypts archived records under the platform secret.
+//!
+//! An object is a line that names the format, a random salt, and an LZ4 block in AES-256-GCM. Its key is the HMAC-SHA-256
+//! of the first two. Its name is authenticated too, so that no object can stand in for another.
+
+use dujiang_api::protocol::Secret;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac::{self, HMAC_SHA256};
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use crate::compression::{compress, decompress};
+use crate::error::Error;
+
+const FORMAT: &[u8] = b"dujiang-archive 1\n";
+const SALT_BYTES: usize = 32;
+
+/// Each key encrypts one object, so the nonce can be constant.
+fn derive(secret: &Secret, salt: &[u8]) -> Result<(LessSafeKey, Nonce), Error> {
+    let root = hmac::Key::new(HMAC_SHA256, secret.0.as_bytes());
+    let derived = hmac::sign(&root, &[FORMAT, salt].concat());
+    let key = UnboundKey::new(&AES_256_GCM, derived.as_ref()).map_err(|_| Error::Encryption)?;
+
+    Ok((
+        LessSafeKey::new(key),
+        Nonce::assume_unique_for_key([0; NONCE_LEN]),
+    ))
+}
+
+/// Encrypts the content of the object `name`.
+pub fn encrypt(secret: &Secret, name: &str, content: &[u8]) -> Result<Vec<u8>, Error> {
+    let mut salt = [0; SALT_BYTES];
+    SystemRandom::new()
+        .fill(&mut salt)
+        .map_err(|_| Error::Encryption)?;
+
+    let (key, nonce) = derive(secret, &salt)?;
+    let mut body = compress(content);
+    key.seal_in_place_append_tag(nonce, Aad::from(name.as_bytes()), &mut body)
+        .map_err(|_| Error::Encryption)?;
+
+    Ok([FORMAT, salt.as_slice(), body.as_slice()].concat())
+}
+
+/// Decrypts the object `name` with the first of `secrets` that fits, or fails with [`Error::Damaged`].
+pub fn decrypt(secrets: &[Secret], name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
+    let damaged = || Error::Damaged(name.to_owned());
+    let (salt, body) = object
+        .strip_prefix(FORMAT)
+        .and_then(|rest| rest.split_at_checked(SALT_BYTES))
+        .ok_or_else(damaged)?;
+
+    for secret in secrets {
+        let (key, nonce) = derive(secret, salt)?;
+        let mut buffer = body.to_vec();
+        if let Ok(block) = key.open_in_place(nonce, Aad::from(name.as_bytes()), &mut buffer) {
+            return decompress(block).ok_or_else(damaged);
+        }
+    }
+
+    Err(damaged())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn opens_only_the_intact_object_under_its_name() {
+        let secrets = ["new", "old"].map(|text| Secret(text.to_owned()));
+        let object = encrypt(&secrets[1], "a", b"content").unwrap();
+
+        assert_eq!(decrypt(&secrets, "a", &object).unwrap(), b"content");
+        assert!(decrypt(&secrets[..1], "a", &object).is_err());
+        assert!(decrypt(&secrets, "b", &object).is_err());
+        for index in 0..object.len() {
+            let mut changed = object.clone();
+            changed[index] ^= 1;
+            assert!(decrypt(&secrets, "a", &changed).is_err());
+            assert!(decrypt(&secrets, "a", &object[..index]).is_err());
+        }
+    }
+}

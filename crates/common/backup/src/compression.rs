@@ -1,0 +1,17 @@
+//! LZ4 blocks that start with their uncompressed size.
+
+use dujiang_store::backup::BACKUP_BYTES_MAX;
+
+pub(crate) fn compress(content: &[u8]) -> Vec<u8> {
+    lz4_flex::block::compress_prepend_size(content)
+}
+
+/// `None` if the block is malformed, or larger than any store.
+pub(crate) fn decompress(block: &[u8]) -> Option<Vec<u8>> {
+    let size = u32::from_le_bytes(*block.first_chunk::<4>()?);
+    if u64::from(size) > BACKUP_BYTES_MAX {
+        return None;
+    }
+
+    lz4_flex::block::decompress_size_prepended(block).ok()
+}

@@ -1,0 +1,118 @@
+//! [`Repository`]: put, get, list and delete, in a directory or a bucket.
+
+use dujiang_api::backup::BackupRepositorySpec;
+use futures_util::future::BoxFuture;
+use jiff::Timestamp;
+
+use crate::bucket::Bucket;
+use crate::directory::Directory;
+use crate::error::Error;
+
+/// The objects of a `BackupRepository`. A key is a path of names, which consist of letters, digits and `-_.`.
+#[derive(Debug)]
+pub struct Repository(Backend);
+
+#[derive(Debug)]
+enum Backend {
+    Directory(Directory),
+    Bucket(Box<Bucket>),
+}
+
+type Call<'a, T> = BoxFuture<'a, Result<T, Error>>;
+
+fn is_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    !name.is_empty() && !name.starts_with('.') && name.bytes().all(is_allowed)
+}
+
+impl Repository {
+    /// Reads the credentials, without contacting the repository yet.
+    pub fn open(spec: &BackupRepositorySpec) -> Result<Self, Error> {
+        Ok(Self(match &spec.s3 {
+            Some(storage) => Backend::Bucket(Box::new(Bucket::open(storage, &spec.path)?)),
+            None => Backend::Directory(Directory(spec.path.clone())),
+        }))
+    }
+
+    /// The backend, unless `key` could lead outside the repository.
+    fn backend(&self, key: &str) -> Result<&Backend, Error> {
+        if key.split('/').all(is_name) {
+            Ok(&self.0)
+        } else {
+            Err(Error::Key(key.to_owned()))
+        }
+    }
+
+    /// Whether the storage itself enforces the `retain_until` of [`Self::put`].
+    pub fn has_object_lock(&self) -> Call<'_, bool> {
+        Box::pin(async move {
+            match &self.0 {
+                Backend::Directory(_) => Ok(false),
+                Backend::Bucket(bucket) => bucket.has_object_lock().await,
+            }
+        })
+    }
+
+    /// Stores an object atomically and durably. With Object Lock, nobody can delete it before `retain_until`.
+    pub fn put<'a>(
+        &'a self,
+        key: &'a str,
+        content: Vec<u8>,
+        retain_until: Option<Timestamp>,
+    ) -> Call<'a, ()> {
+        Box::pin(async move {
+            match self.backend(key)? {
+                Backend::Directory(directory) => directory.put(key, content).await,
+                Backend::Bucket(bucket) => bucket.put(key, content, retain_until).await,
+            }
+        })
+    }
+
+    /// Reads an object; `None` if the repository exists and the object does not.
+    pub fn get<'a>(&'a self, key: &'a str) -> Call<'a, Option<Vec<u8>>> {
+        Box::pin(async move {
+            match self.backend(key)? {
+                Backend::Directory(directory) => directory.get(key).await,
+                Backend::Bucket(bucket) => bucket.get(key, None).await,
+            }
+        })
+    }
+
+    /// Reads the oldest version of an object, which Object Lock preserves if somebody overwrites or hides it.
+    pub fn get_original<'a>(&'a self, key: &'a str) -> Call<'a, Option<Vec<u8>>> {
+        Box::pin(async move {
+            match self.backend(key)? {
+                Backend::Directory(directory) => directory.get(key).await,
+                Backend::Bucket(bucket) => match bucket.versions(key).await?.pop() {
+                    Some(oldest) => bucket.get(key, Some(&oldest)).await,
+                    None => Ok(None),
+                },
+            }
+        })
+    }
+
+    /// The sorted names of the objects and directories directly below `dir`, including hidden objects.
+    pub fn list<'a>(&'a self, dir: &'a str) -> Call<'a, Vec<String>> {
+        Box::pin(async move {
+            let mut names = match self.backend(dir)? {
+                Backend::Directory(directory) => directory.list(dir).await?,
+                Backend::Bucket(bucket) => bucket.list(dir).await?,
+            };
+
+            names.retain(|name| is_name(name));
+            names.sort_unstable();
+            names.dedup();
+            Ok(names)
+        })
+    }
+
+    /// Deletes all versions of an object, if it exists. See [`Error::is_forbidden`] for one that is locked.
+    pub fn delete<'a>(&'a self, key: &'a str) -> Call<'a, ()> {
+        Box::pin(async move {
+            match self.backend(key)? {
+                Backend::Directory(directory) => directory.delete(key).await,
+                Backend::Bucket(bucket) => bucket.delete(key).await,
+            }
+        })
+    }
+}

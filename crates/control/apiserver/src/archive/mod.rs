@@ -1,0 +1,16 @@
+//! Records that outlive the control store: their layout in the repository, and reads that span both (ADR 0095).
+//!
+//! A service registers a [`Collection`]. The controllers of `dujiang-archive` copy its records, and later remove them from
+//! the store.
+
+mod collection;
+mod objects;
+mod search;
+mod state;
+
+pub use collection::{Collection, Description, Record};
+pub(crate) use objects::Configuration;
+pub use objects::{Archive, collections, repository_of, unavailable};
+pub(crate) use search::{collection_of, open_if_needed};
+pub use search::{find, find_archived, months, search};
+pub use state::{ArchiveState, Gap};

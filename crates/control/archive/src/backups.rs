@@ -1,0 +1,243 @@
+//! Backs up the control store with the root keys. A backup counts only after it has been downloaded and restored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dujiang_api::archive::StoreBackupInfo;
+use dujiang_api::keys::Recipient;
+use dujiang_api::operation::{OperationSpec, RestoreStore};
+use dujiang_api::status::Restored;
+use dujiang_api::{Code, Condition, ConditionStatus, Revision};
+use dujiang_apiserver::App;
+use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of, unavailable};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::keys::backup_recipients;
+use dujiang_backup::{Error, StoreBackup};
+use dujiang_cluster::codec;
+use dujiang_failover::restore::{self, RestorePlan};
+use dujiang_pki::RootKeys;
+use dujiang_service::files;
+use dujiang_store::backup::{Header, Snapshot};
+use dujiang_store::{Backup, RedbStore, Store as _, Txn};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use crate::status::{self, BACKED_UP, days, has_passed};
+use crate::{expiry, location};
+
+const STATE_KEY: &str = "archive/store-backups";
+const DIRECTORY: &str = "store-backups";
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+const TEST_RESTORE: &str = "test-restore";
+
+/// Serializes scheduled and requested backups.
+#[derive(Clone, Default)]
+pub(crate) struct BackupLock(Arc<Mutex<()>>);
+
+/// The outcome of the latest attempts.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupState {
+    pub(crate) last: Option<StoreBackupInfo>,
+    pub(crate) conditions: Vec<Condition>,
+    inputs: Inputs,
+}
+
+/// What makes the last backup outdated as soon as it changes.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Inputs {
+    repository: Option<Revision>,
+    key_generation: u64,
+    recipients: Vec<Recipient>,
+}
+
+impl Inputs {
+    fn current(app: &App) -> ApiResult<Self> {
+        Ok(Self {
+            repository: repository_of(app)?.map(|repository| repository.metadata.revision),
+            key_generation: app.trust.keys.current().generation,
+            recipients: backup_recipients(app),
+        })
+    }
+}
+
+impl BackupState {
+    pub(crate) async fn read(app: &App) -> ApiResult<Self> {
+        let stored = codec::read::<Self>(&**app.store(), STATE_KEY).await?;
+        Ok(stored.unwrap_or_default().value)
+    }
+
+    pub(crate) fn is_due(&self, app: &App) -> ApiResult<bool> {
+        let Some((last, repository)) = self.last.as_ref().zip(repository_of(app)?) else {
+            return Ok(true);
+        };
+
+        let interval =
+            SignedDuration::from_hours(repository.spec.archive.store_backup_hours.into());
+        Ok(has_passed(interval, last.taken_at, app.now())
+            || self.inputs != Inputs::current(app)?
+            || !status::is_met(&self.conditions, BACKED_UP))
+    }
+}
+
+/// Takes a backup that the recovery key and each active control host can open.
+pub(crate) async fn take(app: &App) -> ApiResult<(Header, Vec<u8>)> {
+    let taken_at = app.now();
+    let listing = app.store().list("").await?;
+    // Read second, so that they open everything in the listing.
+    let keys = app.trust.keys.current();
+    let recipients = backup_recipients(app);
+
+    let sealing = tokio::task::spawn_blocking(move || -> Result<(Header, Vec<u8>), Error> {
+        let version = dujiang_service::build::current().version;
+        let backup = StoreBackup {
+            records: Backup::new(
+                Snapshot::of(&listing)?,
+                keys.platform.as_str(),
+                version,
+                taken_at,
+            ),
+            keys: keys.export(),
+        };
+        let sealed = backup.seal(&recipients)?;
+        Ok((backup.records.header, sealed))
+    });
+    sealing
+        .await
+        .map_err(ApiError::internal)?
+        .map_err(ApiError::internal)
+}
+
+/// Backs up to the repository, and records the outcome.
+pub(crate) async fn run(app: &App, archive_state: &ArchiveState) -> ApiResult<StoreBackupInfo> {
+    let _turn = app.extension::<BackupLock>().0.lock().await;
+    let before = BackupState::read(app).await?;
+    let inputs = Inputs::current(app)?;
+    let result = Box::pin(upload(app, archive_state)).await;
+
+    let mut state = before.clone();
+    let outcome = match &result {
+        Ok(backup) => {
+            state.last = Some(backup.clone());
+            state.inputs = inputs;
+            (
+                ConditionStatus::True,
+                "the last store backup passed its test restore",
+            )
+        }
+        Err(error) => (ConditionStatus::False, error.0.detail.as_str()),
+    };
+    status::set(&mut state.conditions, BACKED_UP, outcome, app.now());
+
+    if state != before {
+        app.commit(Txn::new().put(STATE_KEY, codec::encode(&state)?))
+            .await?;
+    }
+    result
+}
+
+async fn upload(app: &App, state: &ArchiveState) -> ApiResult<StoreBackupInfo> {
+    let archive = Archive::open(app, state)?;
+    location::durability(app, &archive).await?;
+    let earlier = archive.list(DIRECTORY).await?;
+
+    let (header, sealed) = take(app).await?;
+    let retention = days(archive.resource.spec.archive.store_backup_days);
+    let name = format!(
+        "{DIRECTORY}/{}-{}.store",
+        header.taken_at.strftime(TIME_FORMAT),
+        header.revision
+    );
+    let key = archive.key(&name);
+    archive
+        .repository
+        .put(&key, sealed, Some(header.taken_at + retention))
+        .await
+        .map_err(unavailable)?;
+
+    let downloaded = archive.repository.get(&key).await.map_err(unavailable)?;
+    let downloaded = downloaded.ok_or_else(|| unavailable(Error::Missing(key)))?;
+    test_restore(app, &header, downloaded)
+        .await
+        .map_err(|error| {
+            ApiError::new(
+                Code::Internal,
+                format!("the test restore failed: {}", error.0.detail),
+            )
+        })?;
+
+    let cutoff = (header.taken_at - retention)
+        .strftime(TIME_FORMAT)
+        .to_string();
+    for old in earlier {
+        if old >= cutoff || !expiry::delete(&archive, &format!("{DIRECTORY}/{old}")).await? {
+            break;
+        }
+    }
+
+    Ok(StoreBackupInfo {
+        location: location::describe(&archive, &name),
+        taken_at: header.taken_at,
+        revision: header.revision,
+        entries: header.entries,
+    })
+}
+
+/// Converts a backup as `dujiang store restore` does, loads it into a temporary store, and reads that back.
+async fn test_restore(app: &App, header: &Header, sealed: Vec<u8>) -> ApiResult<()> {
+    let keys = app.trust.keys.clone();
+    let plan = plan(header, app.now());
+    let opening = tokio::task::spawn_blocking(move || {
+        let backup = StoreBackup::open(&sealed, &keys.host_key().sealing_key())
+            .map_err(ApiError::internal)?;
+        RootKeys::parse(&backup.keys).map_err(ApiError::internal)?;
+        let entries =
+            restore::entries(&backup.records.entries, &plan).map_err(ApiError::internal)?;
+        ApiResult::Ok((backup.records.header, entries))
+    });
+    let (opened, entries) = opening.await.map_err(ApiError::internal)??;
+
+    let scratch = tempfile::tempdir().map_err(ApiError::internal)?;
+    let file = scratch.path().join("private/store.redb");
+    files::create_private_dir(files::parent(&file)).map_err(ApiError::internal)?;
+    RedbStore::create_with(&file, header.revision, entries.clone())
+        .await
+        .map_err(ApiError::internal)?;
+
+    let store = RedbStore::open(&file).await.map_err(ApiError::internal)?;
+    let listing = store.list("").await.map_err(ApiError::internal)?;
+    let restored = listing
+        .entries
+        .into_iter()
+        .map(|entry| (entry.key, entry.value));
+    if opened == *header && restored.eq(entries) {
+        Ok(())
+    } else {
+        Err(ApiError::new(
+            Code::Internal,
+            "the restored store differs from the backup",
+        ))
+    }
+}
+
+fn plan(header: &Header, now: Timestamp) -> RestorePlan {
+    let Header {
+        taken_at, revision, ..
+    } = *header;
+    let spec = OperationSpec::new(&RestoreStore { taken_at, revision });
+
+    RestorePlan {
+        restored: Restored {
+            at: now,
+            taken_at,
+            revision,
+            requested_by: TEST_RESTORE.to_owned(),
+            approved_by: None,
+            lag: BTreeMap::new(),
+        },
+        operation: dujiang_workflow::request(TEST_RESTORE, spec, TEST_RESTORE, None, now),
+        excluded_units: BTreeSet::new(),
+    }
+}

@@ -1,0 +1,258 @@
+//! The archive controller: starts passes and store backups when they are due, and publishes how old the last ones are.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::{ConditionStatus, Kind as _, Revision};
+use dujiang_apiserver::App;
+use dujiang_apiserver::archive::{
+    Archive, ArchiveState, Gap, collections, repository_of, unavailable,
+};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
+use dujiang_store::Txn;
+use jiff::{SignedDuration, Timestamp};
+use uuid::Uuid;
+
+use crate::backups::{self, BackupState};
+use crate::status::{self, ARCHIVING, COMPLETE, DURABLE, LOCKED, days, has_passed};
+use crate::{expiry, location, records};
+
+/// A failing attempt can leave locked objects behind, so it is not repeated often.
+const BACKOFF_MAX: Duration = Duration::from_secs(900);
+pub(crate) const SETTINGS: Settings = Settings::new("archive")
+    .tolerating_unreadable()
+    .backoff_max(BACKOFF_MAX);
+
+/// The controller's keys, which fail independently.
+const RECORDS: &str = "records";
+const BACKUPS: &str = "store-backups";
+const METRICS: &str = "metrics";
+
+/// How often each checks whether it is due. It also gives a new leader time for more urgent work.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const EXPIRY_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
+
+pub(crate) struct Archiver(pub(crate) App);
+
+#[async_trait]
+impl Controller for Archiver {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add(METRICS);
+            queue.add_after(RECORDS, POLL_INTERVAL);
+            queue.add_after(BACKUPS, POLL_INTERVAL);
+        } else if event.affects(&[BackupRepositorySpec::PLURAL]) {
+            queue.add_all([RECORDS, BACKUPS]);
+        }
+    }
+
+    async fn reconcile(&self, _: &Cluster, key: &str) -> ApiResult<Action> {
+        let app = &self.0;
+        let state = load_state(app).await?;
+
+        // The status and the alerts report a missing repository.
+        match key {
+            METRICS => publish_metrics(app, &state).await?,
+            _ if repository_of(app)?.is_none() => return Ok(Action::Done),
+            RECORDS => Box::pin(archive_if_due(app, state)).await?,
+            _ => {
+                if BackupState::read(app).await?.is_due(app)? {
+                    backups::run(app, &state).await?;
+                }
+            }
+        }
+
+        Ok(Action::RequeueAfter(POLL_INTERVAL))
+    }
+}
+
+/// Reads the state, or creates it. That precedes every backup, so a restored store finds its archive.
+pub(crate) async fn load_state(cluster: &Cluster) -> ApiResult<ArchiveState> {
+    if let Some(state) = ArchiveState::read(cluster).await? {
+        return Ok(state);
+    }
+
+    let state = ArchiveState {
+        id: format!("{:08x}", Uuid::new_v4().as_fields().0),
+        created_at: cluster.now(),
+        ..ArchiveState::default()
+    };
+    records::save(
+        cluster,
+        &state,
+        Txn::new().check(ArchiveState::KEY, Revision(0)),
+    )
+    .await?;
+    Ok(state)
+}
+
+fn is_due(app: &App, state: &ArchiveState) -> ApiResult<bool> {
+    let Some((archived_at, repository)) = state.archived_at.zip(repository_of(app)?) else {
+        return Ok(true);
+    };
+
+    let interval = SignedDuration::from_secs(repository.spec.archive.interval_s.into());
+    Ok(has_passed(interval, archived_at, app.now())
+        || state.repository_revision != repository.metadata.revision
+        || !status::is_met(&state.conditions, ARCHIVING))
+}
+
+async fn archive_if_due(app: &App, mut state: ArchiveState) -> ApiResult<()> {
+    if !is_due(app, &state)? {
+        return Ok(());
+    }
+
+    let result = run_pass(app, &mut state).await;
+    let outcome = match &result {
+        Ok(()) => (
+            ConditionStatus::True,
+            "the last pass archived all finished records",
+        ),
+        Err(error) => {
+            // What was known about the repository may no longer hold.
+            state.conditions.retain(|condition| {
+                condition.kind == ARCHIVING || condition.status == ConditionStatus::False
+            });
+            (ConditionStatus::False, error.0.detail.as_str())
+        }
+    };
+    status::set(&mut state.conditions, ARCHIVING, outcome, app.now());
+
+    records::save(app, &state, Txn::new()).await?;
+    result
+}
+
+async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
+    let now = app.now();
+    let archive = Archive::open(app, state)?;
+    let cutoff = now - days(archive.resource.spec.archive.retention_days);
+
+    let durability = location::durability(app, &archive).await?;
+    status::set(&mut state.conditions, DURABLE, durability, now);
+    let lock = if archive
+        .repository
+        .has_object_lock()
+        .await
+        .map_err(unavailable)?
+    {
+        (
+            ConditionStatus::True,
+            "new objects are locked in compliance mode",
+        )
+    } else {
+        (
+            ConditionStatus::False,
+            "whoever can write to the repository can delete records; use a bucket with Object Lock",
+        )
+    };
+    status::set(&mut state.conditions, LOCKED, lock, now);
+    check_continuity(&archive, state, cutoff, now).await?;
+
+    // A restore assigns new revisions to all entries.
+    let restored_at = app.cache().restored.as_ref().map(|restored| restored.at);
+    if state.restored_at != restored_at {
+        state.restored_at = restored_at;
+        state.archived.clear();
+    }
+
+    // One collection's failure does not hold back the others.
+    let mut result = Ok(());
+    for collection in collections(app) {
+        let outcome = Box::pin(records::pass(app, &archive, collection, state)).await;
+        result = result.and(outcome);
+    }
+    result?;
+    state.archived_at = Some(now);
+    state.repository_revision = archive.resource.metadata.revision;
+
+    if has_passed(EXPIRY_INTERVAL, state.expired_at, now) {
+        for collection in collections(app) {
+            Box::pin(expiry::expire(&archive, collection, state, cutoff)).await?;
+        }
+        state.expired_at = now;
+    }
+
+    Ok(())
+}
+
+/// Notices a repository that lacks the earlier objects. All records in the store are then archived again.
+async fn check_continuity(
+    archive: &Archive,
+    state: &mut ArchiveState,
+    cutoff: Timestamp,
+    now: Timestamp,
+) -> ApiResult<()> {
+    if let Some(segment) = state.last_segment.clone()
+        && archive.read(&segment).await?.is_none()
+    {
+        state.gaps.push(Gap {
+            segment,
+            removed: state.removed.clone(),
+        });
+        state.last_segment = None;
+        state.archived.clear();
+    }
+
+    let mut open = Vec::new();
+    for gap in &state.gaps {
+        let has_retained_records = gap.removed.values().any(|newest| *newest >= cutoff);
+        if has_retained_records && archive.read(&gap.segment).await?.is_none() {
+            open.push(gap.clone());
+        }
+    }
+    state.gaps = open;
+
+    let remedy = format!(
+        "older records are missing; copy them from the previous repository to {}",
+        location::describe(archive, "")
+    );
+    let outcome = if state.gaps.is_empty() {
+        (
+            ConditionStatus::True,
+            "the repository continues the archive",
+        )
+    } else {
+        (ConditionStatus::False, remedy.as_str())
+    };
+    status::set(&mut state.conditions, COMPLETE, outcome, now);
+
+    Ok(())
+}
+
+async fn publish_metrics(app: &App, state: &ArchiveState) -> ApiResult<()> {
+    let backup = BackupState::read(app).await?.last;
+    let age = |at: Option<Timestamp>| {
+        app.now()
+            .duration_since(at.unwrap_or(state.created_at))
+            .as_secs_f64()
+    };
+
+    for (name, help, value) in [
+        (
+            "archive_lag_seconds",
+            "Time since all finished records were last archived",
+            age(state.archived_at),
+        ),
+        (
+            "archive_complete",
+            "Whether the repository has the records that left the store",
+            f64::from(state.gaps.is_empty()),
+        ),
+        (
+            "store_backup_age_seconds",
+            "Age of the newest store backup that passed its test restore",
+            age(backup.map(|backup| backup.taken_at)),
+        ),
+    ] {
+        app.metrics.set_gauge(
+            name,
+            help,
+            vec![(vec![("name", "store".to_owned())], value)],
+        );
+    }
+
+    Ok(())
+}

@@ -1,0 +1,73 @@
+//! Deletes the partitions whose retention has ended, oldest first, so that a hash chain only ever loses its beginning.
+
+use dujiang_api::archive::Period;
+use dujiang_apiserver::archive::{Archive, ArchiveState, Collection, unavailable};
+use dujiang_apiserver::error::ApiResult;
+use jiff::Timestamp;
+
+/// Deletes an object. Returns false if it is still locked, because the retention was longer when it was written.
+pub(crate) async fn delete(archive: &Archive, name: &str) -> ApiResult<bool> {
+    match archive.repository.delete(&archive.key(name)).await {
+        Ok(()) => Ok(true),
+        Err(error) if error.is_forbidden() => {
+            tracing::info!(name, "the repository refuses to delete an expired object");
+            Ok(false)
+        }
+        Err(error) => Err(unavailable(error)),
+    }
+}
+
+/// Stops at the first partition that has a record from the day of `cutoff` or later.
+pub(crate) async fn expire(
+    archive: &Archive,
+    collection: &Collection,
+    state: &ArchiveState,
+    cutoff: Timestamp,
+) -> ApiResult<()> {
+    let first_day = Period::day_of(cutoff);
+
+    for partition in archive.list(collection.name).await? {
+        let dir = format!("{}/{partition}", collection.name);
+        let segments = archive.list(&dir).await?;
+        let is_retained = segments
+            .last()
+            .is_some_and(|newest| newest.as_str() >= first_day.as_str());
+        let is_last = state
+            .last_segment
+            .as_ref()
+            .is_some_and(|segment| segment.starts_with(&dir));
+        if is_retained || is_last {
+            break;
+        }
+
+        for segment in segments {
+            if !delete_segment(archive, collection, &format!("{dir}/{segment}"), cutoff).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    Ok(())
+}
+
+async fn delete_segment(
+    archive: &Archive,
+    collection: &Collection,
+    name: &str,
+    cutoff: Timestamp,
+) -> ApiResult<bool> {
+    if collection.is_indexed {
+        for record in archive.read(name).await?.unwrap_or_default() {
+            let copy = Archive::index_name(&record.key);
+            let current = archive.read(&copy).await?.unwrap_or_default();
+
+            // A later record can have the same key.
+            let has_expired = current.iter().all(|record| record.at < cutoff);
+            if has_expired && !delete(archive, &copy).await? {
+                return Ok(false);
+            }
+        }
+    }
+
+    delete(archive, name).await
+}

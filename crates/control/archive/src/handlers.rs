@@ -1,0 +1,98 @@
+//! HTTP handlers that back up the control store, and report on the archive.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use dujiang_access::Action;
+use dujiang_api::archive::{ArchiveStatus, StoreBackupInfo};
+use dujiang_api::{Code, ConditionStatus};
+use dujiang_apiserver::App;
+use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of};
+use dujiang_apiserver::caller::Operator;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use utoipa_axum::routes;
+
+use crate::backups::{self, BackupState};
+use crate::controller::load_state;
+use crate::status::{self, ARCHIVING, BACKED_UP, COMPLETE, DURABLE, LOCKED};
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add(
+        Action::StoreBackup,
+        routes!(download_store_backup, create_store_backup),
+    );
+    routes.add(Action::ControllersRead, routes!(get_archive_status));
+}
+
+/// Takes and returns an encrypted backup of the store and the root keys. The recovery key and each control host can open it.
+#[utoipa::path(get, path = "/v1/store/backup", tag = "platform",
+    responses((status = 200, body = String, content_type = "application/octet-stream")))]
+async fn download_store_backup(
+    State(app): State<App>,
+    _: Operator,
+) -> ApiResult<impl IntoResponse> {
+    load_state(&app).await?;
+    let (_, sealed) = backups::take(&app).await?;
+
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], sealed))
+}
+
+/// Backs up the store to the repository now, and test-restores the backup.
+#[utoipa::path(post, path = "/v1/store/backup", tag = "platform",
+    responses((status = 201, body = StoreBackupInfo), (status = 409, description = "There is no repository")))]
+async fn create_store_backup(
+    State(app): State<App>,
+    _: Operator,
+) -> ApiResult<(StatusCode, Json<StoreBackupInfo>)> {
+    if repository_of(&app)?.is_none() {
+        let detail =
+            "there is no repository; apply a BackupRepository, or run `dujiang store backup FILE`";
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+
+    let state = load_state(&app).await?;
+    Ok((StatusCode::CREATED, Json(backups::run(&app, &state).await?)))
+}
+
+/// Returns the state of the archive and of the store's backups.
+#[utoipa::path(get, path = "/v1/store/archive", tag = "platform", responses((status = 200, body = ArchiveStatus)))]
+async fn get_archive_status(State(app): State<App>) -> ApiResult<Json<ArchiveStatus>> {
+    let records = ArchiveState::read(&app).await?.unwrap_or_default();
+    let backups = BackupState::read(&app).await?;
+    let mut conditions = Vec::new();
+
+    if let Err(error) = Archive::open(&app, &records) {
+        for kind in [ARCHIVING, BACKED_UP] {
+            status::set(
+                &mut conditions,
+                kind,
+                (ConditionStatus::False, error.0.detail.as_str()),
+                app.now(),
+            );
+        }
+    } else {
+        conditions.extend(records.conditions);
+        conditions.extend(backups.conditions);
+    }
+
+    for kind in [ARCHIVING, BACKED_UP, COMPLETE, DURABLE, LOCKED] {
+        if conditions.iter().all(|condition| condition.kind != kind) {
+            status::set(
+                &mut conditions,
+                kind,
+                (ConditionStatus::Unknown, "not observed yet"),
+                app.now(),
+            );
+        }
+    }
+    conditions.sort_by(|left, right| left.kind.cmp(&right.kind));
+
+    Ok(Json(ArchiveStatus {
+        repository: repository_of(&app)?.map(|repository| repository.metadata.name),
+        archived_at: records.archived_at,
+        backup: backups.last,
+        conditions,
+    }))
+}

@@ -1,0 +1,202 @@
+//! Finished months: their usage, invoices and adjustments no longer change, and move to the archive.
+//!
+//! Usage is archived by month and not by interval, because a restore reopens intervals whose successors were already recorded.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::archive::Period;
+use dujiang_api::{Kind as _, Object};
+use dujiang_apiserver::archive::{self, Collection, Description};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::visibility::Visibility;
+use dujiang_cluster::{Cluster, codec};
+use dujiang_iaas::billing::Month;
+use dujiang_iaas::billing::metering::Interval;
+use dujiang_iaas::kinds::{AdjustmentSpec, InvoiceSpec};
+use dujiang_store::{Entry, Result, Txn, resources};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Keeps a page well below the size limit of a store value.
+const PAGE_INTERVALS: usize = 500;
+/// How long an invoice can be adjusted: more than 13 months.
+const INVOICE_DAYS: u16 = 400;
+
+const USAGE: Collection = Collection {
+    name: "monthly-usage",
+    stored_days: 35,
+    stored_max: usize::MAX,
+    is_indexed: false,
+    describe: describe_page,
+};
+const INVOICES: Collection = Collection {
+    name: InvoiceSpec::PLURAL,
+    stored_days: INVOICE_DAYS,
+    stored_max: usize::MAX,
+    is_indexed: true,
+    describe: describe_invoice,
+};
+const ADJUSTMENTS: Collection = Collection {
+    name: AdjustmentSpec::PLURAL,
+    describe: describe_adjustment,
+    ..INVOICES
+};
+pub(crate) const COLLECTIONS: [Collection; 3] = [USAGE, INVOICES, ADJUSTMENTS];
+
+/// A part of one payer's usage in a finished month.
+#[derive(Serialize, Deserialize)]
+struct Page {
+    payer: String,
+    /// The month's last second.
+    at: Timestamp,
+    /// How many pages the payer's month has.
+    count: usize,
+    intervals: Vec<Interval>,
+}
+
+/// It lies in the UTC month of the same name, under which the archive files the billing month.
+fn last_second(month: Month) -> Timestamp {
+    Timestamp::from_second(month.seconds().end - 1).unwrap_or_default()
+}
+
+fn period(month: Month) -> Period {
+    Period::day_of(last_second(month)).month()
+}
+
+fn describe_page(entry: &Entry) -> Result<Option<Description>> {
+    let page: Page = codec::decode(entry)?.value;
+
+    // Unallocated usage belongs to the platform.
+    Ok(Some(Description {
+        at: page.at,
+        scope: page.payer.parse().unwrap_or_default(),
+        ..Description::default()
+    }))
+}
+
+fn describe_invoice(entry: &Entry) -> Result<Option<Description>> {
+    let invoice = resources::decode::<InvoiceSpec>(entry)?;
+    let month = invoice.spec.month.parse::<Month>().ok();
+
+    Ok(month.map(|month| Description {
+        at: last_second(month),
+        scope: invoice.scope().clone(),
+        ..Description::default()
+    }))
+}
+
+fn describe_adjustment(entry: &Entry) -> Result<Option<Description>> {
+    let adjustment = resources::decode::<AdjustmentSpec>(entry)?;
+
+    Ok(adjustment.status.billed_in.is_some().then(|| Description {
+        at: adjustment.metadata.created_at.unwrap_or_default(),
+        scope: adjustment.scope().clone(),
+        block: None,
+        // Otherwise, applying the same file again would bill it a second time.
+        outlives: Some(InvoiceSpec::key(&adjustment.spec.invoice)),
+    }))
+}
+
+/// The usage of a finished month by payer; `None` for a payer of whom a page is missing.
+pub(crate) async fn usage(
+    cluster: &Cluster,
+    month: Month,
+    visibility: &Visibility,
+) -> ApiResult<BTreeMap<String, Option<Vec<Interval>>>> {
+    let mut by_payer: BTreeMap<String, Vec<Page>> = BTreeMap::new();
+    for entry in archive::search(cluster, &USAGE, &period(month), visibility).await? {
+        let page: Page = codec::decode(&entry)?.value;
+        by_payer.entry(page.payer.clone()).or_default().push(page);
+    }
+
+    Ok(by_payer
+        .into_iter()
+        .map(|(payer, pages)| (payer, join(pages)))
+        .collect())
+}
+
+/// Pages beyond the first one's count are from an attempt that a restore has abandoned.
+fn join(mut pages: Vec<Page>) -> Option<Vec<Interval>> {
+    let count = pages.first()?.count;
+    pages.truncate(count);
+
+    (pages.len() == count).then(|| pages.into_iter().flat_map(|page| page.intervals).collect())
+}
+
+/// Stores the usage of a finished month, unless that happened before a crash or a restore.
+pub(crate) async fn record_usage(
+    cluster: &Cluster,
+    month: Month,
+    intervals: &[Interval],
+) -> ApiResult<()> {
+    let recorded = usage(cluster, month, &Visibility::All).await?;
+    let seconds = month.seconds();
+
+    let mut by_payer: BTreeMap<&str, Vec<Interval>> = BTreeMap::new();
+    for interval in intervals {
+        let overlaps =
+            interval.start < seconds.end && interval.end.is_none_or(|end| end > seconds.start);
+        if overlaps && recorded.get(&interval.payer).is_none_or(Option::is_none) {
+            by_payer
+                .entry(&interval.payer)
+                .or_default()
+                .push(interval.clone());
+        }
+    }
+
+    for (payer, intervals) in by_payer {
+        for (number, chunk) in intervals.chunks(PAGE_INTERVALS).enumerate() {
+            let page = Page {
+                payer: payer.to_owned(),
+                at: last_second(month),
+                count: intervals.len().div_ceil(PAGE_INTERVALS),
+                intervals: chunk.to_vec(),
+            };
+            let key = format!("{}/{month}/{payer}/{number:06}", USAGE.name);
+            cluster
+                .commit(Txn::new().put(key, codec::encode(&page)?))
+                .await?;
+        }
+    }
+
+    Ok(())
+}
+
+/// The visible invoices of a month.
+pub(crate) async fn invoices(
+    cluster: &Cluster,
+    month: Month,
+    visibility: &Visibility,
+) -> ApiResult<Vec<Object<InvoiceSpec>>> {
+    let entries = archive::search(cluster, &INVOICES, &period(month), visibility).await?;
+    Ok(entries
+        .iter()
+        .map(resources::decode::<InvoiceSpec>)
+        .collect::<Result<_>>()?)
+}
+
+/// An invoice that the store lacks although it was issued, as after a restore. Other months need no repository.
+pub(crate) async fn lost_invoice(
+    cluster: &Cluster,
+    month: Month,
+    id: &str,
+) -> ApiResult<Option<Object<InvoiceSpec>>> {
+    let cache = cluster.cache();
+    let end = last_second(month);
+    let precedes_restore = cache
+        .restored
+        .as_ref()
+        .is_some_and(|restored| end < restored.at);
+    let may_be_removed =
+        cluster.now().duration_since(end).as_hours() >= 24 * i64::from(INVOICE_DAYS);
+    if !precedes_restore && !may_be_removed {
+        return Ok(None);
+    }
+
+    match archive::find_archived(cluster, INVOICES.name, id).await? {
+        Some(record) if !record.is_of_former_tenant(&cache) => {
+            Ok(Some(resources::decode(&record.into_entry())?))
+        }
+        _ => Ok(None),
+    }
+}
