@@ -17,6 +17,7 @@ export interface Notice {
     | { name: 'approval'; operation: string; requester: string }
     | { name: 'noLeader' }
     | { name: 'store' }
+    | { name: 'storeMember'; host: string }
     | { name: 'upgrade'; version: string }
     | { name: 'unreadable'; key: string };
   detail: string;
@@ -67,6 +68,9 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
     if (state.state === 'awaiting') add('warning', { name: 'approval', operation: metadata.name, requester: spec.requested_by ?? '' });
   }
   if (status.version?.target) add('warning', { name: 'upgrade', version: status.version.target });
+  for (const [host, { member }] of Object.entries(status.hosts ?? {})) {
+    if (member && member.state !== 'voting') add('critical', { name: 'storeMember', host }, member.message);
+  }
   if (status.store?.alarm) add('critical', { name: 'store' }, status.store.alarm);
   for (const [key, reason] of Object.entries(status.unreadable ?? {})) add('critical', { name: 'unreadable', key }, reason);
   return notices.sort((a, b) => Number(a.tone === 'warning') - Number(b.tone === 'warning'));

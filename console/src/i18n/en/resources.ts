@@ -49,6 +49,8 @@ function notice(subject: Notice['subject']): string {
       return 'The control plane has no leader; failover is unavailable';
     case 'store':
       return 'The control store is low on space';
+    case 'storeMember':
+      return `The etcd member of ${subject.host} does not vote`;
     case 'upgrade':
       return `The upgrade to Dujiang ${subject.version} is not finalized`;
     case 'unreadable':

@@ -49,6 +49,8 @@ function notice(subject: Notice['subject']): string {
       return '控制平面没有主节点，无法执行故障切换';
     case 'store':
       return '控制平面存储空间不足';
+    case 'storeMember':
+      return `${subject.host} 的 etcd 成员未参与投票`;
     case 'upgrade':
       return `平台升级至 ${subject.version} 尚未确认，仍可回滚`;
     case 'unreadable':

@@ -123,7 +123,8 @@ impl LossReport {
 
         let mut responses = Responses::default();
         if !result.records.is_empty() {
-            for host in client.resources::<HostSpec>().list(None).await? {
+            let hosts = client.resources::<HostSpec>().list(None).await?;
+            for host in hosts.iter().filter(|host| !host.spec.witness) {
                 if let Err(failure) = responses.download(client, host.name(), unit).await {
                     unknown.push(format!(
                         "the responses of {} are missing: {}",

@@ -91,17 +91,18 @@ pub(super) async fn losses(
             .map_err(proxy::AgentError::InvalidResponse)
     };
 
+    let mut hosts = Vec::from_iter(&cache.hosts);
+    hosts.retain(|(_, host)| !host.spec.witness);
     let results = join_all(
-        cache
-            .hosts
-            .values()
-            .map(|host| read(&host.spec))
+        hosts
+            .iter()
+            .map(|(_, host)| read(&host.spec))
             .collect::<Vec<_>>(),
     )
     .await;
     let mut losses = UnitLosses::default();
 
-    for (host, result) in cache.hosts.keys().zip(results) {
+    for ((host, _), result) in hosts.into_iter().zip(results) {
         match result {
             Ok(found) => {
                 losses.manifests.extend(

@@ -78,6 +78,16 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         status.operations.len() as u64,
     );
 
+    let members = status
+        .hosts
+        .values()
+        .filter_map(|host| host.member.as_ref());
+    gauge(
+        "store_members_not_voting",
+        "Control hosts and witnesses whose etcd member does not vote",
+        members.filter(|member| !member.is_voting()).count() as u64,
+    );
+
     if let Some(store) = &status.store {
         gauge("store_size_bytes", "Size of the store on disk", store.bytes);
         gauge(

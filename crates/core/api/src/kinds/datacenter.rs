@@ -100,6 +100,16 @@ impl Kind for DataCenterSpec {
         }
 
         let is_this = |dc: &DcId| dc.as_str() == new.name();
+        let has_witness = others
+            .list::<HostSpec>()
+            .into_iter()
+            .any(|host| host.spec.witness && is_this(&host.spec.dc));
+        errors.require(
+            !has_witness,
+            "metadata.name",
+            "is the location of a witness; choose another name",
+        );
+
         let mut users = Vec::new();
         for unit in others
             .list::<UnitSpec>()
