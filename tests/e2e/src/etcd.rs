@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::cluster::{Cluster, DATA_CENTERS};
 
 /// From Debian's etcd-client.
-const ETCDCTL: &str = "/usr/bin/etcdctl";
+const ETCDCTL: &str = "etcdctl";
 
 /// An entry of `etcdctl endpoint status`.
 #[derive(Debug, Deserialize)]

@@ -117,6 +117,8 @@ actions! {
     StoreBackup = "store.backup", Start;
     /// Read the last results of the controllers, which name resources of all tenants.
     ControllersRead = "controllers.read", Denied;
+    /// Have a host examine itself.
+    HostsDiagnose = "hosts.diagnose", Denied;
     /// Compact the control store.
     StoreCompact = "store.compact", Start;
     /// List join tokens.

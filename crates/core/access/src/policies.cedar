@@ -283,11 +283,11 @@ permit (
     resource
 );
 
-// The results of controllers name resources of all tenants.
+// The results of controllers and the diagnoses of hosts name resources of all tenants.
 @id("controllers")
 permit (
     principal,
-    action == Action::"controllers.read",
+    action in [Action::"controllers.read", Action::"hosts.diagnose"],
     resource
 )
 when { principal in [Staff::"administrator", Staff::"operator", Staff::"auditor"] };

@@ -176,6 +176,11 @@ impl HostSpec {
         Err(PortError::Reserved { port, user })
     }
 
+    /// Whether the platform may listen on this TCP port of any host.
+    pub fn is_reserved_port(port: u16) -> bool {
+        Self::check_port(port, 0).is_err()
+    }
+
     /// Whether its roles and zones allow work of this role from this zone.
     pub fn accepts(&self, role: HostRole, zone: &str) -> bool {
         let has_role = self.roles.is_empty() || self.roles.contains(&role);

@@ -19,6 +19,7 @@ pub mod cutover;
 pub mod database_access;
 pub mod database_options;
 pub mod deletion;
+pub mod diagnosis;
 pub mod diff;
 pub mod discovery;
 pub mod dns;

@@ -9,6 +9,7 @@ mod cache;
 mod cache_file;
 mod certificates;
 mod commands;
+pub mod diagnosis;
 mod discovery;
 mod download;
 mod endpoint;

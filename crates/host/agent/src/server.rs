@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use crate::cache::ResourceCache;
 use crate::member::MEMBER_PATH;
 use crate::shared::Shared;
-use crate::{builds, losses};
+use crate::{builds, diagnosis, losses};
 
 /// A promise request has less than 200 bytes.
 const BODY_BYTES_MAX: usize = 4096;
@@ -79,6 +79,7 @@ pub(crate) async fn serve(
 
 fn router(app: App) -> Router {
     let control_routes = Router::new()
+        .route("/v1/diagnosis", get(diagnose))
         .route("/v1/responses", get(response_journal))
         .route("/v1/units/{unit}/losses", get(loss_manifests))
         .merge(builds::router(Arc::clone(&app.shared.builds)))
@@ -139,6 +140,11 @@ async fn loss_manifests(State(app): State<App>, Path(unit): Path<UnitId>) -> Res
     let result =
         spawn_blocking(move || losses::loss_manifests(&app.shared.options.dir(), &unit)).await;
     respond(result.map_err(io::Error::from).flatten().map(Json))
+}
+
+async fn diagnose(State(app): State<App>) -> Response {
+    let resources = app.resources.borrow().clone();
+    Json(Box::pin(diagnosis::examine_host(&app.shared, &resources)).await).into_response()
 }
 
 async fn response_journal(State(app): State<App>) -> Response {

@@ -362,9 +362,11 @@ pub(crate) fn excerpt(text: &[u8]) -> String {
         .join("; ")
 }
 
+/// The binaries of the newest server. The directory of a version may hold only its client programs.
 fn newest(versions: &Path) -> Option<PathBuf> {
     let entries = fs::read_dir(versions).ok()?.flatten();
-    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let servers = entries.filter(|entry| entry.path().join("bin/postgres").is_file());
+    let numbers = servers.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let newest = numbers.filter(|version| *version >= VERSION_MIN).max()?;
     Some(versions.join(newest.to_string()).join("bin"))
 }

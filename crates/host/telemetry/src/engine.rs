@@ -101,7 +101,12 @@ impl Engine {
                     package,
                     ..
                 } = self.program;
-                tracing::error!("{path} is missing, so {impact}; run apt-get install {package}");
+                tracing::error!(
+                    path,
+                    impact,
+                    package,
+                    "a program is missing; install its package"
+                );
             }
 
             self.missing = true;

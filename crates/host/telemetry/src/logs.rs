@@ -129,7 +129,7 @@ impl LogPipeline {
             |name: &str, authority: Option<&str>| match external_client(options, authority) {
                 Ok(client) => Some((self.logs.clone(), options.host(), client)),
                 Err(reason) => {
-                    tracing::error!(%reason, "cannot start the {name} exporter");
+                    tracing::error!(%reason, exporter = %name, "cannot start an exporter");
                     None
                 }
             };

@@ -123,6 +123,8 @@ register! {
     }
     "Monitoring" {
         Status => status,
+        Doctor => doctor,
+        SupportBundle => support_bundle,
         Logs => logs,
         Trace => trace,
         Query => query,

@@ -9,6 +9,7 @@ mod config_file;
 pub mod context;
 mod deletion;
 mod delivery;
+mod diagnosis;
 mod disk_image;
 mod edit;
 pub mod format;

@@ -431,6 +431,7 @@ fn bin_dir() -> &'static Path {
         let versions = std::fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
         let mut versions: Vec<PathBuf> = versions
             .map(|entry| entry.unwrap().path().join("bin"))
+            .filter(|bin| bin.join("postgres").exists())
             .collect();
         versions.sort();
         versions.pop().expect("PostgreSQL is installed")

@@ -88,6 +88,30 @@ fn errors_are_typed() {
     assert_none("return an error type instead of a String", violations);
 }
 
+/// A support bundle contains the messages of the platform's log lines, but few of their fields.
+#[test]
+fn log_messages_are_constants() {
+    let mut violations = Vec::new();
+    for file in files("crates", ".rs")
+        .into_iter()
+        .filter(|file| file.contains("/src/"))
+    {
+        let source = read_without_tests(&file);
+        let calls = ["info!(", "warn!(", "error!("]
+            .into_iter()
+            .flat_map(|name| source.split(name).skip(1));
+
+        for (arguments, _) in calls.filter_map(|rest| split_at_closing(rest, '(', ')')) {
+            let message = arguments.rsplit('"').nth(1).unwrap_or_default();
+            if message.contains('{') {
+                violations.push(format!("{file}: {message}"));
+            }
+        }
+    }
+
+    assert_none("move the values to fields", violations);
+}
+
 /// Splits the text that follows an opening bracket at the matching closing one.
 fn split_at_closing(source: &str, open: char, close: char) -> Option<(&str, &str)> {
     let mut depth = 1;

@@ -129,7 +129,7 @@ async fn reclaim_clears_quota_alarm() {
 
 /// Writes a raw key with etcdctl.
 async fn foreign_put(server: &EtcdServer, key: &[u8]) {
-    let mut command = Command::new("/usr/bin/etcdctl");
+    let mut command = Command::new("etcdctl");
     command
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", &server.endpoint()]);

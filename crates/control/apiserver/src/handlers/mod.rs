@@ -8,6 +8,7 @@ mod certificates;
 mod controllers;
 mod databases;
 mod dependents;
+mod diagnosis;
 mod discovery;
 mod join;
 mod keys;
@@ -96,6 +97,7 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::DatabasesRead, routes!(databases::credentials));
     all.add(Action::DatabasesRead, routes!(databases::losses));
     all.add(Action::LogsRead, routes!(databases::responses));
+    all.add(Action::HostsDiagnose, routes!(diagnosis::diagnose_host));
     all.add(Action::ReportsRead, routes!(app_reports::get));
     all.add_filtered(Action::LogsRead, routes!(telemetry::logs));
     all.add_filtered(Action::LogsRead, routes!(telemetry::tail));

@@ -17,7 +17,7 @@ use crate::fleet::{dc, drain_of, operation, request_move, serving};
 use crate::server::{DEADLINE, TestServer, data_center, host, problem};
 use crate::sse::Reader;
 
-const PROGRAM: &str = "/usr/bin/etcd";
+const PROGRAM: &str = "etcd";
 
 /// A running etcd on free loopback ports; killed when dropped.
 struct Etcd {

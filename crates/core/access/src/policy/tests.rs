@@ -103,7 +103,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::EvidenceCreate
         | Action::ReleasesEmergency
         | Action::StoreCompact => role == Role::Operator,
-        Action::ControllersRead | Action::KeysRead => {
+        Action::ControllersRead | Action::HostsDiagnose | Action::KeysRead => {
             matches!(role, Role::Administrator | Role::Operator | Role::Auditor)
         }
         Action::OperationsApprove | Action::OperationsReject => role == Role::Approver,

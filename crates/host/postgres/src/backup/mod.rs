@@ -12,4 +12,4 @@ mod stanzas;
 
 pub use archiver::{Archiver, drop_archive_slot};
 pub use copies::{CopyServer, delete_copy, install_activated_copy, list_copies};
-pub use pgbackrest::Repository;
+pub use pgbackrest::{Repository, pgbackrest_program};

@@ -53,6 +53,11 @@ const OPTIONS: &[(&str, &str)] = &[
     ("PGSSLMODE", "verify-full"),
 ];
 
+/// The path of the pgBackRest executable, which need not exist.
+pub fn pgbackrest_program() -> String {
+    std::env::var(ENV_PROGRAM).unwrap_or_else(|_| PROGRAM.to_owned())
+}
+
 pub(super) type Environment = BTreeMap<&'static str, String>;
 
 /// A replica's access to its unit's backups.
@@ -241,7 +246,7 @@ impl Repository {
         timeout: Duration,
         priority: Priority,
     ) -> Result<String, PostgresError> {
-        let program = std::env::var(ENV_PROGRAM).unwrap_or_else(|_| PROGRAM.to_owned());
+        let program = pgbackrest_program();
         if !Path::new(&program).is_file() {
             return Err(PostgresError::Missing(format!(
                 "{program} does not exist; install the package pgbackrest"

@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod approvals;
+mod diagnosis;
+mod documented_commands;
 mod full_disk;
 mod help;
 mod hsm;

@@ -1,6 +1,6 @@
 //! Runs a real etcd on free loopback ports in a temporary directory.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::DEADLINE;
 
-const PROGRAM: &str = "/usr/bin/etcd";
+const PROGRAM: &str = "etcd";
 /// Another process can take a free port before etcd binds it.
 const START_ATTEMPTS: usize = 5;
 
@@ -39,7 +39,7 @@ impl EtcdServer {
     /// Starts a server with the given CA.
     pub(crate) async fn start_with_ca(authority: TestCa) -> Self {
         assert!(
-            Path::new(PROGRAM).exists(),
+            Command::new(PROGRAM).arg("--version").output().is_ok(),
             "{PROGRAM} is missing; install it with: apt-get install etcd-server"
         );
 

@@ -170,6 +170,7 @@ pub(super) const DENIED: &[&str] = &[
     "GET /v1/evidence/{id}",
     "GET /v1/flows/check",
     "POST /v1/gateways/{host}/report",
+    "GET /v1/hosts/{name}/diagnosis",
     "GET /v1/hosts/{name}/responses",
     "POST /v1/identities",
     "POST /v1/identities/agent",

@@ -1,0 +1,173 @@
+//! The findings of `dujiang doctor`, and the part of them that a host's agent contributes.
+
+use std::fmt::Display;
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Beyond this offset, logs and recovery targets of different hosts are misleading.
+const OFFSET_WARNING: SignedDuration = SignedDuration::from_secs(1);
+/// One time step of a second factor (RFC 6238).
+const OFFSET_FAILURE: SignedDuration = SignedDuration::from_secs(30);
+/// The remedy for any finding about a clock.
+pub const CLOCK_REMEDY: &str = "install chrony, and give all hosts the same NTP servers";
+
+/// The outcome of a check, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schema(as = DiagnosisOutcome)]
+pub enum Outcome {
+    /// It was examined, and is in order.
+    Passed,
+    /// It works, but is not fit for production.
+    Warning,
+    /// It could not be examined. This counts as a failure.
+    NotExamined,
+    /// It does not work, or soon will not.
+    Failed,
+}
+
+impl Outcome {
+    /// Whether it makes `dujiang doctor` fail.
+    pub fn is_failure(self) -> bool {
+        self >= Self::NotExamined
+    }
+}
+
+/// The result of one check. Support bundles contain it, so it never quotes a database, an application or a record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = DiagnosisFinding)]
+pub struct Finding {
+    /// The check's name, such as `disk-latency`.
+    pub check: String,
+    /// The examined host; absent for the whole platform and for the local machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The verdict.
+    pub outcome: Outcome,
+    /// What was observed.
+    pub detail: String,
+    /// What to do; absent only if the check passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+}
+
+impl Finding {
+    /// Attributes the finding to a host.
+    #[must_use]
+    pub fn on(self, host: &str) -> Self {
+        Self {
+            host: Some(host.to_owned()),
+            ..self
+        }
+    }
+}
+
+/// A named check. Its methods make findings, and require a remedy for each that does not pass.
+#[derive(Debug, Clone, Copy)]
+pub struct Check(pub &'static str);
+
+impl Check {
+    /// See [`Outcome::Passed`].
+    pub fn passed(self, detail: impl Display) -> Finding {
+        self.finding(Outcome::Passed, &detail, None)
+    }
+
+    /// See [`Outcome::Warning`].
+    pub fn warning(self, detail: impl Display, remedy: &str) -> Finding {
+        self.finding(Outcome::Warning, &detail, Some(remedy))
+    }
+
+    /// See [`Outcome::NotExamined`].
+    pub fn not_examined(self, cause: impl Display, remedy: &str) -> Finding {
+        self.finding(Outcome::NotExamined, &cause, Some(remedy))
+    }
+
+    /// See [`Outcome::Failed`].
+    pub fn failed(self, detail: impl Display, remedy: &str) -> Finding {
+        self.finding(Outcome::Failed, &detail, Some(remedy))
+    }
+
+    fn finding(self, outcome: Outcome, detail: &dyn Display, remedy: Option<&str>) -> Finding {
+        Finding {
+            check: self.0.to_owned(),
+            host: None,
+            outcome,
+            detail: detail.to_string(),
+            remedy: remedy.map(str::to_owned),
+        }
+    }
+}
+
+/// Response of `GET /v1/hosts/{name}/diagnosis`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HostDiagnosis {
+    /// When the agent received the request, by its own clock.
+    #[schema(value_type = String, format = DateTime)]
+    pub started_at: Timestamp,
+    /// When it responded, by the same clock.
+    #[schema(value_type = String, format = DateTime)]
+    pub finished_at: Timestamp,
+    /// The PostgreSQL release of units that specify none, such as `17.6`; absent if unknown, and on a witness.
+    pub postgresql: Option<String>,
+    /// The results of the host's checks.
+    pub findings: Vec<Finding>,
+}
+
+impl HostDiagnosis {
+    /// Compares the host's clock with the one that timed the request and the response.
+    ///
+    /// Neither message can arrive before it was sent, which bounds the offset on both sides (RFC 5905, section 8).
+    pub fn clock_offset(&self, sent_at: Timestamp, received_at: Timestamp) -> Finding {
+        let check = Check("clock-offset");
+        let lower = self.finished_at.duration_since(received_at);
+        let upper = self.started_at.duration_since(sent_at);
+        let detail = format!(
+            "between {:+} and {:+} ms from the control server's clock",
+            lower.as_millis(),
+            upper.as_millis()
+        );
+
+        let at_least = lower.max(-upper);
+        let at_most = lower.abs().max(upper.abs());
+        if at_least > OFFSET_FAILURE {
+            check.failed(detail, CLOCK_REMEDY)
+        } else if at_least > OFFSET_WARNING {
+            check.warning(detail, CLOCK_REMEDY)
+        } else if at_most > OFFSET_WARNING {
+            check.not_examined(detail, "the round trip was too slow to tell; try again")
+        } else {
+            check.passed(detail)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_offset_passes_only_if_it_is_proven_small() {
+        let at = |ms: i64| Timestamp::from_millisecond(ms).unwrap();
+
+        for (offset_ms, one_way_ms, expected) in [
+            (0, 5, Outcome::Passed),
+            (-900, 5, Outcome::Passed),
+            (2_000, 5, Outcome::Warning),
+            (-2_000, 5, Outcome::Warning),
+            (60_000, 1_500, Outcome::Failed),
+            (-60_000, 5, Outcome::Failed),
+            (0, 1_500, Outcome::NotExamined),
+        ] {
+            let diagnosis = HostDiagnosis {
+                started_at: at(offset_ms + one_way_ms),
+                finished_at: at(offset_ms + one_way_ms + 3_000),
+                ..HostDiagnosis::default()
+            };
+
+            let finding = diagnosis.clock_offset(at(0), at(2 * one_way_ms + 3_000));
+            assert_eq!(finding.outcome, expected, "{finding:?}");
+        }
+    }
+}

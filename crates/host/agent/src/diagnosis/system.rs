@@ -1,0 +1,197 @@
+//! Checks what the operating system provides: time synchronization, isolation, and the programs that the agent runs.
+
+use std::path::{Path, PathBuf};
+use std::{env, io};
+
+use dujiang_api::diagnosis::{CLOCK_REMEDY, Check, Finding};
+use dujiang_api::parameters::major_version;
+use dujiang_api::validation::join;
+use dujiang_postgres::backup::pgbackrest_program;
+use dujiang_postgres::{Installation, PostgresError};
+use dujiang_service::files;
+use dujiang_service::sandbox::Support;
+use tokio::process::Command;
+
+pub(super) const CLOCK: Check = Check("clock-sync");
+pub(super) const ISOLATION: Check = Check("isolation");
+pub(super) const POSTGRESQL: Check = Check("postgresql");
+const PGBACKREST: Check = Check("pgbackrest");
+const PROGRAMS: Check = Check("programs");
+
+/// What a control host or a witness runs: each program with its Debian package.
+pub(super) const STORE_PROGRAMS: &[(&str, &str)] = &[("etcd", "etcd-server")];
+/// What any host but a witness may have to run, besides those with a check of their own.
+pub(super) const WORKLOAD_PROGRAMS: &[(&str, &str)] = &[
+    ("git", "git"),
+    ("prometheus", "prometheus"),
+    ("prometheus-alertmanager", "prometheus-alertmanager"),
+];
+
+/// For each major version of PostgreSQL, the first release of pgBackRest that accepts it, from its release notes.
+const PGBACKREST_MIN: [(u64, [u32; 2]); 4] =
+    [(15, [2, 41]), (16, [2, 46]), (17, [2, 53]), (18, [2, 55])];
+
+/// Asks systemd for the kernel's synchronization flag, which any NTP client sets.
+pub(super) async fn check_clock() -> Finding {
+    match output(
+        "timedatectl",
+        &["show", "--property=NTPSynchronized", "--value"],
+    )
+    .await
+    {
+        Ok(answer) if answer == "yes" => CLOCK.passed("the clock is synchronized"),
+        Ok(_) => CLOCK.warning("the clock is not synchronized", CLOCK_REMEDY),
+        Err(error) => CLOCK.not_examined(
+            format!("cannot run timedatectl: {error}"),
+            "run the host under systemd, with the package dbus",
+        ),
+    }
+}
+
+pub(super) fn check_isolation(is_production: bool) -> Finding {
+    let remedy =
+        "run as root, with bubblewrap, iproute2, nftables and a writable cgroup file system";
+
+    match &Support::of_host().missing {
+        None => ISOLATION.passed("sandboxes have their own user, namespaces and cgroup"),
+        Some(missing) if is_production => ISOLATION.failed(missing, remedy),
+        Some(missing) => ISOLATION.warning(missing, remedy),
+    }
+}
+
+/// Looks for each program beside this executable and in `PATH`.
+pub(super) fn check_programs(programs: &[(&str, &str)]) -> Finding {
+    let mut dirs: Vec<PathBuf> =
+        env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
+    dirs.extend(env::current_exe().map(|own| files::parent(&own).to_owned()));
+
+    let (missing, packages): (Vec<&str>, Vec<&str>) = programs
+        .iter()
+        .copied()
+        .filter(|(program, _)| !dirs.iter().any(|dir| dir.join(program).is_file()))
+        .unzip();
+
+    if missing.is_empty() {
+        PROGRAMS.passed(format!(
+            "found {}",
+            join(programs.iter().map(|(program, _)| program))
+        ))
+    } else {
+        PROGRAMS.failed(
+            format!("cannot find {}", join(missing)),
+            &format!("run `apt-get install {}`", packages.join(" ")),
+        )
+    }
+}
+
+/// Runs the default PostgreSQL and pgBackRest. Returns the former's version, and a finding for each.
+pub(super) async fn check_postgres(data: &Path) -> (Option<String>, Vec<Finding>) {
+    let (version, major) = match default_version(data).await {
+        Ok(found) => found,
+        Err(error) => {
+            let findings = vec![
+                POSTGRESQL.failed(
+                    error.chain(),
+                    "install the package postgresql, and let its user reach the data directory",
+                ),
+                PGBACKREST.not_examined(
+                    "its support depends on PostgreSQL's version",
+                    "repair PostgreSQL first",
+                ),
+            ];
+            return (None, findings);
+        }
+    };
+
+    let program = pgbackrest_program();
+    let pgbackrest = match output(&program, &["version"]).await {
+        Ok(banner) => assess_pgbackrest(&banner, major),
+        Err(error) => PGBACKREST.failed(
+            format!("cannot run {program}: {error}"),
+            "run `apt-get install pgbackrest`",
+        ),
+    };
+    let findings = vec![
+        POSTGRESQL.passed(format!("the default is {version}")),
+        pgbackrest,
+    ];
+
+    (Some(version), findings)
+}
+
+/// The release and its major version.
+async fn default_version(data: &Path) -> Result<(String, u64), PostgresError> {
+    let installation = Installation::find()?;
+    installation.check_reachable(data)?;
+
+    let version = installation.version().await?;
+    let major =
+        major_version(&version).map_err(|error| PostgresError::Missing(error.to_string()))?;
+
+    Ok((version, major))
+}
+
+/// `banner` is like `pgBackRest 2.55.1`.
+fn assess_pgbackrest(banner: &str, major: u64) -> Finding {
+    let release: Vec<u32> = banner
+        .split([' ', '.'])
+        .filter_map(|part| part.parse().ok())
+        .collect();
+    let required = PGBACKREST_MIN
+        .iter()
+        .find(|(supported, _)| *supported == major);
+
+    match required {
+        Some((_, min)) if release.as_slice() >= min.as_slice() => {
+            PGBACKREST.passed(format!("{banner} supports PostgreSQL {major}"))
+        }
+        Some((_, [first, second])) => PGBACKREST.failed(
+            format!("{banner} cannot back up PostgreSQL {major}"),
+            &format!("install pgBackRest {first}.{second} or later"),
+        ),
+        None => PGBACKREST.warning(
+            format!("it is unknown whether {banner} supports PostgreSQL {major}"),
+            "prove it with `dujiang db verify UNIT`",
+        ),
+    }
+}
+
+/// The trimmed standard output of a program that succeeds.
+async fn output(program: &str, args: &[&str]) -> io::Result<String> {
+    let output = Command::new(program)
+        .args(args)
+        .kill_on_drop(true)
+        .output()
+        .await?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(io::Error::other(text(&output.stderr)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::diagnosis::Outcome;
+
+    use super::*;
+
+    #[test]
+    fn pgbackrest_must_support_the_major_version() {
+        for (banner, major, expected) in [
+            ("pgBackRest 2.45", 15, Outcome::Passed),
+            ("pgBackRest 2.45", 17, Outcome::Failed),
+            ("pgBackRest 2.55.1", 18, Outcome::Passed),
+            ("pgBackRest 2.55.1", 99, Outcome::Warning),
+            ("garbage", 15, Outcome::Failed),
+        ] {
+            assert_eq!(
+                assess_pgbackrest(banner, major).outcome,
+                expected,
+                "{banner}"
+            );
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Fetches what the checks need. Whatever cannot be fetched becomes a finding that does not pass.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::HostId;
+use dujiang_api::config::SettingsSpec;
+use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
+use dujiang_api::error::chain;
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::status::Status;
+use dujiang_client::{Client, Error, Method};
+use dujiang_install::Failure;
+use dujiang_install::data_dir::is_installed_host;
+use tokio::task::JoinSet;
+
+use super::{quorum, rules};
+
+/// The gateway's port in `examples/hosts.yaml`.
+pub(crate) const GATEWAY_PORT: u16 = 8443;
+const HOST: Check = Check("host");
+/// Each host flushes its disk for up to a second, so only a few do that together.
+const CONCURRENT_HOSTS: usize = 4;
+/// Longer than a control server waits for an agent.
+const HOST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Examines the local machine. Its ports must be free unless it is installed.
+pub(crate) async fn examine_machine(data: &Path, gateway_port: u16) -> Vec<Finding> {
+    let gateway_port = (!is_installed_host(data)).then_some(gateway_port);
+    Box::pin(dujiang_agent::diagnosis::examine_machine(
+        data,
+        gateway_port,
+    ))
+    .await
+}
+
+/// Examines the platform and all its hosts. `client` is unscoped, or says why there is none.
+pub(crate) async fn examine_platform(client: Result<&Client, &Failure>) -> Vec<Finding> {
+    let client = match client {
+        Ok(client) => client,
+        Err(failure) => return without_control_plane(failure.message(), failure.hint.as_deref()),
+    };
+    let status: Status = match client.get("/v1/status").await {
+        Ok(status) => status,
+        Err(error) => return without_control_plane(&chain(&error), None),
+    };
+
+    let mut findings = rules::of_status(&status);
+
+    findings.push(
+        match client.resources::<DataCenterSpec>().list(None).await {
+            Ok(data_centers) => quorum::check_placement(&status, &data_centers),
+            Err(error) => unavailable(quorum::PLACEMENT, &error),
+        },
+    );
+    findings.push(match client.get::<Vec<_>>("/v1/controllers").await {
+        Ok(controllers) => rules::check_controllers(&controllers),
+        Err(error) => unavailable(rules::CONTROLLERS, &error),
+    });
+    findings.push(match client.resources::<SettingsSpec>().list(None).await {
+        Ok(settings) => rules::check_settings(settings.first()),
+        Err(error) => unavailable(rules::SETTINGS, &error),
+    });
+    match client.get("/v1/keys").await {
+        Ok(keys) => findings.extend(rules::check_keys(&keys)),
+        Err(error) => findings.push(unavailable(rules::KEYS, &error)),
+    }
+    match client.get("/v1/store/archive").await {
+        Ok(archive) => findings.extend(rules::check_archive(&archive)),
+        Err(error) => findings.push(unavailable(rules::ARCHIVE, &error)),
+    }
+
+    let diagnoses = diagnose_hosts(client, &status).await;
+    findings.push(rules::check_postgres_versions(&status, &diagnoses));
+    for (host, diagnosis) in diagnoses {
+        findings.extend(
+            diagnosis
+                .findings
+                .into_iter()
+                .map(|finding| finding.on(host.as_str())),
+        );
+    }
+
+    findings
+}
+
+async fn diagnose_hosts(client: &Client, status: &Status) -> BTreeMap<HostId, HostDiagnosis> {
+    let hosts: Vec<HostId> = status.hosts.keys().cloned().collect();
+
+    let mut diagnoses = BTreeMap::new();
+    for batch in hosts.chunks(CONCURRENT_HOSTS) {
+        let mut requests = JoinSet::new();
+        for host in batch {
+            requests.spawn(diagnose_host(client.clone(), host.clone()));
+        }
+        diagnoses.extend(requests.join_all().await);
+    }
+
+    diagnoses
+}
+
+async fn diagnose_host(client: Client, host: HostId) -> (HostId, HostDiagnosis) {
+    let request = client.request(Method::GET, &format!("/v1/hosts/{host}/diagnosis"));
+    let result = request.timeout(HOST_TIMEOUT).json().await;
+
+    let diagnosis = result.unwrap_or_else(|error| {
+        let finding = if error.status() == Some(409) {
+            HOST.not_examined(
+                chain(&error),
+                "start its agent and open its port 7100, or run `dujiang doctor --local` on it",
+            )
+        } else {
+            unavailable(HOST, &error)
+        };
+
+        HostDiagnosis {
+            findings: vec![finding],
+            ..HostDiagnosis::default()
+        }
+    });
+
+    (host, diagnosis)
+}
+
+fn unavailable(check: Check, error: &Error) -> Finding {
+    let remedy = match error.status() {
+        Some(401 | 403) => "run this as an operator, administrator or auditor of the platform",
+        _ => "repair the control plane, and try again",
+    };
+
+    check.not_examined(chain(error), remedy)
+}
+
+fn without_control_plane(cause: &str, hint: Option<&str>) -> Vec<Finding> {
+    let remedy = hint.unwrap_or(
+        "check --control, your credentials and your clock; then follow the runbook NoLeader",
+    );
+
+    vec![
+        rules::CONTROL_PLANE.failed(cause, remedy),
+        HOST.not_examined(
+            "all other checks need the control plane",
+            "run `dujiang doctor --local` on each host",
+        ),
+    ]
+}

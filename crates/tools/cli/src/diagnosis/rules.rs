@@ -1,0 +1,295 @@
+//! Turns the API's responses into findings. These name what is wrong, and leave error texts to other commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::archive::ArchiveStatus;
+use dujiang_api::config::Settings;
+use dujiang_api::controller::ControllerView;
+use dujiang_api::diagnosis::{Check, Finding, HostDiagnosis};
+use dujiang_api::keys::{KeyList, RotationReason};
+use dujiang_api::status::{HostView, Status, UnitView};
+use dujiang_api::validation::join;
+use dujiang_api::{ConditionStatus, HostId};
+
+pub(super) const ARCHIVE: Check = Check("archive");
+pub(super) const CONTROLLERS: Check = Check("controllers");
+pub(super) const CONTROL_PLANE: Check = Check("control-plane");
+pub(super) const KEYS: Check = Check("keys");
+pub(super) const SETTINGS: Check = Check("settings");
+const AGENT: Check = Check("agent");
+const MEMBER: Check = Check("store-member");
+const POSTGRES_VERSIONS: Check = Check("postgresql-versions");
+const STORE: Check = Check("store");
+const UNITS: Check = Check("units");
+const VERSION: Check = Check("version");
+
+/// Without these conditions of the archive, records are still kept, but less safely.
+const OPTIONAL_CONDITIONS: [&str; 2] = ["Durable", "Locked"];
+
+/// The findings that follow from the status alone.
+pub(super) fn of_status(status: &Status) -> Vec<Finding> {
+    // A tenant's status lists no hosts, and only a part of the rest.
+    if status.hosts.is_empty() {
+        return vec![CONTROL_PLANE.not_examined(
+            "the status lists no host",
+            "join one, or run this as an operator of the platform",
+        )];
+    }
+
+    let leader = if status.leader.is_empty() {
+        CONTROL_PLANE.failed("there is no leader", "follow the runbook NoLeader")
+    } else {
+        CONTROL_PLANE.passed(format!("the leader is {}", status.leader))
+    };
+
+    let mut findings = vec![
+        leader,
+        check_store(status),
+        check_units(status),
+        check_version(status),
+    ];
+    for (name, host) in &status.hosts {
+        findings.push(check_agent(host).on(name.as_str()));
+
+        if let Some(member) = &host.member {
+            let finding = if member.is_voting() {
+                MEMBER.passed("it votes")
+            } else {
+                MEMBER.failed(
+                    format!("its state is {}", member.state),
+                    "follow the runbook StoreMemberDown",
+                )
+            };
+            findings.push(finding.on(name.as_str()));
+        }
+    }
+
+    findings
+}
+
+fn check_agent(host: &HostView) -> Finding {
+    match &host.credential_problem {
+        Some(problem) => AGENT.failed(problem, "follow the runbook CertificateExpiring"),
+        None if host.reporting => AGENT.passed("it reports"),
+        None => AGENT.failed(
+            "it does not report",
+            "join or start the host, and run `systemctl status dujiang` on it",
+        ),
+    }
+}
+
+fn check_store(status: &Status) -> Finding {
+    if !status.unreadable.is_empty() {
+        let detail = format!(
+            "these records are unreadable: {}",
+            join(status.unreadable.keys())
+        );
+        return STORE.failed(
+            detail,
+            "see the errors in `dujiang status`, and apply or delete each resource",
+        );
+    }
+
+    let Some(store) = &status.store else {
+        return STORE.not_examined("its size is not measured yet", "try again in a minute");
+    };
+
+    let detail = format!(
+        "it uses {} of {} MiB",
+        store.bytes >> 20,
+        store.quota_bytes >> 20
+    );
+    match store.alarm {
+        Some(_) => STORE.failed(detail, "follow the runbook StoreAlmostFull"),
+        None => STORE.passed(detail),
+    }
+}
+
+fn check_units(status: &Status) -> Finding {
+    let names = |has_problem: fn(&UnitView) -> bool| {
+        let views = status.units.values().filter(|view| has_problem(view));
+        join(views.map(|view| view.unit.path()))
+    };
+
+    let down = names(|view| view.unit.status.phase.holds() || !view.is_home_reporting());
+    let degraded = names(|view| view.rpo.durability.fully_replicated != ConditionStatus::True);
+    if !down.is_empty() {
+        UNITS.failed(
+            format!("not known to serve: {down}"),
+            "follow the runbook UnitNotServing",
+        )
+    } else if !degraded.is_empty() {
+        UNITS.warning(
+            format!("not fully replicated: {degraded}"),
+            "follow the runbook DurabilityDegraded",
+        )
+    } else {
+        UNITS.passed(format!(
+            "all {} serve and are fully replicated",
+            status.units.len()
+        ))
+    }
+}
+
+fn check_version(status: &Status) -> Finding {
+    let Some(platform) = &status.version else {
+        return VERSION.not_examined(
+            "the platform's version is not recorded yet",
+            "try again when there is a leader",
+        );
+    };
+
+    let mut unknown = Vec::new();
+    let mut skewed = Vec::new();
+    for (name, host) in &status.hosts {
+        match host.version.as_ref().filter(|_| host.reporting) {
+            None => unknown.push(name),
+            Some(version) if !platform.allows(version) => {
+                skewed.push(format!("{name} runs {version}"))
+            }
+            Some(_) => {}
+        }
+    }
+
+    let current = &platform.current;
+    if !skewed.is_empty() {
+        VERSION.failed(
+            format!("the platform runs {current}, but {}", join(skewed)),
+            &format!(
+                "install its package there, and run `dujiang platform upgrade --to {current}`"
+            ),
+        )
+    } else if !unknown.is_empty() {
+        VERSION.not_examined(
+            format!("unknown for {}", join(unknown)),
+            "start these hosts",
+        )
+    } else if let Some(target) = &platform.target {
+        VERSION.warning(
+            format!("the upgrade from {current} to {target} is not finalized"),
+            "run `dujiang platform finalize` or `dujiang platform rollback`",
+        )
+    } else {
+        VERSION.passed(format!("all hosts run {current}"))
+    }
+}
+
+/// A new replica of a unit without a version uses its host's default, and cannot follow another major version.
+pub(super) fn check_postgres_versions(
+    status: &Status,
+    diagnoses: &BTreeMap<HostId, HostDiagnosis>,
+) -> Finding {
+    let mut releases = BTreeSet::<&str>::new();
+    let mut is_complete = true;
+    for (name, host) in &status.hosts {
+        match diagnoses
+            .get(name)
+            .and_then(|diagnosis| diagnosis.postgresql.as_deref())
+        {
+            Some(release) => releases.extend([release]),
+            // The location of a witness is no data center.
+            None if !status.agents.contains_key(&host.dc) => {}
+            None => is_complete = false,
+        }
+    }
+
+    let majors: BTreeSet<&str> = releases
+        .iter()
+        .filter_map(|release| release.split('.').next())
+        .collect();
+    let has_unpinned_unit = status
+        .units
+        .values()
+        .any(|view| view.unit.version().is_none());
+    let detail = format!("the hosts default to {}", join(&releases));
+    let remedy = "install the same release on all hosts, and give each unit a spec.version";
+
+    if majors.len() > 1 && has_unpinned_unit {
+        POSTGRES_VERSIONS.failed(detail, remedy)
+    } else if releases.is_empty() || !is_complete {
+        POSTGRES_VERSIONS.not_examined(
+            "not every host has named its release",
+            "resolve the findings of the hosts",
+        )
+    } else if releases.len() > 1 {
+        POSTGRES_VERSIONS.warning(detail, remedy)
+    } else {
+        POSTGRES_VERSIONS.passed(detail)
+    }
+}
+
+pub(super) fn check_settings(settings: Option<&Settings>) -> Finding {
+    let remedy = "see the status in `dujiang get settings -o yaml`";
+    let Some(settings) = settings.filter(|settings| !settings.status.servers.is_empty()) else {
+        return SETTINGS.not_examined("no control server has reported on them", remedy);
+    };
+
+    let lagging = settings.status.servers.iter().filter(|(_, applied)| {
+        applied.observed_generation < settings.metadata.generation || !applied.pending.is_empty()
+    });
+    let addresses = join(lagging.map(|(address, _)| address));
+    if addresses.is_empty() {
+        SETTINGS.passed("they are in effect")
+    } else {
+        SETTINGS.warning(format!("not fully in effect on {addresses}"), remedy)
+    }
+}
+
+pub(super) fn check_controllers(controllers: &[ControllerView]) -> Finding {
+    let failing = controllers
+        .iter()
+        .filter(|controller| controller.failing > 0);
+    let names = join(failing.map(|controller| &controller.name));
+
+    if names.is_empty() {
+        CONTROLLERS.passed("none has a failing object")
+    } else {
+        CONTROLLERS.warning(
+            format!("these have failing objects: {names}"),
+            "see the errors in `dujiang controllers`",
+        )
+    }
+}
+
+pub(super) fn check_keys(keys: &KeyList) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for key in &keys.items {
+        let Some(reason) = key.rotation_due else {
+            continue;
+        };
+
+        let detail = format!("{} is due for rotation: {reason}", key.name);
+        let remedy = format!("run `dujiang keys rotate {}`", key.name);
+        findings.push(if reason == RotationReason::Exposed {
+            KEYS.failed(detail, &remedy)
+        } else {
+            KEYS.warning(detail, &remedy)
+        });
+    }
+
+    if findings.is_empty() {
+        findings.push(KEYS.passed("no CA or other root key is due for rotation"));
+    }
+    findings
+}
+
+pub(super) fn check_archive(archive: &ArchiveStatus) -> Vec<Finding> {
+    let remedy = "follow the advice of `dujiang store status`";
+    if archive.conditions.is_empty() {
+        return vec![ARCHIVE.not_examined("the archiver has not run yet", remedy)];
+    }
+
+    let findings = archive.conditions.iter().map(|condition| {
+        let detail = format!("the condition {} is {:?}", condition.kind, condition.status);
+        match condition.status {
+            ConditionStatus::True => ARCHIVE.passed(detail),
+            _ if OPTIONAL_CONDITIONS.contains(&condition.kind.as_str()) => {
+                ARCHIVE.warning(detail, remedy)
+            }
+            ConditionStatus::False => ARCHIVE.failed(detail, remedy),
+            ConditionStatus::Unknown => ARCHIVE.not_examined(detail, remedy),
+        }
+    });
+
+    findings.collect()
+}
