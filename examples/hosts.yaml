@@ -127,7 +127,7 @@ spec:
   replicas: [chengdu-1, chengdu-2, guiyang-1]
   slots: [8192-16383]
   durability: synchronous
-  # version: "15.18"        # a PostgreSQL release; see docs/guides/upgrade.md
+  # version: "17.10"        # a PostgreSQL release; see docs/guides/upgrade.md
   # failure_domain: region  # survives the loss of a region, but blocks commits while the other region is unreachable
 
 # To expose the DMZ's applications, add `dmz: { port: 9443 }` to each `gateway`. See docs/concepts/traffic.md.
