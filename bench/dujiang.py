@@ -56,10 +56,10 @@ class Dujiang:
             raise RuntimeError(f"{' '.join(args)} ended with {done.returncode}: {done.stderr}{done.stdout}")
         return done.stdout
 
-    def up(self):
+    def up(self, *options):
         """Starts everything; returns the seconds until the first payment has succeeded."""
         started_at = time.monotonic()
-        self.summary = json.loads(self.run("up", "--filename", str(self._manifest), "--detach", "-o", "json"))
+        self.summary = json.loads(self.run("up", *options, "--filename", str(self._manifest), "--detach", "-o", "json"))
         return time.monotonic() - started_at
 
     def down(self):
