@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use comfy_table::{Table, presets};
+use dujiang_api::UnitId;
 use dujiang_bank_tools::hooks::Hook;
 use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::verify::{self, JournalReport, Report, UnitSource};
@@ -15,6 +16,7 @@ use dujiang_bank_tools::{load, losses, saturate};
 use dujiang_client::Client;
 use dujiang_drill::environment::Environment;
 use dujiang_drill::journal;
+use dujiang_drill::losses::LossReport;
 use dujiang_drill::summary::Summary;
 use dujiang_install::{Failure, parse_duration};
 use dujiang_pki::Identity;
@@ -102,7 +104,7 @@ struct VerifyArgs {
     #[arg(long)]
     complete_history: bool,
     /// After a forced promotion: count postings in loss manifests as lost instead of as violations
-    #[arg(long, conflicts_with = "control")]
+    #[arg(long)]
     accept_losses: bool,
     /// How long to wait for messages in flight once their number stops falling
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
@@ -139,18 +141,48 @@ async fn main() -> ExitCode {
 }
 
 impl Cli {
-    async fn environment(&self) -> Result<Environment, Failure> {
+    /// `None` for the platform in the data directory.
+    fn client(&self) -> Result<Option<Client>, Failure> {
         let Some(file) = self.identity.as_ref().filter(|_| !self.control.is_empty()) else {
+            return Ok(None);
+        };
+
+        let identity = Identity::from_file(file).map_err(Failure::file("read", file))?;
+        Ok(Some(Client::new(&self.control, &identity)?))
+    }
+
+    /// The idempotency keys in a unit's loss report.
+    async fn lost_keys(
+        &self,
+        environment: &Environment,
+        unit: &UnitId,
+    ) -> Result<Vec<String>, Failure> {
+        if let Some(client) = self.client()? {
+            let report = Box::pin(LossReport::read(&client, environment, unit, &[])).await?;
+            return Ok(report
+                .lost
+                .into_iter()
+                .filter_map(|lost| lost.record.key)
+                .collect());
+        }
+
+        let manifests = dujiang_drill::losses::manifests(&environment.data, unit)
+            .map_err(|error| Failure::because("cannot read the loss manifests", &error))?;
+        let records = manifests
+            .iter()
+            .flat_map(|(_, manifest)| losses::postings(manifest));
+
+        Ok(records.filter_map(|record| record.key).collect())
+    }
+
+    async fn environment(&self) -> Result<Environment, Failure> {
+        let Some(client) = self.client()? else {
             return Environment::open(
                 &dujiang_install::data_dir::locate(self.data.as_deref())?,
                 &self.application,
             );
         };
 
-        let client = Client::new(
-            &self.control,
-            &Identity::from_file(file).map_err(Failure::file("read", file))?,
-        )?;
         Environment::fetch(&client, Path::new("."), Some(&self.application))
             .await?
             .with_token(&client)
@@ -211,16 +243,9 @@ impl Cli {
 
         // Never implicit: a manifest also lists what an automatic failover must not have lost.
         for unit in environment.units.keys().filter(|_| args.accept_losses) {
-            let manifests = dujiang_drill::losses::manifests(&environment.data, unit);
-            for (_, manifest) in manifests
-                .map_err(|error| Failure::because("cannot read the loss manifests", &error))?
-            {
-                options.lost.extend(
-                    losses::postings(&manifest)
-                        .into_iter()
-                        .filter_map(|record| record.key),
-                );
-            }
+            options
+                .lost
+                .extend(self.lost_keys(&environment, unit).await?);
         }
 
         let progress = |message: &str| eprintln!("{message}");

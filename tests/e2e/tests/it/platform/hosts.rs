@@ -447,14 +447,14 @@ async fn hosts_join_drain_fail_and_are_replaced() {
 
 #[test]
 #[ignore = "full: needs root and Incus"]
-fn package_survives_host_and_data_center_loss() {
+fn package_survives_upgrade_rotation_and_region_loss() {
     // Holds the lock that serializes whole-platform tests.
     let cluster = Cluster::prepare().unwrap();
     let bin_dir = Path::new(cluster.command(&[]).as_std().get_program())
         .parent()
         .unwrap()
         .to_owned();
-    let status = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/package.sh"))
+    let status = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/installation/run.py"))
         .arg(bin_dir)
         .status();
     assert!(status.unwrap().success());
