@@ -13,6 +13,14 @@ export async function listResources(plural: string, scope = '', after = ''): Pro
   return page.next ? [...page.items, ...(await listResources(plural, scope, page.next))] : page.items;
 }
 
+/** The kinds whose finished resources move to the archive. */
+export const ARCHIVED_KINDS = ['operations', 'invoices', 'adjustments'];
+
+/** The finished resources of a month or a day, including archived ones. */
+export async function listPeriod<T = Resource>(plural: string, period: string): Promise<T[]> {
+  return (await get<{ items: T[] }>(apiPath(plural) + queryString({ period }))).items;
+}
+
 /** `SCOPE/NAME` of the resources of several kinds, sorted, without those that are being deleted. */
 export async function listPaths(plurals: string[], scope = ''): Promise<string[]> {
   const resources = (await Promise.all(plurals.map((plural) => listResources(plural, scope)))).flat();

@@ -5,6 +5,7 @@
   import { Query } from '../api/request.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import PeriodInput from '../components/ui/PeriodInput.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t } from '../i18n/index.svelte';
@@ -12,13 +13,16 @@
   import { queryString } from '../model/routes';
 
   const log = new Query<AuditPage>();
-  const filter = $state({ user: '', action: '', result: '' });
+  const filter = $state({ user: '', action: '', result: '', period: '' });
   const text = $derived(t().audit);
 
   /** Loads the first page, or appends the page after `previous`. */
   const load = (previous?: AuditPage | null) =>
-    log.load(async () => {
-      const page = await get<AuditPage>(`/v1/audit${queryString({ ...filter, before: String(previous?.next ?? '') })}`);
+    log.load(async (isCurrent) => {
+      const fetchPage = (before?: number | null) => get<AuditPage>(`/v1/audit${queryString({ ...filter, before: String(before ?? '') })}`);
+      let page = await fetchPage(previous?.next);
+      // A long search of the archive returns empty pages.
+      while (page.items.length === 0 && page.next != null && isCurrent()) page = await fetchPage(page.next);
       return { ...page, items: [...(previous?.items ?? []), ...page.items] };
     });
   void load();
@@ -35,6 +39,7 @@
     <label>{text.user} <input bind:value={filter.user} /></label>
     <label>{text.action} <input placeholder="operations.create" bind:value={filter.action} /></label>
     <label>{text.result} <input placeholder="done" bind:value={filter.result} /></label>
+    <PeriodInput bind:value={filter.period} />
     <button disabled={log.busy}>{t().search}</button>
   </form>
 </div>

@@ -4,6 +4,7 @@
   import { get } from '../api/http';
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
+  import { listPeriod } from '../api/resources';
   import { session } from '../api/session.svelte';
   import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
   import OperationControls from '../components/operations/OperationControls.svelte';
@@ -11,10 +12,13 @@
   import StartOperationButton from '../components/operations/StartOperationButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import PeriodInput from '../components/ui/PeriodInput.svelte';
   import { operationTitle, t } from '../i18n/index.svelte';
   import { isFinished } from '../model/operation';
 
   const reports = new Query<EvidenceList>();
+  const history = new Query<{ operations: Operation[]; reports: EvidenceList['items'] }>();
+  let period = $state('');
   let reviewing = $state.raw<Operation | null>(null);
 
   const awaiting = $derived(live.operations.filter(({ status }) => status.state === 'awaiting'));
@@ -25,11 +29,21 @@
     void finishedCount;
     if (session.can('evidence.read')) void reports.load(() => get('/v1/evidence'));
   });
+
+  $effect(() => {
+    const selected = period;
+    if (!selected) return;
+    void history.load(async () => ({
+      operations: await listPeriod<Operation>('operations', selected),
+      reports: session.can('evidence.read') ? (await get<EvidenceList>(`/v1/evidence?period=${selected}`)).items : [],
+    }));
+    return () => history.reset();
+  });
 </script>
 
 <div class="page-header">
   <h1>{t().nav.operations}</h1>
-  <div class="toolbar"><StartOperationButton /></div>
+  <div class="toolbar"><PeriodInput bind:value={period} /><StartOperationButton /></div>
 </div>
 {#if awaiting.length > 0}
   <section>
@@ -47,10 +61,12 @@
     </ul>
   </section>
 {/if}
-<ErrorMessage problem={reports.problem} />
-{#if live.status}
+<ErrorMessage problem={history.problem ?? reports.problem} />
+{#if history.value}
+  <OperationTable {...history.value} />
+{:else if live.status && !period}
   <OperationTable operations={live.operations.filter((operation) => !awaiting.includes(operation))} reports={reports.value?.items ?? []} />
-{:else}
+{:else if !history.problem}
   <Loading />
 {/if}
 {#if reviewing}<ApprovalDialog operation={reviewing} onclose={() => (reviewing = null)} />{/if}

@@ -2,7 +2,7 @@
 <script lang="ts">
   import { stringify } from 'yaml';
   import { discovery } from '../api/discovery.svelte';
-  import type { Envelope } from '../api/generated';
+  import type { Envelope, Operation } from '../api/generated';
   import { apiPath, getOptional } from '../api/http';
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
@@ -33,13 +33,22 @@
   /** Evidence is written a few seconds after an operation finishes. */
   const EVIDENCE_POLL_MS = 2_000;
 
-  const operation = $derived(live.operations.find(({ metadata }) => metadata.name === id));
+  const stored = $derived(live.operations.find(({ metadata }) => metadata.name === id));
+  const isMissing = $derived(live.status !== null && !stored);
+  const archived = new Query<Operation | null>();
+  const operation = $derived(stored ?? archived.value);
   const finished = $derived(live.status !== null && (!operation || isFinished(operation)));
   const evidence = new Query<Envelope | null>();
   let reviewing = $state(false);
 
   const fetchEvidence = async () => evidence.value ?? getOptional<Envelope>(apiPath('evidence', id));
   $effect(() => (finished && session.can('evidence.read') ? evidence.poll(EVIDENCE_POLL_MS, fetchEvidence) : undefined));
+
+  $effect(() => {
+    if (!isMissing) return;
+    void archived.load(() => getOptional<Operation>(apiPath('operations', id)));
+    return () => archived.reset();
+  });
 </script>
 
 {#if operation}
@@ -86,6 +95,7 @@
   {#if reviewing}<ApprovalDialog {operation} onclose={() => (reviewing = false)} />{/if}
 {:else if !evidence.value}
   <h1>{id}</h1>
+  <ErrorMessage problem={archived.problem} />
 {/if}
 
 {#if evidence.value}

@@ -4,11 +4,14 @@
   import type { KindInfo } from '../api/generated';
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
-  import { listResources } from '../api/resources';
+  import { ARCHIVED_KINDS, listPeriod, listResources } from '../api/resources';
+  import { session } from '../api/session.svelte';
+  import ArchiveSummary from '../components/resources/ArchiveSummary.svelte';
   import EditDialog from '../components/resources/EditDialog.svelte';
   import ActionButton from '../components/ui/ActionButton.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Loading from '../components/ui/Loading.svelte';
+  import PeriodInput from '../components/ui/PeriodInput.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import Table from '../components/ui/Table.svelte';
   import { t, translate } from '../i18n/index.svelte';
@@ -27,9 +30,17 @@
   const title = $derived(translate(t().nav, plural));
   const createLabel = $derived(t().resources.create(translate(t().resources.kinds, kind.kind)));
   const query = new Query<Resource[]>();
+  const isArchived = $derived(ARCHIVED_KINDS.includes(plural));
   let filter = $state('');
+  let period = $state('');
 
-  $effect(() => (extension ? undefined : query.poll(RESOURCE_POLL_MS, () => listResources(plural))));
+  $effect(() => {
+    if (extension) return;
+    if (!isArchived || !period) return query.poll(RESOURCE_POLL_MS, () => listResources(plural));
+
+    void query.load(() => listPeriod(plural, period));
+    return () => query.reset();
+  });
 
   const rows = $derived.by(() => {
     const { status } = live;
@@ -52,6 +63,7 @@
       <p class="muted">{t().resources.healthy(rows.filter((row) => healthOf(row)?.tone === 'ok').length, rows.length)}</p>
     {/if}
   </div>
+  {#if isArchived}<PeriodInput bind:value={period} />{/if}
   {#if kind.writable && rows}
     <div class="toolbar">
       <ActionButton primary label={createLabel} permission={discovery.can('resources.write', plural)}>
@@ -86,6 +98,7 @@
 {:else if !query.problem}
   <Loading />
 {/if}
+{#if plural === 'backuprepositories' && session.can('controllers.read')}<ArchiveSummary />{/if}
 
 <style>
   .scope {

@@ -89,6 +89,16 @@ export const messages = {
     command: 'Run this command on a host with Dujiang installed:',
     note: 'Shown only once. Keep it secret: any host can join with it.',
   },
+  archive: {
+    title: 'Archive and store backups',
+    period: 'Month or day (UTC)',
+    repository: 'Repository',
+    archivedUntil: 'Archived until',
+    lastBackup: 'Last store backup',
+    backUp: 'Back up now',
+    conditions: { Archiving: 'Archiving', BackedUp: 'Backed up', Complete: 'Complete', Durable: 'Durable', Locked: 'Object Lock' },
+    statuses: { True: 'Yes', False: 'No', Unknown: 'Unknown' },
+  },
   audit: {
     user: 'User',
     action: 'Action',

@@ -479,6 +479,7 @@ export const messages = {
     'resource.already_exists': 'The resource already exists',
     'resource.not_found': 'The resource was not found',
     'request.invalid': 'Validation failed',
+    'archive.unavailable': 'The archive is unavailable',
     'metrics.unavailable': 'Telemetry is unavailable',
   } as Record<string, string>,
 };

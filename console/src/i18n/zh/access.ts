@@ -89,6 +89,16 @@ export const messages = {
     command: '请在已安装 Dujiang 的主机上执行：',
     note: '仅显示一次。任何主机均可凭此加入，请妥善保管。',
   },
+  archive: {
+    title: '归档与控制存储备份',
+    period: '月份或日期（UTC）',
+    repository: '备份仓库',
+    archivedUntil: '已归档至',
+    lastBackup: '最近一次存储备份',
+    backUp: '立即备份',
+    conditions: { Archiving: '归档正常', BackedUp: '已备份', Complete: '归档完整', Durable: '独立存储', Locked: '对象锁定' },
+    statuses: { True: '是', False: '否', Unknown: '未知' },
+  },
   audit: {
     user: '用户',
     action: '操作',

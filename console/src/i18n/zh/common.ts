@@ -479,6 +479,7 @@ export const messages = {
     'resource.already_exists': '资源已存在',
     'resource.not_found': '资源不存在',
     'request.invalid': '校验失败',
+    'archive.unavailable': '归档不可用',
     'metrics.unavailable': '遥测服务不可用',
   } as Record<string, string>,
 };

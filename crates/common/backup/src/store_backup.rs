@@ -3,9 +3,9 @@
 //! A line that names the format precedes a sealed LZ4 block. That holds the root keys as one line of JSON, and then the
 //! records as [`Backup::encode`] writes them.
 
-use dujiang_api::keys::Recipient;
+use dujiang_api::keys::{KeyName, Recipient};
 use dujiang_api::protocol::Secret;
-use dujiang_pki::SealingKey;
+use dujiang_pki::{RootKeys, SealingKey};
 use dujiang_store::Backup;
 
 use crate::compression::{compress, decompress};
@@ -33,7 +33,21 @@ impl StoreBackup {
         Ok([FORMAT, sealed.as_slice()].concat())
     }
 
-    /// Decrypts a backup and checks its integrity. Anybody can seal one: only its private [`Self::keys`] show its origin.
+    /// Whether its author knew the platform secret in `keys`, in the newest version that both should have.
+    pub fn is_from(&self, keys: &RootKeys) -> bool {
+        let name = KeyName::PlatformSecret;
+        RootKeys::parse(&self.keys).is_ok_and(|own| {
+            let Some(newest) = own.versions(name).last() else {
+                return false;
+            };
+
+            let number = newest.number.min(keys.active(name).number);
+            keys.private(name, number)
+                .is_some_and(|secret| own.private(name, number) == Some(secret))
+        })
+    }
+
+    /// Decrypts a backup and checks its integrity. Anybody can seal one: see [`Self::is_from`].
     pub fn open(bytes: &[u8], key: &SealingKey) -> Result<Self, Error> {
         let sealed = bytes.strip_prefix(FORMAT).ok_or(Error::NotABackup)?;
         let content = decompress(&key.open(sealed)?).ok_or(Error::NotABackup)?;

@@ -8,10 +8,10 @@ use dujiang_api::keys::Recipient;
 use dujiang_api::operation::{OperationSpec, RestoreStore};
 use dujiang_api::status::Restored;
 use dujiang_api::{Code, Condition, ConditionStatus, Revision};
-use dujiang_apiserver::App;
 use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of, unavailable};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::keys::backup_recipients;
+use dujiang_apiserver::{App, UnfencedStore};
 use dujiang_backup::{Error, StoreBackup};
 use dujiang_cluster::codec;
 use dujiang_failover::restore::{self, RestorePlan};
@@ -85,7 +85,8 @@ impl BackupState {
 /// Takes a backup that the recovery key and each active control host can open.
 pub(crate) async fn take(app: &App) -> ApiResult<(Header, Vec<u8>)> {
     let taken_at = app.now();
-    let listing = app.store().list("").await?;
+    // Only this view keeps the stored formats, and the fields that this version does not know.
+    let listing = app.extension::<UnfencedStore>().0.list("").await?;
     // Read second, so that they open everything in the listing.
     let keys = app.trust.keys.current();
     let recipients = backup_recipients(app);

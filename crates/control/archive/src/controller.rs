@@ -105,6 +105,7 @@ async fn archive_if_due(app: &App, mut state: ArchiveState) -> ApiResult<()> {
         return Ok(());
     }
 
+    let before = state.clone();
     let result = run_pass(app, &mut state).await;
     let outcome = match &result {
         Ok(()) => (
@@ -121,7 +122,9 @@ async fn archive_if_due(app: &App, mut state: ArchiveState) -> ApiResult<()> {
     };
     status::set(&mut state.conditions, ARCHIVING, outcome, app.now());
 
-    records::save(app, &state, Txn::new()).await?;
+    if state != before {
+        records::save(app, &state, Txn::new()).await?;
+    }
     result
 }
 

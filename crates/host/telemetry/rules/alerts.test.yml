@@ -403,6 +403,38 @@ tests:
               summary: "The control store in a has used 90% of its quota"
               runbook_url: docs/runbooks/StoreAlmostFull.md
 
+  - name: failing archive
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_archive_lag_seconds{name="store"}', values: "3000+60x30" }
+      - { series: 'dujiang_control_archive_complete{name="store"}', values: "1x10 0x20" }
+      - { series: 'dujiang_control_store_backup_age_seconds{name="store"}', values: "21000+60x30" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ArchiveLagging }
+      - eval_time: 20m
+        alertname: ArchiveLagging
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "Records have not been archived for an hour"
+              runbook_url: docs/runbooks/ArchiveLagging.md
+      - { eval_time: 10m, alertname: ArchiveIncomplete }
+      - eval_time: 20m
+        alertname: ArchiveIncomplete
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "The repository lacks archived records"
+              runbook_url: docs/runbooks/ArchiveIncomplete.md
+      - { eval_time: 10m, alertname: StoreBackupStale }
+      - eval_time: 20m
+        alertname: StoreBackupStale
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "No store backup has passed its test restore for six hours"
+              runbook_url: docs/runbooks/StoreBackupStale.md
+
   # Both certificates are valid for two hours. Only the postgres certificate is renewed.
   - name: overdue certificate renewal
     interval: 1m

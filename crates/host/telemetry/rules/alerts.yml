@@ -190,6 +190,27 @@ groups:
         annotations:
           summary: "The control store in {{ $labels.dc }} has used {{ $value | humanizePercentage }} of its quota"
           runbook_url: docs/runbooks/StoreAlmostFull.md
+      - alert: ArchiveLagging
+        expr: max(dujiang_control_archive_lag_seconds) > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Records have not been archived for an hour"
+          runbook_url: docs/runbooks/ArchiveLagging.md
+      - alert: ArchiveIncomplete
+        expr: max(dujiang_control_archive_complete) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The repository lacks archived records"
+          runbook_url: docs/runbooks/ArchiveIncomplete.md
+      - alert: StoreBackupStale
+        expr: max(dujiang_control_store_backup_age_seconds) > 6 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No store backup has passed its test restore for six hours"
+          runbook_url: docs/runbooks/StoreBackupStale.md
       - alert: RecordUnreadable
         expr: max(dujiang_control_records_unreadable) > 0
         for: 1m

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_api::archive::ArchiveSchedule;
 use dujiang_api::backup::{BackupRepositorySpec, BackupSchedule, DEFAULT_REPOSITORY};
 use dujiang_api::config::SettingsSpec;
 use dujiang_api::host::{Host, HostSpec, HostStatus};
@@ -159,6 +160,7 @@ fn desired_resources(manifest: &Manifest, data: &DataDir) -> Result<Vec<Document
             path,
             s3: None,
             schedule: BackupSchedule::default(),
+            archive: ArchiveSchedule::default(),
         };
         let status = spec.initial_status(Timestamp::now());
         resources.push(

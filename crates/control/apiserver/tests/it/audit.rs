@@ -16,7 +16,7 @@ use crate::fleet::{drain_of, request_move, serving};
 use crate::server::{DEADLINE, TestServer, data_center, problem, unit};
 
 /// Every entry, oldest first, read in pages of that many.
-async fn all(server: &TestServer, page: usize) -> Vec<Entry> {
+pub(crate) async fn all(server: &TestServer, page: usize) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut next = String::new();
     loop {

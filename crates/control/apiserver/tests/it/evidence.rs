@@ -39,7 +39,7 @@ async fn until_listed(
     }
 }
 
-async fn all(server: &TestServer, list: &EvidenceList) -> BTreeMap<String, Envelope> {
+pub(crate) async fn all(server: &TestServer, list: &EvidenceList) -> BTreeMap<String, Envelope> {
     let mut envelopes = BTreeMap::new();
     for line in &list.items {
         let envelope = server.get(&format!("/v1/evidence/{}", line.id)).await;
@@ -49,7 +49,7 @@ async fn all(server: &TestServer, list: &EvidenceList) -> BTreeMap<String, Envel
 }
 
 /// A drill report with a forged requester, approver and predecessor.
-fn drill(id: &str, kind: &str) -> Value {
+pub(crate) fn drill(id: &str, kind: &str) -> Value {
     json!({"format": "dujiang-evidence/1", "id": id, "platform": "mine", "kind": kind, "subject": "loss of a",
         "outcome": "succeeded", "conclusion": "", "started_at": "2026-01-01T00:00:00Z",
         "ended_at": "2026-01-01T00:01:00Z", "created_at": "1999-01-01T00:00:00Z", "requested_by": "li",

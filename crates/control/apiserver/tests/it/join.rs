@@ -138,7 +138,8 @@ async fn token_joins_once() {
     assert_denied(&server, &secret, "works once").await;
     assert_eq!(tokens(&server).await, listed);
     // The token's private key is not stored.
-    let backup = server.get("/v1/store/backup").await.to_string();
+    let backup = crate::archive::download_backup(&server).await;
+    let backup = String::from_utf8(backup.records.encode().unwrap()).unwrap();
     assert!(backup.contains(&created.id) && !backup.contains("PRIVATE KEY"));
 }
 

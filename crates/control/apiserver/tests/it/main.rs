@@ -6,6 +6,7 @@ mod access_tokens;
 mod app_reports;
 mod app_tokens;
 mod approvals;
+mod archive;
 mod assignments;
 mod audit;
 mod authorization;

@@ -98,6 +98,13 @@ pub(super) fn restore(
 ) -> Result<(), Failure> {
     let path = key_dir(context.data());
     let backup = read_backup(args, &path)?;
+    if KeyStore::open(&path).is_ok_and(|keys| !backup.is_from(&keys.current())) {
+        return Err(
+            Failure::usage("the backup does not have this platform's keys")
+                .hint("it is forged, or of another platform; use another backup"),
+        );
+    }
+
     let Header {
         platform,
         taken_at,

@@ -124,15 +124,13 @@ impl Manifest {
         self.hosts().into_iter().filter_map(url).collect()
     }
 
-    /// URLs of the control servers, starting with the one in `preferred`.
-    pub fn control_urls(&self, preferred: Option<&DcId>) -> Vec<String> {
+    /// URLs of the control servers.
+    pub fn control_urls(&self) -> Vec<String> {
         if let ControlPlane::Single(address) = self.control {
             return vec![format!("https://{address}")];
         }
 
-        let mut dcs: Vec<_> = self.control_hosts().collect();
-        dcs.sort_by_key(|host| Some(&host.dc) != preferred);
-        dcs.into_iter()
+        self.control_hosts()
             .map(|host| format!("https://{}", host.control_address()))
             .collect()
     }

@@ -80,7 +80,7 @@ fn parses_example() {
         manifest.control,
         ControlPlane::Single("127.0.1.1:7000".parse().unwrap())
     );
-    assert_eq!(manifest.control_urls(None), ["https://127.0.1.1:7000"]);
+    assert_eq!(manifest.control_urls(), ["https://127.0.1.1:7000"]);
 
     let guiyang = &manifest.data_centers[&dc("guiyang-1")];
     assert_eq!(
@@ -321,11 +321,11 @@ fn etcd_needs_three_members() {
     assert_eq!(manifest.control, ControlPlane::Replicated);
 
     let urls = [
-        "https://127.0.21.1:7000",
         "https://127.0.11.1:7000",
         "https://127.0.12.1:7000",
+        "https://127.0.21.1:7000",
     ];
-    assert_eq!(manifest.control_urls(Some(&dc("guiyang-1"))), urls);
+    assert_eq!(manifest.control_urls(), urls);
 
     let data_center = "region: r, network: 127.0.11.0/24, gateway: { port: 8080, threads: 1 }";
     let one = document("Settings", "p", "") + &document("DataCenter", "a", data_center);
@@ -580,7 +580,7 @@ fn witness_joins_one_member_per_region() {
         ]
     );
     assert_eq!(
-        manifest.control_urls(None),
+        manifest.control_urls(),
         ["https://127.0.11.1:7000", "https://127.0.21.1:7000"]
     );
 

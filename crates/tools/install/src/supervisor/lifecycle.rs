@@ -114,7 +114,7 @@ impl Supervisor {
             version: VERSION.to_owned(),
             program: std::env::current_exe().unwrap_or_default(),
             supervisor: std::process::id(),
-            control: self.manifest.control_urls(None),
+            control: self.manifest.control_urls(),
             platform: self.manifest.platform.to_string(),
         };
         self.data.write(RUN_STATE_FILE, &state)?;

@@ -228,7 +228,7 @@ async fn reports_damage_outage_and_gap() {
 }
 
 /// Starts `SeaweedFS`, and returns it with a repository in it.
-async fn start_s3(dir: &Path) -> (Child, Value) {
+pub(super) async fn start_s3(dir: &Path) -> (Child, Value) {
     let run = async |script: String| {
         let status = Command::new("sh")
             .args(["-ec", &script])
@@ -250,7 +250,8 @@ async fn start_s3(dir: &Path) -> (Child, Value) {
         json!({"access_key": "key", "secret_key": "secret"}).to_string(),
     )
     .unwrap();
-    run("mkdir s3; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout s3.key -out s3.crt 2>/dev/null".to_owned()).await;
+    run("mkdir s3; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -addext subjectAltName=DNS:localhost \
+         -addext basicConstraints=critical,CA:FALSE -keyout s3.key -out s3.crt 2>/dev/null".to_owned()).await;
 
     let port = dujiang_service::ports::free_port();
     let weed = tool("seaweedfs").join("weed");

@@ -1,6 +1,7 @@
 //! Scenarios on a complete platform: three data centers, three units, PostgreSQL, gateways and the bank.
 
 mod alerts;
+mod archive;
 mod authentication;
 mod backups;
 mod console;
