@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 import payments
+import runbooks
 import servers
 from commands import ROOT, operate, query, run, wait_for
 from payments import UNITS, Payments
@@ -169,7 +170,7 @@ def repair():
     with Payments() as load:
         on(FIRST, f"systemctl stop dujiang; rm -r {DATA}/etcd; systemctl start dujiang")
         wait_for("the report", lambda: query("status")["hosts"][FIRST]["member"]["state"] == "no-data")
-        operate(f"dujiang store repair {FIRST}")
+        runbooks.follow("StoreMemberDown", "Repair a member")
         wait_healthy()
         load.wait()
 
@@ -183,9 +184,7 @@ def restore():
         operate("dujiang config set site marker=after")
 
     servers.upload("province.store", SURVIVOR)
-    on_each(CONTROL_HOSTS, "systemctl stop dujiang")
-    print(on(SURVIVOR, "dujiang store restore province.store --yes"))
-    on_each(CONTROL_HOSTS, "systemctl start dujiang")
+    runbooks.follow("StoreRestore", "Restore a backup")
 
     wait_healthy()
     for url in servers.CONTROL_URLS.split(","):
@@ -209,21 +208,19 @@ def region():
             load.wait(["unit-1"])
             servers.power_off(CHENGDU)
 
-        request = json.loads(on(SURVIVOR, "dujiang store recover --reason earthquake --request --identity li.pem -o json"))
-        on(SURVIVOR, f"! dujiang store recover --approve {request['id']} --identity li.pem")
-        print(on(SURVIVOR, f"dujiang store recover --approve {request['id']} --identity wang.pem"), flush=True)
+        runbooks.follow("RegionLoss", "Recover without a quorum")
         load.wait()
 
         assert query("unit", "losses", "unit-1")["unknown"], "the report must not claim to be complete"
         assert releases_of_site(SURVIVOR) >= {"first", "second"}
 
         servers.power_on(CHENGDU)
-        operate("dujiang platform failback --timeout 4m")
+        runbooks.follow("RegionLoss", "Fail back")
         status = wait_healthy()
         assert all(view["unit"]["status"]["home"] == view["unit"]["spec"]["home"] for view in status["units"].values())
         load.wait()
 
-    operate("dujiang unit losses unit-1; dujiang unit losses unit-2")
+    runbooks.follow("RegionLoss", "Report the losses")
     reports = {unit: query("unit", "losses", unit) for unit in UNITS}
     assert not any(report["unknown"] for report in reports.values()), reports
 

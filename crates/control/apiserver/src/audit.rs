@@ -11,7 +11,7 @@ use std::sync::{Arc, MutexGuard};
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Head, difference};
+use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Entry, Head, difference};
 use dujiang_access::quota::{AuditQuota, quota_key};
 use dujiang_api::{Code, Scope};
 use dujiang_cluster::codec::{self, Stored};
@@ -138,6 +138,27 @@ impl AuditLog {
     /// Commits a transaction together with its entry.
     pub(crate) async fn write(&self, txn: Txn, event: AuditEvent) -> Result<TxnOutcome> {
         self.write_to(&*self.store, txn, &[event]).await
+    }
+
+    /// The newest matching entry among the last hundred or more. It reads no history.
+    pub(crate) async fn find_recent(
+        &self,
+        matches: impl Fn(&Entry) -> bool,
+    ) -> Result<Option<Entry>> {
+        let head = codec::read::<Head>(&*self.store, HEAD_KEY).await?;
+        let newest = head.map_or(0, |head| head.value.seq) / 100;
+
+        for hundred in (newest.saturating_sub(1)..=newest).rev() {
+            let prefix = format!("{PREFIX}{hundred:0width$}", width = DIGITS - 2);
+            for stored in self.store.list(&prefix).await?.entries.iter().rev() {
+                let entry: Entry = codec::decode(stored)?.value;
+                if matches(&entry) {
+                    return Ok(Some(entry));
+                }
+            }
+        }
+
+        Ok(None)
     }
 
     /// Commits the entry of a denied request, together with those of concurrent ones.

@@ -207,10 +207,10 @@ pub(crate) async fn conflict_error(app: &App, name: &str) -> ApiResult<ApiError>
             .iter()
             .any(|side| side.get(&key).is_some())
     };
-    let last = app.audit_log.read(None, 1, mentions_user).await?;
+    let last = app.audit_log.find_recent(mentions_user).await?;
 
     // An approved change is attributed to its requester.
-    let by = last.first().map_or("another user", |entry| {
+    let by = last.as_ref().map_or("another user", |entry| {
         entry.approval.as_deref().unwrap_or(&entry.user)
     });
     let detail = format!("{name} was changed by {by} in the meantime; review the change and retry");

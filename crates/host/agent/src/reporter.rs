@@ -240,7 +240,7 @@ impl Reporter {
         let generation = self.resources.borrow().platform.store_generation;
         match response.result {
             Ok(reply) if reply.is_leader && reply.revision >= generation => {
-                self.handle_leader_reply(reply, response.sent_ms)
+                self.handle_leader_reply(reply, response.sent_ms);
             }
             Ok(_) => drop(
                 self.errors

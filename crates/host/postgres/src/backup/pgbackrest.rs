@@ -127,7 +127,7 @@ impl Repository {
                 Err(error) if parts.is_empty() => return Err(error),
                 // Damage to old backups must stop neither archiving nor a restore from newer ones.
                 Err(error) => {
-                    tracing::warn!(stanza, error = error.chain(), "cannot read earlier backups")
+                    tracing::warn!(stanza, error = error.chain(), "cannot read earlier backups");
                 }
             }
         }

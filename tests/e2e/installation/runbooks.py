@@ -1,0 +1,24 @@
+"""Executes the commands of a runbook as they are written, each on the machine that its prompt names."""
+
+import re
+
+from commands import ROOT, run
+from servers import on
+
+
+def follow(runbook, heading):
+    """Runs one section. REQUEST stands for what an earlier command has asked to have approved."""
+    sections = (ROOT / f"docs/runbooks/{runbook}.md").read_text().split("\n## ")
+    [section] = [text for text in sections if text.startswith(f"{heading}\n")]
+    commands = re.findall(r"^([a-z0-9-]+)[#$] (.+)$", section, re.M)
+    assert commands, f"{heading} in {runbook} has no commands"
+
+    request = "REQUEST"
+    for machine, template in commands:
+        line = template.replace("REQUEST", request)
+        print(f"{machine}$ {line}", flush=True)
+        output = run("sh", "-c", line) if machine == "laptop" else on(machine, line)
+        print(output, end="", flush=True)
+
+        if found := re.search(r"must approve.* (\S+)$", output, re.M):
+            request = found[1]
