@@ -20,6 +20,7 @@ use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord, 
 use dujiang_store::Txn;
 
 use crate::admission::releases_in_use;
+use crate::artifacts;
 use crate::source::GitServers;
 use crate::support::result_of;
 

@@ -10,8 +10,10 @@ use serde::{Deserialize, Deserializer};
 /// The name of the file.
 pub const PROCFILE: &str = "Procfile";
 /// Words that cannot follow `exec`, because they are no programs.
-const SHELL_WORDS: [&str; 9] = [
-    "!", ".", ":", "cd", "command", "eval", "exec", "exit", "export",
+const SHELL_WORDS: &[&str] = &[
+    "!", ".", ":", "[", "cd", "command", "echo", "eval", "exec", "exit", "export", "false", "kill",
+    "printf", "pwd", "read", "set", "test", "trap", "true", "type", "ulimit", "umask", "unset",
+    "wait",
 ];
 
 /// A program with its arguments. In YAML it is a list, or a string for `sh -c`.
@@ -129,7 +131,14 @@ mod tests {
         assert_eq!(with_exec("a -p $(PORT) 2>&1"), "exec a -p $(PORT) 2>&1");
         assert_eq!(with_exec("cd x && A=1 b"), "cd x && exec env A=1 b");
 
-        for script in ["a; b", "a | b", "a 'x && y'", "a && exit 3", "exec a"] {
+        for script in [
+            "a; b",
+            "a | b",
+            "a 'x && y'",
+            "a && exit 3",
+            "a && echo b",
+            "exec a",
+        ] {
             assert_eq!(with_exec(script), script);
         }
     }

@@ -73,7 +73,7 @@ impl Workflow for RepairMemberWorkflow {
             TaskState::Succeeded(_) => {
                 operation
                     .status
-                    .log("repaired", format!("the etcd member of {host} votes"), now)
+                    .log("repaired", format!("the etcd member of {host} votes"), now);
             }
             TaskState::Failed(cause) => operation.status.fail("failed", cause, now),
         }

@@ -84,7 +84,7 @@ pub async fn apply(
 
     reporter.progress("applying the manifest");
     Box::pin(merge::apply(client, manifest, data, |line| {
-        reporter.note(line)
+        reporter.note(line);
     }))
     .await
 }

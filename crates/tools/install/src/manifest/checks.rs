@@ -86,7 +86,7 @@ impl Checker {
             match decoded.get(field) {
                 Some(decoded) => self.check_discarded(index, &path, value, decoded),
                 None if decoded["in"] == "none" => {
-                    self.add(index, &path, "has no effect; remove it")
+                    self.add(index, &path, "has no effect; remove it");
                 }
                 None => {}
             }
