@@ -12,11 +12,16 @@ use dujiang_apiserver::archive::{Archive, ArchiveState, repository_of};
 use dujiang_apiserver::caller::Operator;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
+use jiff::SignedDuration;
 use utoipa_axum::routes;
 
 use crate::backups::{self, BackupState};
 use crate::controller::load_state;
 use crate::status::{self, ARCHIVING, BACKED_UP, COMPLETE, DURABLE, LOCKED};
+
+/// The thresholds of the alerts `ArchiveLagging` and `StoreBackupStale`.
+const LAG_MAX: SignedDuration = SignedDuration::from_hours(1);
+const BACKUP_AGE_MAX: SignedDuration = SignedDuration::from_hours(6);
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(
@@ -75,6 +80,25 @@ async fn get_archive_status(State(app): State<App>) -> ApiResult<Json<ArchiveSta
     } else {
         conditions.extend(records.conditions);
         conditions.extend(backups.conditions);
+    }
+
+    // An attempt that hangs, as on a dead mount, records no failure.
+    let backed_up_at = backups.last.as_ref().map(|backup| backup.taken_at);
+    for (kind, at, age_max) in [
+        (ARCHIVING, records.archived_at, LAG_MAX),
+        (BACKED_UP, backed_up_at, BACKUP_AGE_MAX),
+    ] {
+        if status::is_met(&conditions, kind)
+            && at.is_some_and(|at| status::has_passed(age_max, at, app.now()))
+        {
+            let reason = "the next attempt is overdue; check that the repository responds";
+            status::set(
+                &mut conditions,
+                kind,
+                (ConditionStatus::False, reason),
+                app.now(),
+            );
+        }
     }
 
     for kind in [ARCHIVING, BACKED_UP, COMPLETE, DURABLE, LOCKED] {

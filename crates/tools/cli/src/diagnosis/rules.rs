@@ -259,11 +259,13 @@ pub(super) fn check_keys(keys: &KeyList) -> Vec<Finding> {
         };
 
         let detail = format!("{} is due for rotation: {reason}", key.name);
-        let remedy = format!("run `dujiang keys rotate {}`", key.name);
         findings.push(if reason == RotationReason::Exposed {
-            KEYS.failed(detail, &remedy)
+            KEYS.failed(
+                detail,
+                "run `dujiang keys rotate --all --recovery-key-out FILE`",
+            )
         } else {
-            KEYS.warning(detail, &remedy)
+            KEYS.warning(detail, &format!("run `dujiang keys rotate {}`", key.name))
         });
     }
 
@@ -275,10 +277,6 @@ pub(super) fn check_keys(keys: &KeyList) -> Vec<Finding> {
 
 pub(super) fn check_archive(archive: &ArchiveStatus) -> Vec<Finding> {
     let remedy = "follow the advice of `dujiang store status`";
-    if archive.conditions.is_empty() {
-        return vec![ARCHIVE.not_examined("the archiver has not run yet", remedy)];
-    }
-
     let findings = archive.conditions.iter().map(|condition| {
         let detail = format!("the condition {} is {:?}", condition.kind, condition.status);
         match condition.status {

@@ -60,6 +60,13 @@ async fn support_bundle_omits_planted_data_and_passes_no_unreachable_host() {
     let server = TestServer::start().await;
     server.apply(EXAMPLE).await;
     server
+        .expect(
+            "host add absent --dc chengdu-1 --address 127.0.11.250",
+            0,
+            "",
+        )
+        .await;
+    server
         .apply(&format!(
             "apiVersion: dujiang/v1\nkind: Config\nmetadata: {{ name: bank, labels: {{ name: c{CUSTOMER} }} }}\n\
              spec: {{ values: {{ name: {PASSWORD}, c{CUSTOMER}: blocked }} }}\n---\n\
