@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use dujiang_access::Action;
-use dujiang_api::Code;
 use dujiang_api::host::HostSpec;
 use dujiang_api::keys::{KeyName, RotateKeys};
 use dujiang_api::operation::Operation;
 use dujiang_api::validation::join;
+use dujiang_api::{Code, upgrade};
 use dujiang_pki::{KeyMaterial, RootKeys, seal};
 use dujiang_workflow::{Progress, Step};
 
@@ -75,7 +75,10 @@ impl Workflow for RotateKeysWorkflow {
         }
 
         // A rotation in its overlap yields, because an exposed key cannot wait for weeks.
-        let others = ctx.active(|other| other.spec.is::<RotateKeys>());
+        // An upgrade restarts the processes that a rotation needs to stay up.
+        let others = ctx.active(|other| {
+            other.spec.is::<RotateKeys>() || other.spec.target == upgrade::target()
+        });
         if let Some(other) = others.iter().find(|other| !is_superseded_by(other, params)) {
             let detail = format!("{} is in progress; wait for it to finish", other.name());
             return Err(ApiError::new(Code::Rejected, detail));
@@ -108,6 +111,16 @@ impl Workflow for RotateKeysWorkflow {
         step: RotationStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
+        // An unreadable host or unit would neither get the new keys nor be waited for.
+        if ctx.app.cache().is_incomplete() {
+            log_waiting(
+                ctx,
+                operation,
+                &["the repair of an unreadable record".to_owned()],
+            );
+            return Ok(Progress::Waiting);
+        }
+
         let now = ctx.app.now();
         match step {
             RotationStep::Generate => {

@@ -96,10 +96,15 @@ fn obstacles(app: &App, own: &Operation) -> Vec<String> {
         }
     }
 
-    // Such as a key rotation or a drain, which also restart and move things.
+    // Such as a key rotation or a drain, which also restart and move things. A rotation can idle in its overlap for weeks.
     for other in cache.operations.values() {
         let is_running = other.status.state == OperationState::Running && !record::is_check(other);
-        if is_running && other.scope().is_platform() && other.id() != own.id() {
+        let is_idle = other
+            .status
+            .step
+            .as_ref()
+            .is_some_and(|step| step.name == "overlap");
+        if is_running && !is_idle && other.scope().is_platform() && other.id() != own.id() {
             found.push(format!("{} is in progress", other.name()));
         }
     }
