@@ -1,7 +1,7 @@
 //! Four-eyes recovery from the loss of the store's quorum, on any surviving control host.
 //!
 //! The store is unavailable, so the request awaits its approval in a file. The approval also covers `recover-units` for the
-//! hosts that were unreachable at the request, which the new control plane finds in its store.
+//! hosts that have been unreachable since the request, which the new control plane finds in its store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,6 +17,7 @@ use dujiang_api::{DcId, HostId, Revision, UnitId};
 use dujiang_apiserver::operations::child_operation;
 use dujiang_failover::restore::RestorePlan;
 use dujiang_service::build;
+use dujiang_store::backup::BackupEntry;
 use dujiang_store::offline::OfflineRecords;
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -115,18 +116,7 @@ pub async fn request(
 ) -> Result<Request, Failure> {
     let generation = wait_until_recoverable(host).await?;
 
-    let hosts = records::hosts(&host.read().await?.entries)?;
-    let probes = join_all(
-        hosts
-            .values()
-            .map(|other| is_listening(other.agent_address())),
-    )
-    .await;
-    let lost: BTreeSet<HostId> = hosts
-        .into_keys()
-        .zip(probes)
-        .filter_map(|(name, is_running)| (is_running != Some(true)).then_some(name))
-        .collect();
+    let lost = unreachable_hosts(&host.read().await?.entries).await?;
 
     let id = format!("recover-store-{:08x}", rand::random::<u32>());
     let from = host.config.name.clone();
@@ -185,6 +175,11 @@ pub async fn approve(
     dujiang_workflow::approve(&mut operation, operator, now).map_err(Failure::rejected)?;
     wait_until_recoverable(host).await?;
 
+    // A host that has returned since the request may hold commits, so its report is waited for.
+    let content = host.read().await?;
+    let still_unreachable = unreachable_hosts(&content.entries).await?;
+    let lost: BTreeSet<HostId> = lost.intersection(&still_unreachable).cloned().collect();
+
     let summary = format!("serve without the hosts [{}]", join(&lost));
     let mut units = child_operation(
         &operation,
@@ -194,7 +189,6 @@ pub async fn approve(
     );
     units.status.approval.clone_from(&operation.status.approval);
 
-    let content = host.read().await?;
     let restored = Restored {
         at: now,
         taken_at: now,
@@ -229,6 +223,23 @@ pub async fn approve(
     host.data.remove(REQUEST_FILE)?;
 
     Ok((replacement, units.metadata.name))
+}
+
+/// The hosts among the store's records whose agents accept no connection.
+async fn unreachable_hosts(entries: &[BackupEntry]) -> Result<BTreeSet<HostId>, Failure> {
+    let hosts = records::hosts(entries)?;
+    let probes = join_all(
+        hosts
+            .values()
+            .map(|host| is_listening(host.agent_address())),
+    )
+    .await;
+
+    Ok(hosts
+        .into_keys()
+        .zip(probes)
+        .filter_map(|(name, is_running)| (is_running != Some(true)).then_some(name))
+        .collect())
 }
 
 /// The lag of every replica, including zero for the primary.
