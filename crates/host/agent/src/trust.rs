@@ -1,5 +1,6 @@
 //! Observes whether the host's processes have followed a rotation of a CA, and a control host's root keys.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cache::ResourceCache;
+use crate::runtime::cache_process;
 use crate::shared::Shared;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -167,7 +169,7 @@ impl PlatformCaCheck {
             }
         }
 
-        if let Some(instance) = outdated_instance(shared).await {
+        if let Some(instance) = outdated_instance(shared, resources).await {
             if waited < INSTANCE_WAIT_MAX {
                 return Some(format!(
                     "{instance} is not known to have reloaded its certificate"
@@ -184,10 +186,12 @@ impl PlatformCaCheck {
     }
 }
 
-/// A ready instance of an application that is not seen with its current certificate, and thus its current CAs.
-async fn outdated_instance(shared: &Shared) -> Option<String> {
+/// A ready instance or cache of an application that is not seen with its current certificate, and thus its current CAs.
+async fn outdated_instance(shared: &Shared, resources: &ResourceCache) -> Option<String> {
+    let caches: BTreeSet<String> = resources.applications.keys().map(cache_process).collect();
     for (name, report) in shared.instances() {
-        if report.ready && report.revision != 0 && !is_current(shared, &report).await {
+        let is_of_application = report.revision != 0 || caches.contains(&name);
+        if report.ready && is_of_application && !is_current(shared, &report).await {
             return Some(name);
         }
     }

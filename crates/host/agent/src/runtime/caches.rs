@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::SystemTime;
 
 use dujiang_api::AppId;
 use dujiang_api::bindings::cache_generation;
@@ -17,7 +18,7 @@ use dujiang_api::platform::Application;
 use dujiang_api::protocol::Secret;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::workload::CacheSpec;
-use dujiang_pki::{ApplicationKey, Identity};
+use dujiang_pki::{ApplicationKey, Bundle, Identity};
 use dujiang_redis::{IDENTITY_FILE, Server, VolatileCache, durable_config, executable};
 use dujiang_service::files::{self, MODE_PUBLIC};
 use dujiang_service::process::{Priority, Spec};
@@ -68,9 +69,20 @@ impl Caches {
             .iter()
             .filter(|server| server.needs_reload())
             .collect();
+        let locked_out: Vec<&LocalCache> = servers
+            .iter()
+            .filter(|server| server.is_locked_out())
+            .collect();
         let desired: Vec<_> = servers.iter().map(|server| server.prepare(view)).collect();
         self.has_loaded_keys = desired.iter().all(|process| process.can_start);
         self.replace(desired).await;
+
+        for server in locked_out {
+            tracing::warn!(application = %server.id, "restarting a cache whose certificate is no longer valid");
+            self.processes
+                .stop_until_applied(&cache_process(&server.id))
+                .await;
+        }
 
         let mut reloads = Vec::new();
         for server in &outdated {
@@ -249,6 +261,30 @@ impl LocalCache {
         let config = read(CONFIG_FILE);
         config.starts_with(&cache.static_config())
             && (config != self.config || read(IDENTITY_FILE) != self.identity.0)
+    }
+
+    /// Whether a durable cache is about to get a certificate that its driver cannot make it load, because the last one has
+    /// expired or is from before a rotation. That happens when a host returns.
+    fn is_locked_out(&self) -> bool {
+        if !self.spec.durable {
+            return false;
+        }
+        let (Ok(last), Ok(next)) = (
+            Bundle::read(&self.dir.join(IDENTITY_FILE)),
+            Bundle::from_pem(&self.identity.0),
+        ) else {
+            return false;
+        };
+        if last.to_pem() == next.to_pem() {
+            return false;
+        }
+
+        let trusts = |verifier: &Bundle, peer: &Bundle| {
+            let issuer = peer.ca_certificate().split("-----END").next();
+            issuer.is_some_and(|issuer| verifier.ca_certificate().contains(issuer))
+        };
+        let is_valid = last.not_after().is_ok_and(|end| end > SystemTime::now());
+        !(is_valid && trusts(&last, &next) && trusts(&next, &last))
     }
 
     async fn reload(&self, view: &HostView<'_>) -> Result<(), dujiang_redis::Error> {

@@ -16,7 +16,7 @@ pub(crate) struct LocalServices {
 }
 
 /// The process name of an application's cache server.
-pub(super) fn cache_process(application: &AppId) -> String {
+pub(crate) fn cache_process(application: &AppId) -> String {
     format!("{application}-cache")
 }
 

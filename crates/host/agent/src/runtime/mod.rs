@@ -17,7 +17,7 @@ use dujiang_kubernetes::Workload;
 
 pub(crate) use self::cache_driver::DriverContext;
 pub(crate) use self::caches::Caches;
-pub(crate) use self::dependencies::LocalServices;
+pub(crate) use self::dependencies::{LocalServices, cache_process};
 pub(crate) use self::dmz_gateway::dmz_gateway;
 pub(crate) use self::kubernetes::Pods;
 pub(crate) use self::processes::Processes;

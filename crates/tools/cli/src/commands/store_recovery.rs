@@ -286,7 +286,7 @@ async fn approve(
         match client.get(&format!("/v1/operations/{name}")).await {
             Ok(operation) => break operation,
             Err(_) if started.elapsed() < CONTROL_TIMEOUT => {
-                tokio::time::sleep(POLL_INTERVAL).await
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(error) => {
                 let hint = format!(

@@ -145,7 +145,7 @@ fn check_version(status: &Status) -> Finding {
         match host.version.as_ref().filter(|_| host.reporting) {
             None => unknown.push(name),
             Some(version) if !platform.allows(version) => {
-                skewed.push(format!("{name} runs {version}"))
+                skewed.push(format!("{name} runs {version}"));
             }
             Some(_) => {}
         }
