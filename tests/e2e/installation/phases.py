@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 from pathlib import Path
 
 import payments
@@ -147,17 +146,17 @@ def rotation():
 
 def blackout():
     """All hosts are off until their certificates have expired, and return without help."""
-    def has_expired():
-        return subprocess.run(["openssl", "x509", "-checkend", "0", "-in", "agent.pem"], capture_output=True, text=True).stdout == "Certificate will expire\n"
-
     with Payments() as load:
         servers.power_off(HOSTS)
         load.stop_sending()
-        for host in HOSTS:
-            servers.download(host, f"{DATA}/identity/agent.pem")
-            wait_for(f"the expiry of the certificate of {host}", has_expired)
+        wait_for_expiry(HOSTS)
 
-        servers.power_on(HOSTS)
+        # This one waits for the others for longer than its new certificates last.
+        servers.power_on([SURVIVOR])
+        wait_for("a new certificate", lambda: on(SURVIVOR, f"openssl x509 -checkend 0 -in {DATA}/identity/agent.pem"))
+        wait_for_expiry([SURVIVOR])
+
+        servers.power_on_all()
         wait_healthy()
 
     with Payments():
@@ -274,6 +273,13 @@ def wait_healthy():
 def wait_for_doctor():
     report = wait_for("a diagnosis without failures", lambda: run("dujiang", "doctor"))
     print(re.sub(r"^passed .*\n", "", report, flags=re.M), flush=True)
+
+
+def wait_for_expiry(hosts):
+    """Waits until the present certificates of these hosts' agents have expired."""
+    for host in hosts:
+        servers.download(host, f"{DATA}/identity/agent.pem")
+        wait_for(f"the expiry on {host}", lambda: "will expire" in run("openssl", "x509", "-checkend", "0", "-in", "agent.pem", check=False))
 
 
 def running_versions():

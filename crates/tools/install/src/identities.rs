@@ -91,6 +91,27 @@ impl Issuer {
         Ok(())
     }
 
+    /// Like [`Self::renew_host`], but only if the control plane has failed to renew one of the certificates.
+    ///
+    /// That needs a quorum, which expired members could neither regain nor recover.
+    pub(crate) fn renew_overdue_host(
+        &self,
+        data: &DataDir,
+        name: &HostId,
+        host: &HostSpec,
+    ) -> Result<(), Failure> {
+        let identities = IdentityDir::of(data.path());
+        let has_overdue = [Role::Agent, Role::Store].into_iter().any(|role| {
+            let file = identities.file(&SpiffeId::in_dc(self.operator.platform(), &host.dc, role));
+            overdue_at(&file).is_ok_and(|at| at <= SystemTime::now())
+        });
+
+        if has_overdue {
+            self.renew_host(data, name, host)?;
+        }
+        Ok(())
+    }
+
     /// Renews the local operator's certificate if due, and with it the public copy of the CA.
     pub(crate) fn renew_operator(&self) -> Result<(), Failure> {
         let update = || {
@@ -118,6 +139,18 @@ fn renew(
         return Ok(());
     }
     ca.issue(name, addresses)?.write(file)
+}
+
+/// Halfway from the time at which a certificate is due to its expiry.
+fn overdue_at(file: &Path) -> Result<SystemTime, Error> {
+    let bundle = Bundle::read(file)?;
+    let due_at = bundle.renew_at()?;
+    let remaining = bundle
+        .not_after()?
+        .duration_since(due_at)
+        .unwrap_or_default();
+
+    Ok(due_at + remaining / 2)
 }
 
 fn is_due(ca: &CertificateAuthority, file: &Path, name: &SpiffeId) -> bool {

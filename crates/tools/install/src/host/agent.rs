@@ -47,7 +47,7 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
     );
     let mut options = options
         .map_err(|error| Failure::because("cannot locate the current executable", &error))?;
-    options.member = config.spec.is_store_member().then_some(config.spec);
+    options.member = config.spec.is_store_member().then(|| config.spec.clone());
 
     // Unlike systemd, the supervisor of `dujiang up` rotates the logs of its children.
     if std::env::var_os(ENV_RECORD).is_none() {
@@ -58,14 +58,19 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
         result = Box::pin(dujiang_agent::run(options, shutdown)) => {
             result.map_err(|error| Failure::because("the agent failed", &error))
         }
-        never = renew_operator(issuer.as_ref()) => match never {},
+        never = renew_locally(issuer.as_ref(), &data, &config) => match never {},
     }
 }
 
-/// Keeps the certificate of a control host's local operator valid.
-async fn renew_operator(issuer: Option<&Issuer>) -> Infallible {
+/// Keeps the certificates of a control host's operator, agent and etcd member valid, also without a quorum.
+async fn renew_locally(issuer: Option<&Issuer>, data: &DataDir, config: &HostConfig) -> Infallible {
+    let renew = |issuer: &Issuer| {
+        issuer.renew_operator()?;
+        issuer.renew_overdue_host(data, &config.name, &config.spec)
+    };
+
     loop {
-        if let Some(Err(error)) = issuer.map(Issuer::renew_operator) {
+        if let Some(Err(error)) = issuer.map(renew) {
             tracing::error!(%error, "certificate renewal failed");
         }
         tokio::time::sleep(RENEWAL_INTERVAL).await;
