@@ -4,6 +4,7 @@ use dujiang_api::version::{Build, Conversion};
 use serde_json::Value;
 
 /// Its format renames required fields of the records that routes and leases depend on.
+#[allow(unreachable_pub, reason = "an example also includes this file")]
 pub const NEXT_BUILD: Build = Build {
     version: "0.1.1-next",
     format: Build::RELEASE.format + 1,

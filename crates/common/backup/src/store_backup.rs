@@ -3,7 +3,7 @@
 //! A line that names the format precedes a sealed LZ4 block. That holds the root keys as one line of JSON, and then the
 //! records as [`Backup::encode`] writes them.
 
-use dujiang_api::keys::{KeyName, Recipient};
+use dujiang_api::keys::{KeyName, KeyVersion, Recipient};
 use dujiang_api::protocol::Secret;
 use dujiang_pki::{RootKeys, SealingKey};
 use dujiang_store::Backup;
@@ -33,21 +33,22 @@ impl StoreBackup {
         Ok([FORMAT, sealed.as_slice()].concat())
     }
 
-    /// Whether its author knew the platform secret in `keys`, in the newest version that both should have.
-    pub fn is_from(&self, keys: &RootKeys) -> bool {
+    /// The newest version of the platform secret in `keys` that its author knew; `None` if it is forged or another platform's.
+    ///
+    /// If that version is exposed, the author can also be whoever has a removed control host's disk.
+    pub fn proof_of_origin<'a>(&self, keys: &'a RootKeys) -> Option<&'a KeyVersion> {
         let name = KeyName::PlatformSecret;
-        RootKeys::parse(&self.keys).is_ok_and(|own| {
-            let Some(newest) = own.versions(name).last() else {
-                return false;
-            };
+        let own = RootKeys::parse(&self.keys).ok()?;
+        let known = keys.versions(name).iter().rfind(|version| {
+            let secret = keys.private(name, version.number);
+            secret.is_some() && secret == own.private(name, version.number)
+        })?;
 
-            let number = newest.number.min(keys.active(name).number);
-            keys.private(name, number)
-                .is_some_and(|secret| own.private(name, number) == Some(secret))
-        })
+        // Keys from before a rotation must be an earlier state of the current ones.
+        (known.number >= keys.active(name).number || keys.contains(own.id())).then_some(known)
     }
 
-    /// Decrypts a backup and checks its integrity. Anybody can seal one: see [`Self::is_from`].
+    /// Decrypts a backup and checks its integrity. Anybody can seal one: see [`Self::proof_of_origin`].
     pub fn open(bytes: &[u8], key: &SealingKey) -> Result<Self, Error> {
         let sealed = bytes.strip_prefix(FORMAT).ok_or(Error::NotABackup)?;
         let content = decompress(&key.open(sealed)?).ok_or(Error::NotABackup)?;

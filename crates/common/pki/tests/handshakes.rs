@@ -207,7 +207,7 @@ fn persists_two_separate_cas() {
 
     let first = create().platform_ca();
     change(&create(), |keys| {
-        keys.set_policy(IssuancePolicy { lifetime_s: 60 })
+        keys.set_policy(IssuancePolicy { lifetime_s: 60 });
     });
     let keys = create();
     assert_eq!(keys.platform_ca().certificate(), first.certificate());

@@ -10,6 +10,7 @@ use dujiang_apiserver::archive::{
     Archive, ArchiveState, Gap, collections, repository_of, unavailable,
 };
 use dujiang_apiserver::error::ApiResult;
+use dujiang_backup::Error;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue, Settings};
 use dujiang_store::Txn;
@@ -181,6 +182,22 @@ async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
     Ok(())
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Intact,
+    Damaged,
+    Missing,
+}
+
+async fn presence(archive: &Archive, segment: &str) -> ApiResult<Presence> {
+    match archive.read(segment).await {
+        Ok(Some(_)) => Ok(Presence::Intact),
+        Ok(None) => Ok(Presence::Missing),
+        Err(Error::Damaged(_)) => Ok(Presence::Damaged),
+        Err(error) => Err(unavailable(error)),
+    }
+}
+
 /// Notices a repository that lacks the earlier objects. All records in the store are then archived again.
 async fn check_continuity(
     archive: &Archive,
@@ -188,21 +205,25 @@ async fn check_continuity(
     cutoff: Timestamp,
     now: Timestamp,
 ) -> ApiResult<()> {
-    if let Some(segment) = state.last_segment.clone()
-        && archive.read(&segment).await?.is_none()
-    {
-        state.gaps.push(Gap {
-            segment,
-            removed: state.removed.clone(),
-        });
-        state.last_segment = None;
-        state.archived.clear();
+    if let Some(segment) = state.last_segment.clone() {
+        let presence = presence(archive, &segment).await?;
+        if presence != Presence::Intact {
+            tracing::error!(segment, ?presence, "archiving all stored records again");
+            state.last_segment = None;
+            state.archived.clear();
+        }
+        if presence == Presence::Missing {
+            state.gaps.push(Gap {
+                segment,
+                removed: state.removed.clone(),
+            });
+        }
     }
 
     let mut open = Vec::new();
     for gap in &state.gaps {
         let has_retained_records = gap.removed.values().any(|newest| *newest >= cutoff);
-        if has_retained_records && archive.read(&gap.segment).await?.is_none() {
+        if has_retained_records && presence(archive, &gap.segment).await? == Presence::Missing {
             open.push(gap.clone());
         }
     }

@@ -1,8 +1,9 @@
 //! Deletes the partitions whose retention has ended, oldest first, so that a hash chain only ever loses its beginning.
 
 use dujiang_api::archive::Period;
-use dujiang_apiserver::archive::{Archive, ArchiveState, Collection, unavailable};
+use dujiang_apiserver::archive::{Archive, ArchiveState, Collection, Record, unavailable};
 use dujiang_apiserver::error::ApiResult;
+use dujiang_backup::Error;
 use jiff::Timestamp;
 
 /// Deletes an object. Returns false if it is still locked, because the retention was longer when it was written.
@@ -50,6 +51,14 @@ pub(crate) async fn expire(
     Ok(())
 }
 
+/// A damaged object expires like any other.
+async fn readable_records(archive: &Archive, name: &str) -> ApiResult<Vec<Record>> {
+    match archive.read(name).await {
+        Err(Error::Damaged(_)) => Ok(Vec::new()),
+        result => Ok(result.map_err(unavailable)?.unwrap_or_default()),
+    }
+}
+
 async fn delete_segment(
     archive: &Archive,
     collection: &Collection,
@@ -57,9 +66,9 @@ async fn delete_segment(
     cutoff: Timestamp,
 ) -> ApiResult<bool> {
     if collection.is_indexed {
-        for record in archive.read(name).await?.unwrap_or_default() {
+        for record in readable_records(archive, name).await? {
             let copy = Archive::index_name(&record.key);
-            let current = archive.read(&copy).await?.unwrap_or_default();
+            let current = readable_records(archive, &copy).await?;
 
             // A later record can have the same key.
             let has_expired = current.iter().all(|record| record.at < cutoff);

@@ -8,7 +8,7 @@ use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, Workflows};
 use dujiang_apiserver::{App, deletion};
 use dujiang_iaas::kinds::{
-    EnvironmentSpec, MemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready,
+    EnvironmentSpec, PoolMemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready,
 };
 use dujiang_iaas::requests::{DrainMember, RestoreSnapshot, Undelete, UndrainMember};
 use dujiang_iaas::retention::undelete;
@@ -231,7 +231,7 @@ async fn admit_member_change(
     if drains
         && !members
             .iter()
-            .any(|(other, state)| other != member && *state == MemberState::Online)
+            .any(|(other, state)| other != member && *state == PoolMemberState::Online)
     {
         return Err(rejected(format!(
             "{name} has no other online member to take the machines"

@@ -9,7 +9,7 @@ use crate::allocation::{Allocation, Quota};
 use crate::flow::address_of;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
-    MachineSpec, MachineType, MemberState, NetworkSpec, PoolSpec, is_ready, network_of,
+    MachineSpec, MachineType, NetworkSpec, PoolMemberState, PoolSpec, is_ready, network_of,
 };
 
 const SUBNET_PREFIX: u8 = 24;
@@ -213,7 +213,7 @@ pub(crate) fn exclusive_member(
         .collect();
     let mut members = pool.iter().flat_map(|pool| &pool.status.members);
     let free =
-        members.find(|(name, state)| **state == MemberState::Online && !taken.contains(name));
+        members.find(|(name, state)| **state == PoolMemberState::Online && !taken.contains(name));
 
     let full = || {
         no_capacity(format!(

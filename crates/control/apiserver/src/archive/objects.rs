@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use dujiang_api::archive::{ARCHIVE_REPOSITORY, Period};
 use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
-use dujiang_api::keys::KeyName;
+use dujiang_api::keys::{KeyName, KeyVersion};
 use dujiang_api::protocol::Secret;
 use dujiang_api::{Code, Kind as _, Object, tolerant};
 use dujiang_backup::{Error, Repository, cipher};
@@ -147,39 +147,43 @@ impl Archive {
         Ok(())
     }
 
-    /// Reads an object, or its original version if somebody has overwritten or hidden it.
-    pub async fn read(&self, name: &str) -> ApiResult<Option<Vec<Record>>> {
+    /// Reads an object, or its original version if somebody may have overwritten or hidden it.
+    pub async fn read(&self, name: &str) -> Result<Option<Vec<Record>>, Error> {
         let key = self.key(name);
-        if let Some(object) = self.repository.get(&key).await.map_err(unavailable)?
-            && let Ok(records) = self.decode(&key, &object)
+
+        // A removed control host can write a newer version under an exposed secret.
+        if let Some(object) = self.repository.get(&key).await?
+            && let Ok(records) = self.decode(&key, &object, |version| !version.exposed)
         {
             return Ok(Some(records));
         }
 
-        let original = self
-            .repository
-            .get_original(&key)
-            .await
-            .map_err(unavailable)?;
+        let original = self.repository.get_original(&key).await?;
         original
-            .map(|object| self.decode(&key, &object))
+            .map(|object| self.decode(&key, &object, |_| true))
             .transpose()
     }
 
-    fn decode(&self, key: &str, object: &[u8]) -> ApiResult<Vec<Record>> {
+    fn decode(
+        &self,
+        key: &str,
+        object: &[u8],
+        accepts: fn(&KeyVersion) -> bool,
+    ) -> Result<Vec<Record>, Error> {
         let keys = self.configuration.keys.current();
         let secrets: Vec<Secret> = keys
             .versions(KeyName::PlatformSecret)
             .iter()
             .rev()
+            .filter(|version| accepts(version))
             .filter_map(|version| {
                 keys.private(KeyName::PlatformSecret, version.number)
                     .cloned()
             })
             .collect();
 
-        let content = cipher::decrypt(&secrets, key, object).map_err(unavailable)?;
-        tolerant::from_slice(&content).map_err(unavailable)
+        let content = cipher::decrypt(&secrets, key, object)?;
+        Ok(tolerant::from_slice(&content)?)
     }
 
     /// Passes the records of `COLLECTION/PARTITION` to `visit`, optionally only those of a period.
@@ -199,7 +203,7 @@ impl Archive {
         for batch in segments.chunks(PARALLEL_READS) {
             let _permit = self.configuration.batches.acquire().await;
             let reads: Vec<_> = batch.iter().map(|name| self.read(name)).collect();
-            let contents = try_join_all(reads).await?;
+            let contents = try_join_all(reads).await.map_err(unavailable)?;
 
             for (name, records) in batch.iter().zip(contents) {
                 for record in records.ok_or_else(|| unavailable(Error::Missing(self.key(name))))? {

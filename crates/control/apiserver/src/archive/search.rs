@@ -13,7 +13,7 @@ use dujiang_store::Entry;
 use jiff::Timestamp;
 
 use super::collection::{Collection, Record};
-use super::objects::{Archive, collections, repository_of};
+use super::objects::{Archive, collections, repository_of, unavailable};
 use super::state::ArchiveState;
 use crate::error::{ApiError, ApiResult};
 use crate::visibility::Visibility;
@@ -81,7 +81,12 @@ pub async fn find_archived(
     };
 
     let name = Archive::index_name(&format!("{collection}/{id}"));
-    Ok(archive.read(&name).await?.unwrap_or_default().pop())
+    Ok(archive
+        .read(&name)
+        .await
+        .map_err(unavailable)?
+        .unwrap_or_default()
+        .pop())
 }
 
 /// The entry `COLLECTION/ID`, from the store or else from the archive. The caller has authorized reading it.

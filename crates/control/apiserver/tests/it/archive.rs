@@ -11,6 +11,7 @@ use dujiang_api::keys::KeyName;
 use dujiang_api::operation::{CordonHost, Operation, OperationSpec, RestoreStore};
 use dujiang_api::status::Restored;
 use dujiang_api::{Code, ConditionStatus};
+use dujiang_apiserver::archive::{Archive, ArchiveState};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_backup::StoreBackup;
 use dujiang_evidence::{EvidenceList, PublicKey, chain};
@@ -325,6 +326,23 @@ async fn restore_keeps_what_followed_the_backup() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_segment_is_reported_and_stops_nothing() {
+    let (server, path) = start().await;
+    let state = ArchiveState::read(server.app()).await.unwrap().unwrap();
+    let archive = Archive::open(server.app(), &state).unwrap();
+    let segment = path.join(archive.key(&state.last_segment.unwrap()));
+    let log = audit_log(&server, 1_000).await;
+    fs::write(&segment, "damaged").unwrap();
+
+    pass_days(&server, 40).await;
+    assert_condition(&server, "Archiving", ConditionStatus::True).await;
+    assert_eq!(try_get(&server, "/v1/audit").await.status(), 502);
+
+    fs::remove_file(segment).unwrap();
+    assert_eq!(audit_log(&server, 1_000).await, log);
+}
+
 /// For each path, whether the response has one of the tenant's records.
 async fn sees(browser: &Browser, paths: &[(String, &str)]) -> Vec<bool> {
     let mut seen = Vec::new();
@@ -430,8 +448,12 @@ async fn rotation_starts_a_backup_and_keeps_records_readable() {
     let sealed = fs::read(status(&server).await.backup.unwrap().location).unwrap();
     assert_eq!(keys.active(KeyName::PlatformSecret).number, 2);
     assert_eq!(open(&server, &sealed).keys, keys.export());
-    assert!(open(&server, &sealed).is_from(&keys));
-    assert!(!open(&server, &sealed).is_from(&TestCa::default().keys().current()));
+    assert!(open(&server, &sealed).proof_of_origin(&keys).is_some());
+    assert!(
+        open(&server, &sealed)
+            .proof_of_origin(&TestCa::default().keys().current())
+            .is_none()
+    );
     assert!(StoreBackup::open(&sealed, &SealingKey::generate()).is_err());
     server.get(&format!("/v1/operations/{operation}")).await;
 }

@@ -11,6 +11,7 @@ use dujiang_pki::testing::TestCa;
 use dujiang_service::ports::free_port;
 use dujiang_store::EtcdStore;
 use reqwest::Method;
+use serde_json::json;
 
 use crate::browser::signed_in;
 use crate::fleet::{dc, drain_of, operation, request_move, serving};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_api::Object;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::kinds::{
-    MachineSpec, MachineType, MemberState, Power, ProvisionState, ProvisionStatus, network_of,
+    MachineSpec, MachineType, PoolMemberState, Power, ProvisionState, ProvisionStatus, network_of,
 };
 use dujiang_iaas::{Allocation, Inventory};
 use reqwest::Method;
@@ -184,7 +184,7 @@ fn is_host_drained(ctx: &Context, status: &ProvisionStatus) -> bool {
             .members
             .get(member)
     });
-    member.is_some_and(|state| *state != MemberState::Online)
+    member.is_some_and(|state| *state != PoolMemberState::Online)
 }
 
 /// Ready if the instance is in the desired power state.

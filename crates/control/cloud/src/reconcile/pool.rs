@@ -3,7 +3,7 @@
 use dujiang_api::{ConditionStatus, Object};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_iaas::Allocation;
-use dujiang_iaas::kinds::{ImageSpec, MemberState, PoolSpec, PoolStatus, set_ready};
+use dujiang_iaas::kinds::{ImageSpec, PoolMemberState, PoolSpec, PoolStatus, set_ready};
 use serde_json::Value;
 
 use super::context::{Context, Outcome};
@@ -37,7 +37,7 @@ pub(super) async fn reconcile(ctx: &Context, pool: &Object<PoolSpec>) -> ApiResu
         !status
             .members
             .values()
-            .any(|state| *state == MemberState::Draining)
+            .any(|state| *state == PoolMemberState::Draining)
     });
 
     Ok(if is_steady {
@@ -79,7 +79,7 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
     } else {
         status.members.insert(
             text(&environment["server_name"]).to_owned(),
-            MemberState::Online,
+            PoolMemberState::Online,
         );
     }
 
@@ -88,7 +88,7 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
     for (name, _) in status
         .members
         .iter()
-        .filter(|(_, state)| **state == MemberState::Online)
+        .filter(|(_, state)| **state == PoolMemberState::Online)
     {
         let target = target(status.clustered.then_some(name.as_str()));
         let resources = incus.get(&format!("/resources{target}")).await?;
@@ -115,9 +115,9 @@ async fn observe(incus: &Incus, spec: &PoolSpec) -> incus::Result<PoolStatus> {
 }
 
 /// Incus marks a member as evacuated when the evacuation starts, and until it is restored.
-async fn member_state(incus: &Incus, member: &Value) -> incus::Result<MemberState> {
+async fn member_state(incus: &Incus, member: &Value) -> incus::Result<PoolMemberState> {
     Ok(match text(&member["status"]) {
-        "Online" => MemberState::Online,
+        "Online" => PoolMemberState::Online,
         "Evacuated" => {
             let instances = incus.get("/instances?recursion=1").await?;
             let must_leave = |instance: &Value| {
@@ -127,12 +127,12 @@ async fn member_state(incus: &Incus, member: &Value) -> incus::Result<MemberStat
             };
 
             if instances.as_array().into_iter().flatten().any(must_leave) {
-                MemberState::Draining
+                PoolMemberState::Draining
             } else {
-                MemberState::Drained
+                PoolMemberState::Drained
             }
         }
-        _ => MemberState::Offline,
+        _ => PoolMemberState::Offline,
     })
 }
 

@@ -70,7 +70,7 @@ pub struct PoolStatus {
     /// Whether Incus is a cluster.
     pub clustered: bool,
     /// The cluster members, or the standalone server.
-    pub members: BTreeMap<String, MemberState>,
+    pub members: BTreeMap<String, PoolMemberState>,
     /// Whether the engine can run virtual machines.
     pub virtual_machines: bool,
     /// Whether the storage driver enforces disk sizes.
@@ -82,7 +82,7 @@ pub struct PoolStatus {
 /// The state of a cluster member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum MemberState {
+pub enum PoolMemberState {
     /// It accepts machines.
     Online,
     /// It accepts no machines, and still runs some.

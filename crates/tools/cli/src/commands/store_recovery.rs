@@ -98,11 +98,8 @@ pub(super) fn restore(
 ) -> Result<(), Failure> {
     let path = key_dir(context.data());
     let backup = read_backup(args, &path)?;
-    if KeyStore::open(&path).is_ok_and(|keys| !backup.is_from(&keys.current())) {
-        return Err(
-            Failure::usage("the backup does not have this platform's keys")
-                .hint("it is forged, or of another platform; use another backup"),
-        );
+    if let Ok(keys) = KeyStore::open(&path) {
+        check_origin(&backup, &keys)?;
     }
 
     let Header {
@@ -172,6 +169,21 @@ fn read_backup(args: &RestoreArgs, data: &Path) -> Result<StoreBackup, Failure> 
     opened.map_err(|error| {
         Failure::usage(format!("cannot restore {}: {error}", file.display())).hint(hint)
     })
+}
+
+fn check_origin(backup: &StoreBackup, keys: &KeyStore) -> Result<(), Failure> {
+    let keys = keys.current();
+    let version = backup.proof_of_origin(&keys).ok_or_else(|| {
+        Failure::usage("the backup does not have this platform's keys")
+            .hint("it is forged, or of another platform; use another backup")
+    })?;
+
+    if version.exposed {
+        eprintln!(
+            "warning: a removed control host had this backup's keys and could have forged it; check when the file was stored"
+        );
+    }
+    Ok(())
 }
 
 /// Opens the local control host, and returns it with the name of the authenticated operator.

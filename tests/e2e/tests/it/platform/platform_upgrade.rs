@@ -70,7 +70,7 @@ async fn platform(cluster: &Cluster, command: &str) -> Status {
         .dujiang(&["platform", command, "--yes", "--timeout", "150s"])
         .await
     {
-        Ok(output) => println!("{output}"),
+        Ok(output) => eprintln!("{output}"),
         Err(error) => {
             let progress = cluster
                 .dujiang(&["platform", "status"])
