@@ -183,7 +183,12 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
     let epoch = if missing.is_empty() {
         highest.next().next()
     } else {
-        Epoch(highest.0 + FORCED_EPOCH_GAP)
+        // Each target has its own range, in case the missing replicas were also forced, from another store.
+        let earlier = spec
+            .replicas
+            .iter()
+            .filter(|dc| Some(*dc) < status.forced.as_ref());
+        Epoch(highest.0 + FORCED_EPOCH_GAP * (1 + earlier.count() as u64))
     };
     let claims = vec![any_replica_claim(spec, highest, home.clone())];
     let reason =

@@ -88,9 +88,9 @@ async fn wait_until_recoverable(host: &ControlHost) -> Result<Revision, Failure>
     let started = Instant::now();
     loop {
         let record = host.record()?;
-        if record.stage == Stage::Learner || !host.member.has_data() {
+        if record.stage != Stage::Voter || !host.member.has_data() {
             return Err(
-                Failure::rejected("this host has no complete copy of the store")
+                Failure::rejected("this host has no current copy of the store")
                     .hint("use another control host, or `dujiang store restore`"),
             );
         }

@@ -179,6 +179,21 @@ fn initializes_unit_without_data() {
 }
 
 #[test]
+fn independent_recoveries_share_no_epoch() {
+    let epochs = ["a", "b", "c"].map(|survivor| {
+        let mut harness = Harness::new(restored());
+        let state = ReplicaState::Stopped { sealed: None };
+        harness.receive(survivor, after_restore(state, None, 3));
+
+        let operation = OperationId::new("force-1").unwrap();
+        harness.unit.status = force(&harness.unit, &dc(survivor), operation);
+        harness.assert_enters(&Phase::Electing).status.epoch
+    });
+
+    assert_eq!(epochs, [103, 203, 303].map(Epoch));
+}
+
+#[test]
 fn forces_promotion_after_restore() {
     let mut harness = Harness::new(restored());
     let home = ReplicaState::Stopped { sealed: None };
