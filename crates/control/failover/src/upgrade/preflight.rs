@@ -82,6 +82,15 @@ fn obstacles(app: &App, own: &Operation) -> Vec<String> {
         ));
     }
 
+    // Its control server would never become ready.
+    for (host, seen) in &app.observed().agents {
+        if let Some(member) = &seen.report.member
+            && !member.is_voting()
+        {
+            found.push(format!("the etcd member of {host} is {}", member.state));
+        }
+    }
+
     for unit in cache.units.values() {
         let status = &unit.status;
         let mut standbys = status.placement.keys().filter(|dc| **dc != status.home);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use dujiang_access::Action;
 use dujiang_api::operation::{Failback, Move, Operation, OperationSpec, OperationState};
 use dujiang_api::unit::Unit;
+use dujiang_api::upgrade;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
@@ -43,7 +44,10 @@ impl Workflow for FailbackWorkflow {
             return Err(ApiError::not_found("Region", region.as_str()));
         }
 
-        if let Some(other) = ctx.active(|other| other.spec.is::<Failback>()).first() {
+        // An upgrade has moved primaries away from the host that it is about to restart.
+        let others = ctx
+            .active(|other| other.spec.is::<Failback>() || other.spec.target == upgrade::target());
+        if let Some(other) = others.first() {
             return Err(rejected(format!("{} is in progress", other.name())));
         }
 
