@@ -176,6 +176,9 @@ impl Repository {
 
     async fn info(&self, stanza: &str) -> Result<Vec<Stanza>, PostgresError> {
         let output = self.run(Some(stanza), &["info", "--output=json"]).await?;
+
+        // With a wrong passphrase, the status quotes the garbled file, and pgBackRest does not escape all of it.
+        let output = output.replace(char::is_control, " ");
         serde_json::from_str(&output).map_err(|error| {
             PostgresError::State(format!("cannot parse the output of pgBackRest: {error}"))
         })
