@@ -30,7 +30,7 @@ use crate::evaluator::{Evaluator, Queues, request_ended};
 const SCAN_INTERVAL: Duration = Duration::from_secs(300);
 /// One key for each day, with the score of each team.
 const TREND_PREFIX: &str = "compliance-trend/";
-const TREND_DAYS: usize = 90;
+const TREND_RETENTION: Duration = Duration::from_secs(90 * 86_400);
 /// CPU time for the scan of one tenant.
 const TENANT_CPU_MAX: Duration = Duration::from_secs(10);
 
@@ -209,12 +209,15 @@ async fn record(cluster: &Cluster, teams: &BTreeMap<String, Scorecard>) -> ApiRe
     let days = cluster.store().list(TREND_PREFIX).await?.entries;
 
     if days.iter().all(|day| day.key != key || day.value != scores) {
-        let expired = days.iter().rev().skip(TREND_DAYS);
-        cluster
-            .commit(expired.fold(Txn::new().put(key, scores), |txn, day| {
-                txn.delete(&*day.key)
-            }))
-            .await?;
+        let oldest = format!(
+            "{TREND_PREFIX}{}",
+            (cluster.now() - TREND_RETENTION).strftime("%F")
+        );
+        let expired = days.iter().filter(|day| day.key < oldest);
+        let txn = expired.fold(Txn::new().put(key, scores), |txn, day| {
+            txn.delete(&*day.key)
+        });
+        cluster.commit(txn).await?;
     }
 
     Ok(())

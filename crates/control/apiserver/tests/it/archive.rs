@@ -195,12 +195,12 @@ async fn five_years_leave_the_store_flat() {
         sizes.push(stored(&server, "").await);
     }
 
-    // Invoices stay for 400 days. Depending on the date, that covers one month more or less, with up to five records.
+    // Depending on the date, the store holds another month (two invoices, three pages of usage) and another day of scores.
     let (entries, bytes) = sizes[2];
     assert!(
         sizes[3..]
             .iter()
-            .all(|size| size.0 <= entries + 5 && size.1 <= bytes + 4_096),
+            .all(|size| size.0 <= entries + 6 && size.1 <= bytes + 4_096),
         "{sizes:?}"
     );
     assert_eq!(stored(&server, "operations/").await.0, 0);

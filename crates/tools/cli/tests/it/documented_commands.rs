@@ -144,8 +144,16 @@ fn check(cli: &mut clap::Command, markdown: &str) -> Vec<Option<String>> {
             }
 
             let command = command_at(&snippet[start..]);
-            let words = shlex::split(&command).unwrap_or_else(|| panic!("cannot split {command}"));
-            let may_be_partial = is_prose && is_mention(cli, &words);
+            let mut words =
+                shlex::split(&command).unwrap_or_else(|| panic!("cannot split {command}"));
+
+            // An array stands for any number of words, so only `make guide` can check what follows it.
+            let array = words
+                .iter()
+                .position(|word| word == "$@" || word.contains("[@]"));
+            words.truncate(array.unwrap_or(usize::MAX));
+
+            let may_be_partial = array.is_some() || is_prose && is_mention(cli, &words);
             let error = rejection(cli, &words, may_be_partial);
             results.push(error.map(|error| format!("{command}\n{error}")));
         }
