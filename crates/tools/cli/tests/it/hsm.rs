@@ -50,13 +50,16 @@ async fn keeps_ca_and_evidence_keys_in_an_hsm() {
         .await;
 
     fs::write(server.path("pin"), "1234\n").unwrap();
-    let rotated = server
-        .expect(
-            "keys rotate platform-ca store-ca evidence -o json",
-            0,
-            "succeeded",
-        )
-        .await;
+    let rotate = [
+        "keys",
+        "rotate",
+        "platform-ca",
+        "store-ca",
+        "evidence",
+        "--output=json",
+    ];
+    let rotated = server.as_operator(&rotate).await;
+    assert!(rotated.status.success(), "{}", printed(&rotated));
     let listed = server.expect("keys list", 0, "").await;
     assert_eq!(listed.matches("HSM").count(), 3, "{listed}");
 
@@ -80,7 +83,7 @@ async fn keeps_ca_and_evidence_keys_in_an_hsm() {
     .await;
 
     // The rotation's own report is the first that the new key signs.
-    let operation: serde_json::Value = serde_json::from_str(&rotated).unwrap();
+    let operation: serde_json::Value = serde_json::from_slice(&rotated.stdout).unwrap();
     let show = [
         "evidence",
         "show",
