@@ -8,8 +8,8 @@ use std::{fmt, fs, io};
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use dujiang_api::ownership::principal_id;
-use dujiang_api::protocol::{HostKeys, Secret};
-use dujiang_api::versioned_secret::VersionedSecret;
+use dujiang_api::protocol::Secret;
+use dujiang_api::versioned_secret::{HostKeys, VersionedSecret};
 use dujiang_api::{AppId, UnitId};
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;

@@ -13,7 +13,6 @@ use crate::keys::{HostPublicKey, KeyReport};
 use crate::member::MemberReport;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
-use crate::versioned_secret::VersionedSecret;
 use crate::{AppId, DcId, Epoch, Revision, UnitId};
 
 /// Header carrying the unit a request was routed to.
@@ -225,22 +224,6 @@ pub struct AgentRenewal {
     /// For a control host, the root keys, sealed to its host key, in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_keys: Option<String>,
-}
-
-/// Response to `GET /v1/keyring`: the credentials that the calling agent's host needs.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(default)]
-pub struct HostKeys {
-    /// Identifies the versions of the platform secret, and their states, from which the rest is derived.
-    pub stamp: String,
-    /// The active version of the platform secret.
-    pub secret_version: u32,
-    /// Database passwords by unit and role, for the units with a replica on the host.
-    pub passwords: BTreeMap<UnitId, BTreeMap<String, VersionedSecret>>,
-    /// The keys of the host's applications by UID, in hexadecimal.
-    pub application_keys: BTreeMap<String, VersionedSecret>,
-    /// In an instance's keyring, the key that signs messages between its application's units, in hexadecimal.
-    pub message_key: VersionedSecret,
 }
 
 /// Secret text. Debug output does not show it.

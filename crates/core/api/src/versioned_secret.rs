@@ -1,8 +1,11 @@
 //! A secret with one value for each version of the root key from which it is derived.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::ids::UnitId;
 use crate::protocol::Secret;
 
 /// The number of a key's version before any rotation.
@@ -86,6 +89,22 @@ impl VersionedSecret {
         versions.rotate_left(1);
         versions
     }
+}
+
+/// Response to `GET /v1/keyring`: the credentials that the calling agent's host needs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct HostKeys {
+    /// Identifies the versions of the platform secret, and their states, from which the rest is derived.
+    pub stamp: String,
+    /// The active version of the platform secret.
+    pub secret_version: u32,
+    /// Database passwords by unit and role, for the units with a replica on the host.
+    pub passwords: BTreeMap<UnitId, BTreeMap<String, VersionedSecret>>,
+    /// The keys of the host's applications by UID, in hexadecimal.
+    pub application_keys: BTreeMap<String, VersionedSecret>,
+    /// In an instance's keyring, the key that signs messages between its application's units, in hexadecimal.
+    pub message_key: VersionedSecret,
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 
 use axum::extract::{Extension, State};
 use dujiang_api::host::HostSpec;
-use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest, HostKeys};
+use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest};
+use dujiang_api::versioned_secret::HostKeys;
 use dujiang_api::{AppId, Code, HostId};
 use dujiang_pki::{ApplicationKeys, KeyName, Peer, Role, SpiffeId, credential_name};
 

@@ -2,7 +2,7 @@
 
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::protocol::HostKeys;
+use dujiang_api::versioned_secret::HostKeys;
 use dujiang_api::{HostId, Scope};
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_assignment::{TaskState, Work};

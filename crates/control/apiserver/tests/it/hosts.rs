@@ -3,8 +3,9 @@
 use dujiang_api::Code;
 use dujiang_api::database_access::DatabaseCredentials;
 use dujiang_api::operation::Operation;
-use dujiang_api::protocol::{AgentReply, HostKeys};
+use dujiang_api::protocol::AgentReply;
 use dujiang_api::unit::Unit;
+use dujiang_api::versioned_secret::HostKeys;
 use dujiang_pki::SigningRequest;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};

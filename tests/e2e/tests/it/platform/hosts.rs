@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use dujiang_api::protocol::HostKeys;
 use dujiang_api::status::Status;
+use dujiang_api::versioned_secret::HostKeys;
 use dujiang_client::Client;
 use dujiang_drill::processes;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
