@@ -178,9 +178,10 @@ fn machine_actions_cannot_be_granted() {
         Action::WebhooksReceive,
         Action::HostsJoin,
         Action::CertificatesIssue,
-        Action::ArtifactsReplicate,
+        Action::AgentsRenew,
         Action::AgentsReport,
         Action::GatewaysReport,
+        Action::ArtifactsReplicate,
     ];
 
     assert_eq!(denied, machines);
