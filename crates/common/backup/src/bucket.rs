@@ -10,6 +10,10 @@ use std::time::Duration;
 use data_encoding::{BASE64, HEXLOWER};
 use dujiang_api::backup::S3Storage;
 use dujiang_pki::anonymous_http_client;
+use dujiang_s3_protocol::signature::{
+    Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, Query, encode_path, encode_query,
+};
+use dujiang_s3_protocol::xml;
 use dujiang_store::backup::BACKUP_BYTES_MAX;
 use jiff::Timestamp;
 use reqwest::header::{self, HeaderMap, HeaderValue};
@@ -18,10 +22,6 @@ use ring::digest::{SHA256, digest};
 use tokio::sync::OnceCell;
 
 use crate::error::Error;
-use crate::signature::{
-    Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, Query, encode_path, encode_query,
-};
-use crate::xml;
 
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

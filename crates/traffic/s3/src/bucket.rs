@@ -10,7 +10,7 @@ use axum::http::{Method, StatusCode};
 use dujiang_api::bucket::{BucketPhase, BucketUsage};
 use dujiang_api::error::chain;
 use dujiang_assignment::BucketReport;
-use dujiang_backup::xml;
+use dujiang_s3_protocol::xml;
 use dujiang_service::lock;
 use jiff::Timestamp;
 use tokio::time::Instant;

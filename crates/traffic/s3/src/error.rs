@@ -3,8 +3,8 @@
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::error::chain;
-use dujiang_backup::signature::SignatureError;
-use dujiang_backup::xml;
+use dujiang_s3_protocol::signature::SignatureError;
+use dujiang_s3_protocol::xml;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {

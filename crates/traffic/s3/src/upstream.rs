@@ -11,11 +11,11 @@ use data_encoding::BASE64;
 use dujiang_api::bindings::BUCKET_REGION;
 use dujiang_api::object_store::ports;
 use dujiang_assignment::StorageAssignment;
-use dujiang_backup::signature::{
+use dujiang_pki::{StorageKey, anonymous_http_client};
+use dujiang_s3_protocol::signature::{
     Credentials, DATE, DATE_FORMAT, Message, PAYLOAD_HASH, encode_path, encode_query,
 };
-use dujiang_backup::xml;
-use dujiang_pki::{StorageKey, anonymous_http_client};
+use dujiang_s3_protocol::xml;
 use dujiang_service::files;
 use jiff::Timestamp;
 use reqwest::{Client, RequestBuilder, Response};
