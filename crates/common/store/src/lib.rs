@@ -24,7 +24,7 @@ use dujiang_pki::Identity;
 
 pub use backup::Backup;
 pub use error::{Error, Result};
-pub use etcd_store::{EtcdMember, EtcdStore, Membership};
+pub use etcd_store::{EtcdStore, Membership};
 pub use layer::{Layered, StoreLayer};
 pub use model::{Check, Entry, Event, LeaseId, Listing, Txn, TxnOutcome, Write};
 pub use redb_store::RedbStore;

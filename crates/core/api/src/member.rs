@@ -4,6 +4,7 @@
 //! earlier generation may still have a quorum among themselves, so their agents keep them stopped.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -62,4 +63,17 @@ impl MemberReport {
     pub fn is_voting(&self) -> bool {
         self.state == MemberState::Voting
     }
+}
+
+/// A member of an etcd cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdMember {
+    /// etcd's identifier, which is new each time a member is added.
+    pub id: u64,
+    /// Empty until the member has started.
+    pub name: String,
+    /// The address in its peer URL.
+    pub address: IpAddr,
+    /// Whether it replicates without voting.
+    pub is_learner: bool,
 }

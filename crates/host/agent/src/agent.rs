@@ -191,8 +191,8 @@ struct Agent {
 impl Agent {
     async fn run(&mut self) {
         // The other members wait for this one's answer, and no assignment arrives until they have started.
-        if let Some(host) = self.shared.options.member.clone() {
-            self.serve(&host);
+        if let Some(member) = self.shared.options.member.clone() {
+            self.serve(&member.host);
         }
 
         loop {

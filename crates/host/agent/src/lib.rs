@@ -14,6 +14,7 @@ mod discovery;
 mod download;
 mod endpoint;
 mod error;
+mod etcd_admin;
 mod executor;
 mod faults;
 #[cfg(test)]
@@ -49,7 +50,8 @@ mod versions;
 
 pub use agent::run;
 pub use error::AgentError;
+pub use etcd_admin::{ConnectEtcd, EtcdAdmin};
 pub use join::{JoinError, join};
 pub use losses::loss_manifests;
-pub use options::{IdentityDir, Options};
+pub use options::{IdentityDir, MemberOptions, Options};
 pub use versions::run_selected_version;

@@ -13,6 +13,7 @@ use dujiang_service::process::{Priority, Spec};
 use dujiang_service::trash::Trash;
 
 use crate::error::AgentError;
+use crate::etcd_admin::ConnectEtcd;
 use crate::processes::{ENV_DATA, ENV_DC};
 
 /// Allows for one SYN retransmission, which takes a second, and the TLS handshake.
@@ -27,14 +28,23 @@ pub struct Options {
     pub host: HostId,
     /// Base URLs of the control servers, nearest first, at the start. The agent then follows the list in `data`.
     pub control: Vec<String>,
-    /// The host's spec, if it runs an etcd member.
-    pub member: Option<HostSpec>,
+    /// Present if the host runs an etcd member.
+    pub member: Option<MemberOptions>,
     /// The host's data directory.
     pub data: PathBuf,
     /// The agent's TLS identity.
     pub identity: Identity,
     /// The `dujiang` executable, which runs the gateway, the collector and the guards.
     pub program: PathBuf,
+}
+
+/// What the agent of a control host or a witness needs before it has an assignment.
+#[derive(Debug, Clone)]
+pub struct MemberOptions {
+    /// The host's spec.
+    pub host: HostSpec,
+    /// Connects to the members.
+    pub connect: ConnectEtcd,
 }
 
 impl Options {

@@ -3,26 +3,12 @@
 //! etcd refuses a change that would endanger its quorum, and an addition until all members have been connected for five
 //! seconds. Callers therefore list the members again and retry.
 
-use std::net::IpAddr;
-
+use dujiang_api::member::EtcdMember;
 use etcd_client::{ClusterClient, MemberAddOptions};
 
 use super::call::{Retry, call};
 use super::connection::address;
 use crate::{Error, Result};
-
-/// A member of an etcd cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EtcdMember {
-    /// etcd's identifier, which is new each time a member is added.
-    pub id: u64,
-    /// Empty until the member has started.
-    pub name: String,
-    /// The address in its peer URL.
-    pub address: IpAddr,
-    /// Whether it replicates without voting.
-    pub is_learner: bool,
-}
 
 /// A client of etcd's cluster API.
 #[derive(Clone)]

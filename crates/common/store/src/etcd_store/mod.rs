@@ -22,7 +22,7 @@ use self::call::{
     MAINTENANCE_TIMEOUT, Retry, call, call_within, is_compacted, is_future, is_not_found,
 };
 use self::convert::{NAMESPACE, RevisionOffset, entry, revision_of, signed};
-pub use self::membership::{EtcdMember, Membership};
+pub use self::membership::Membership;
 use crate::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_OPS_MAX, VALUE_BYTES_MAX};
 use crate::{
     Check, Entry, Error, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch, Write,

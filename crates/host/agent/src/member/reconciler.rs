@@ -8,13 +8,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::Revision;
 use dujiang_api::error::chain;
-use dujiang_api::host::HostSpec;
-use dujiang_api::member::{MemberReport, MemberState};
-use dujiang_api::{Kind as _, Revision};
+use dujiang_api::member::{EtcdMember, MemberReport, MemberState};
 use dujiang_pki::{Identity, Role};
 use dujiang_service::clock::boottime_ms;
-use dujiang_store::{EtcdMember, EtcdStore, Store as _};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,7 +25,8 @@ use super::peers::Peers;
 use super::processes::{Bootstrap, Processes, WITNESS_SUFFIX, client_url, peer_url};
 use crate::cache::ResourceCache;
 use crate::error::AgentError;
-use crate::options::Options;
+use crate::etcd_admin::{ConnectEtcd, EtcdAdmin};
+use crate::options::{MemberOptions, Options};
 
 const VOTING_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -62,8 +61,6 @@ enum Obstacle {
     #[error("it has no certificate yet")]
     Identity(#[from] dujiang_pki::Error),
     #[error(transparent)]
-    Store(#[from] dujiang_store::Error),
-    #[error(transparent)]
     Io(#[from] io::Error),
 }
 
@@ -81,7 +78,7 @@ impl Member {
         handle: &Arc<MemberHandle>,
         resources: &watch::Receiver<ResourceCache>,
     ) -> Result<Option<Self>, AgentError> {
-        let Some(host) = &options.member else {
+        let Some(MemberOptions { host, connect }) = &options.member else {
             return Ok(None);
         };
 
@@ -102,6 +99,7 @@ impl Member {
             peers: Peers::new(&options.identity)?,
             options: options.clone(),
             address: host.address,
+            connect: *connect,
             handle: Arc::clone(handle),
             resources: resources.clone(),
             local: None,
@@ -128,6 +126,7 @@ impl Member {
 struct Reconciler {
     options: Options,
     address: IpAddr,
+    connect: ConnectEtcd,
     dir: MemberDir,
     record: MemberRecord,
     confirmation: Confirmation,
@@ -137,7 +136,7 @@ struct Reconciler {
     handle: Arc<MemberHandle>,
     resources: watch::Receiver<ResourceCache>,
     /// The connection to the local member, while it votes.
-    local: Option<Box<EtcdStore>>,
+    local: Option<Box<dyn EtcdAdmin>>,
     /// The learner that keeps this host from joining, and since when.
     other_learner: Option<(u64, Instant)>,
 }
@@ -326,21 +325,20 @@ impl Reconciler {
     async fn add_learner(&mut self, sponsor: Option<IpAddr>) -> Result<(), Obstacle> {
         self.processes.stop_etcd().await?;
         let store = self.connect(sponsor.ok_or(Obstacle::NoSponsor)?).await?;
-        if !has_host(&store, self.options.host.as_str()).await? {
+        if !store.has_host(self.options.host.as_str()).await? {
             return Err(Obstacle::UnknownHost(self.options.host.to_string()));
         }
 
-        let membership = store.membership();
-        let members = membership.list().await?;
+        let members = store.members().await?;
         for member in &members {
             if member.address == self.address || member.is_learner && self.has_stalled(member) {
-                membership.remove_member(member.id).await?;
+                store.remove_member(member.id).await?;
             } else if member.is_learner {
                 return Err(Obstacle::OtherLearner(member.address));
             }
         }
 
-        membership.add_learner(peer_url(self.address)).await?;
+        store.add_learner(peer_url(self.address)).await?;
         self.dir.set_data_aside()?;
         self.enter(Stage::Learner, &members)?;
         Err(Obstacle::CatchingUp)
@@ -363,8 +361,7 @@ impl Reconciler {
         }
 
         let store = self.connect(sponsor.ok_or(Obstacle::NoSponsor)?).await?;
-        let membership = store.membership();
-        let members = membership.list().await?;
+        let members = store.members().await?;
         let Some(own) = members.iter().find(|member| member.address == self.address) else {
             self.enter(Stage::Enrolled, &members)?;
             return Err(Obstacle::CatchingUp);
@@ -375,7 +372,7 @@ impl Reconciler {
             if own.name.is_empty() {
                 return Err(Obstacle::CatchingUp);
             }
-            membership.promote_learner(own.id).await?;
+            store.promote_learner(own.id).await?;
         }
 
         Ok(self.enter(Stage::Voter, &members)?)
@@ -414,8 +411,7 @@ impl Reconciler {
             Some(store) => store,
             None => self.connect(self.address).await?,
         };
-        store.revision().await?;
-        let members = store.membership().list().await?;
+        let members = store.members().await?;
 
         self.local = Some(store);
         Ok(members)
@@ -424,7 +420,7 @@ impl Reconciler {
     async fn clean_up(&self) {
         self.processes.rotate_log();
 
-        if let Some(store) = &self.local
+        if let Some(store) = self.local.as_deref()
             && let Ok(Err(error)) = timeout(PROBE_TIMEOUT, Box::pin(remove_orphans(store))).await
         {
             tracing::warn!(
@@ -434,12 +430,9 @@ impl Reconciler {
         }
     }
 
-    async fn connect(&self, address: IpAddr) -> Result<Box<EtcdStore>, Obstacle> {
+    async fn connect(&self, address: IpAddr) -> Result<Box<dyn EtcdAdmin>, Obstacle> {
         let identity = Identity::from_file(&self.options.role_identity_file(Role::Store))?;
-        let url = client_url(address);
-        let store = Box::pin(EtcdStore::connect(&[url.as_str()], &identity)).await?;
-
-        Ok(Box::new(store))
+        Ok((self.connect)(client_url(address), identity).await?)
     }
 
     /// Records the stage, and which of `members` could recover the store: those on control hosts that have started.
@@ -467,20 +460,15 @@ impl Reconciler {
     }
 }
 
-async fn has_host(store: &EtcdStore, name: &str) -> dujiang_store::Result<bool> {
-    Ok(store.get(&HostSpec::key(name)).await?.is_some())
-}
-
 /// Removes the members of hosts that were removed. The first member starts before its host is stored.
-async fn remove_orphans(store: &EtcdStore) -> dujiang_store::Result<()> {
-    let membership = store.membership();
-    let members = membership.list().await?;
+async fn remove_orphans(store: &dyn EtcdAdmin) -> io::Result<()> {
+    let members = store.members().await?;
 
     for member in &members {
         let host = member.name.trim_end_matches(WITNESS_SUFFIX);
-        if members.len() > 1 && !host.is_empty() && !has_host(store, host).await? {
+        if members.len() > 1 && !host.is_empty() && !store.has_host(host).await? {
             tracing::warn!(host, "removing the etcd member of a removed host");
-            membership.remove_member(member.id).await?;
+            store.remove_member(member.id).await?;
         }
     }
 

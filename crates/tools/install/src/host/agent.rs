@@ -4,11 +4,12 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_agent::Options;
+use dujiang_agent::{MemberOptions, Options};
 use dujiang_service::process::{ENV_RECORD, rotate};
 use tokio::task::spawn_blocking;
 
 use super::config::HostConfig;
+use super::etcd_admin;
 use crate::data_dir::{DataDir, control_urls};
 use crate::failure::Failure;
 use crate::identities::{Issuer, RENEWAL_INTERVAL};
@@ -47,7 +48,10 @@ pub async fn run_agent(data: &Path, shutdown: impl Future<Output = ()>) -> Resul
     );
     let mut options = options
         .map_err(|error| Failure::because("cannot locate the current executable", &error))?;
-    options.member = config.spec.is_store_member().then(|| config.spec.clone());
+    options.member = config.spec.is_store_member().then(|| MemberOptions {
+        host: config.spec.clone(),
+        connect: etcd_admin::connect,
+    });
 
     // Unlike systemd, the supervisor of `dujiang up` rotates the logs of its children.
     if std::env::var_os(ENV_RECORD).is_none() {

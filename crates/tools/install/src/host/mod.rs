@@ -2,6 +2,7 @@
 
 mod agent;
 mod config;
+mod etcd_admin;
 mod init;
 mod join;
 mod service;
