@@ -58,6 +58,7 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
         revoked: cache.revoked_hosts.clone(),
         backends: cache.backends.values().cloned().collect(),
         dns: dns_table(cache),
+        restarting: cache.restarting_host(),
         is_incomplete: cache.unreadable_of(ROUTED_KINDS).next().is_some(),
     }
 }

@@ -39,6 +39,8 @@ pub struct CompiledTable {
     pub canaries: Vec<usize>,
     /// Removed hosts.
     pub revoked: BTreeSet<HostId>,
+    /// This host, if its gateways are about to restart.
+    pub restarting: Option<HostId>,
     /// The index of each hostname's application, and whether the hostname requires an API key.
     pub(crate) hostnames: BTreeMap<String, (usize, bool)>,
 }

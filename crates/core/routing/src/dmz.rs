@@ -14,6 +14,7 @@ impl CompiledTable {
     pub fn dmz_table(&self) -> RoutingTable {
         let mut table = RoutingTable {
             version: self.version,
+            restarting: self.restarting.clone(),
             ..RoutingTable::default()
         };
 

@@ -31,5 +31,6 @@ impl RoutingTable {
         self.mesh.extend(next.mesh);
         self.data_centers.extend(next.data_centers);
         self.revoked = next.revoked;
+        self.restarting = next.restarting;
     }
 }

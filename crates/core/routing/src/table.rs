@@ -39,6 +39,9 @@ pub struct RoutingTable {
     /// Whether a record that routes come from is unreadable. Gateways then keep the routes that they have.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_incomplete: bool,
+    /// The host whose gateways an upgrade is about to restart. They end each client's connection with its next response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarting: Option<HostId>,
 }
 
 /// How to route to one unit.
@@ -172,6 +175,7 @@ impl RoutingTable {
             backends,
             dns,
             is_incomplete,
+            restarting,
         } = next;
 
         let has_same_shape = (
@@ -183,6 +187,7 @@ impl RoutingTable {
             backends,
             dns,
             is_incomplete,
+            restarting,
         ) == (
             self.units.len(),
             &self.mesh,
@@ -192,6 +197,7 @@ impl RoutingTable {
             &self.backends,
             &self.dns,
             &self.is_incomplete,
+            &self.restarting,
         );
 
         let changed = units

@@ -57,6 +57,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         data_centers: BTreeMap::new(),
         dns: None,
         is_incomplete: false,
+        restarting: None,
         revoked: [].into(),
         backends: Vec::new(),
     };

@@ -61,7 +61,10 @@ pub(crate) async fn serve(
         Err(rejection) => context.reject_unread(&problem::from_rejection(rejection), &body),
     };
     client.on_response();
-    if worker.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+
+    // Closing an idle connection races with the client's next request (RFC 9112, section 9.5), so none is left idle.
+    let is_last = worker.is_stopping() || client.is_external() && worker.is_restarting();
+    if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response
             .headers_mut()
             .insert(header::CONNECTION, HeaderValue::from_static("close"));

@@ -199,6 +199,14 @@ impl Worker {
         self.stopping.get()
     }
 
+    /// Whether an upgrade is about to restart this gateway.
+    pub(crate) fn is_restarting(&self) -> bool {
+        self.view
+            .borrow()
+            .as_ref()
+            .is_some_and(|view| view.compiled.restarting.is_some())
+    }
+
     /// Counts a request as in flight.
     pub(crate) fn in_flight(&self, shard: &Arc<Shard>) -> InFlight {
         InFlight::new(shard, &self.all_counts.report_trigger)

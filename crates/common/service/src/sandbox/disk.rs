@@ -127,7 +127,7 @@ impl DiskMonitor {
                 used_mib: used >> 20,
                 limit_mib: limit >> 20,
             });
-            tracing::error!("{eviction}");
+            tracing::error!(reason = %eviction, "the sandbox exceeds its disk limit");
             cgroup.kill();
         }
 

@@ -29,6 +29,7 @@ use crate::workflows::{move_target, rejected};
 const STALL_TIMEOUT: SignedDuration = SignedDuration::from_mins(15);
 /// The longest wait for what is only desirable, so that no tenant's job or broken standby prevents a rollback.
 const OPTIONAL_WAIT: SignedDuration = SignedDuration::from_mins(2);
+const DRAIN_TIME_MIN: SignedDuration = SignedDuration::from_secs(2);
 /// A primary declines a move while a long transaction is open.
 const MOVES_PER_UNIT_MAX: usize = 5;
 /// The name of the gateway among a host's instances.
@@ -93,7 +94,7 @@ pub(super) async fn advance(ctx: &mut Context, operation: &mut Operation) -> Api
 
     let name = &host.name;
     if let Some(reason) = &progress.waiting {
-        if now > host.since + dns_ttl(&cache) + STALL_TIMEOUT {
+        if now > host.since + drain_time(&cache) + STALL_TIMEOUT {
             return Err(stopped(name, reason));
         }
         progress.host = Some(host);
@@ -152,10 +153,11 @@ fn next_host(app: &App, progress: &UpgradeProgress, is_rollback: bool) -> Option
     })
 }
 
-fn dns_ttl(cache: &ResourceCache) -> SignedDuration {
+/// The time for resolvers to drop a gateway's address, and for busy clients to give up their connections.
+fn drain_time(cache: &ResourceCache) -> SignedDuration {
     let mut applications = cache.applications.values();
     let ttl_s = applications.find_map(|application| Some(application.spec.dns.as_ref()?.ttl_s));
-    SignedDuration::from_secs(ttl_s.unwrap_or(0).into())
+    SignedDuration::from_secs(ttl_s.unwrap_or(0).into()).max(DRAIN_TIME_MIN)
 }
 
 pub(super) fn is_streaming(app: &App, unit: &Unit, dc: &DcId) -> bool {
@@ -294,8 +296,8 @@ impl<'a> Attempt<'a> {
 
     fn obstacle_to_restart(&self) -> Waiting {
         let app = &self.ctx.app;
-        if app.now() < self.host.since + dns_ttl(self.cache) {
-            return Some("resolvers may still have the gateway's address".to_owned());
+        if app.now() < self.host.since + drain_time(self.cache) {
+            return Some("clients are leaving the gateway".to_owned());
         }
         if !self.may_wait() {
             return None;
@@ -378,7 +380,7 @@ impl<'a> Attempt<'a> {
 
             // Other pending changes are their owner's to apply, in the order that they need.
             let is_left_alone = report.is_some_and(|report| {
-                report.pending_restart != [PENDING_GUARD] || is_only_acknowledger(unit, self.dc)
+                report.pending_restart != [PENDING_GUARD] || is_needed_for_commits(unit, self.dc)
             });
             if is_left_alone {
                 continue;
@@ -421,7 +423,7 @@ impl<'a> Attempt<'a> {
 }
 
 /// Whether the unit's commits block without its standby in `dc`.
-fn is_only_acknowledger(unit: &Unit, dc: &DcId) -> bool {
+fn is_needed_for_commits(unit: &Unit, dc: &DcId) -> bool {
     unit.status.claims.iter().any(|claim| {
         let others = claim.set.members.iter().filter(|member| *member != dc);
         others.count() < usize::from(claim.set.required_acks)

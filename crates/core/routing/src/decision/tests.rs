@@ -73,6 +73,7 @@ fn table() -> RoutingTable {
         data_centers: [].into(),
         dns: None,
         is_incomplete: false,
+        restarting: None,
         revoked: [].into(),
         backends: vec![BackendRoute {
             legacy_of: None,

@@ -384,6 +384,28 @@ async fn limits_in_flight_requests_per_unit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn keeps_no_connection_alive_before_its_own_restart() {
+    let instance = Instance::ok().await;
+    let fixture = Fixture::start(table(1, &[instance.address])).await;
+    let mut client = RawClient::connect(fixture.clients()).await;
+    let own = table(1, &[]).units[0].home.clone();
+
+    for (version, restarting, connection) in [(2, host("other"), None), (3, own, Some("close"))] {
+        let mut next = table(version, &[instance.address]);
+        next.restarting = Some(restarting);
+        fixture.publish(next).await;
+
+        let response = client.request(&get("/x", "c1")).await;
+        assert_eq!(
+            (response.status, response.header("connection")),
+            (200, connection)
+        );
+    }
+
+    assert!(client.is_closed().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shutdown_drains_in_flight_requests() {
     let gate = Arc::new(Semaphore::new(0));
     let gate_handle = gate.clone();

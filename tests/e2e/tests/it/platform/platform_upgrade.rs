@@ -171,9 +171,17 @@ async fn platform_upgrades_and_rolls_back_under_load() {
         BTreeSet::from([versions.join(NEW)])
     );
 
-    // This client ignores DNS, so a request can meet a closing connection. It is then sent again, with the same key.
     let total = load.stop().await.unwrap().total;
     println!("{total:?}");
-    assert_eq!(total.unknown, 0, "{total:?}");
+
+    let journal = fs::read_to_string(cluster.journal()).unwrap();
+    let is_failure =
+        |line: &&str| line.contains(r#""name":"unknown""#) || line.contains(r#""transient":true"#);
+    let failures: Vec<&str> = journal.lines().filter(is_failure).collect();
+    assert_eq!(
+        (total.unknown, total.failed_requests),
+        (0, 0),
+        "{failures:#?}"
+    );
     assert_clean(&cluster.verify().await.unwrap(), 100);
 }

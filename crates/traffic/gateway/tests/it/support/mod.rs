@@ -103,6 +103,7 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         data_centers: BTreeMap::new(),
         dns: None,
         is_incomplete: false,
+        restarting: None,
         revoked: [].into(),
         backends: Vec::new(),
         applications: BTreeMap::from([(
