@@ -1,6 +1,7 @@
 //! Fatal server errors, and the errors that handlers return.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 pub use dujiang_cluster::error::{ApiError, ApiResult, chain, not_leader};
 pub(crate) use dujiang_cluster::error::{ProblemCode, store_unreachable};
@@ -30,6 +31,13 @@ pub enum Error {
         "cannot serve the console on {0} without TLS; use a loopback address or configure a certificate"
     )]
     ConsoleExposed(SocketAddr),
+    /// The console's certificate is unusable.
+    #[error("{path} must be a PEM file with the console's certificate, its chain and its key")]
+    ConsoleCertificate {
+        path: PathBuf,
+        #[source]
+        source: std::io::Error,
+    },
     /// Installing the signal handlers failed.
     #[error("cannot install signal handlers")]
     Signal(#[source] std::io::Error),

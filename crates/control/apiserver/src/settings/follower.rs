@@ -4,15 +4,16 @@
 //! runtime, because it owns a listener that must be drained at shutdown.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use dujiang_api::config::{AppliedSettings, ConsoleSettings, OidcConfig, Settings, SettingsSpec};
 use dujiang_cache::ResourceCache;
-use dujiang_pki::CertificateReloader;
+use dujiang_pki::ServerCertificate;
 use dujiang_store::{Store, Txn};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -169,7 +170,10 @@ impl Follower {
         }
 
         if let Some(file) = &settings.tls {
-            CertificateReloader::open(std::slice::from_ref(file))?;
+            check_certificate(file).map_err(|source| Error::ConsoleCertificate {
+                path: file.clone(),
+                source,
+            })?;
         }
         if self
             .console
@@ -191,6 +195,14 @@ impl Follower {
         self.listener.shutdown().await;
         self.console = None;
     }
+}
+
+/// The listener itself would accept an unusable file, and then fail every handshake.
+fn check_certificate(file: &Path) -> io::Result<()> {
+    let pem = std::fs::read_to_string(file)?;
+    ServerCertificate::from_pem(&pem)
+        .map(drop)
+        .map_err(io::Error::other)
 }
 
 fn unreadable_files(oidc: &OidcConfig) -> Pending {

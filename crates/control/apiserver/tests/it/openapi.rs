@@ -37,10 +37,15 @@ async fn serves_every_documented_route() {
                     Code::MetricsUnavailable,
                 ];
                 let is_unsigned = path.ends_with("/webhook") && problem.code == Code::Forbidden;
+                let lacks_host_key =
+                    path == "/v1/identities/agent" && problem.code == Code::Forbidden;
+                let lacks_repository = problem.detail.starts_with("there is no repository");
                 let is_unassigned = problem.code == Code::Forbidden
                     && problem.detail.contains("is not in the assignment");
                 assert!(
                     is_unsigned
+                        || lacks_host_key
+                        || lacks_repository
                         || is_unassigned
                         || expected.contains(&problem.platform_code().unwrap()),
                     "{name} {path}: {problem}"
@@ -54,7 +59,7 @@ async fn serves_every_documented_route() {
         }
     }
 
-    assert_eq!(operations, 113);
+    assert_eq!(operations, 123);
 }
 
 #[tokio::test]

@@ -366,6 +366,7 @@ impl TestServer {
                 self.request_as(&format!("dc/{dc}/gateway"), method, path)
             }
             ["", "v1", "identities" | "keyring"] => self.request_as("dc/a/agent", method, path),
+            ["", "v1", "artifacts", ..] => self.request_as("control", method, path),
             ["", "v1", "join"] => self.request_as("dc/a/joiner/t-1", method, path),
             _ => self.client.request(method, self.url(path)),
         }

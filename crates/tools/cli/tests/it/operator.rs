@@ -102,14 +102,14 @@ async fn api_certifies_only_its_requester_after_approval() {
             .arg(server.path(identity));
         command.output().await.unwrap().status.success()
     };
-    assert!(!succeeds_as("zhang.pem", &["approve", operation]).await);
+    assert!(!succeeds_as("zhang.pem", &["approve", operation, "--yes"]).await);
     assert!(!server.path("renewed.pem").exists());
 
     assert_eq!(
         create(server.dir.path(), "li", &server.path("li.pem")),
         Some(0)
     );
-    assert!(succeeds_as("li.pem", &["approve", operation]).await);
+    assert!(succeeds_as("li.pem", &["approve", operation, "--yes"]).await);
     assert!(
         timeout(DEADLINE, request.wait())
             .await
