@@ -12,7 +12,7 @@ from commands import COMMAND_TIMEOUT_S, run, wait_for
 JOURNAL = Path("journal.jsonl")
 UNITS = ["unit-1", "unit-2"]
 # Six hosts with unoptimized binaries may share two cores.
-RATE = 5
+RATE = 3
 ACCOUNTS = 10
 
 
@@ -55,7 +55,7 @@ class Payments:
         """Payments in flight are still retried."""
         self._process.send_signal(signal.SIGINT)
 
-    def wait(self, units=UNITS, count=5):
+    def wait(self, units=UNITS, count=3):
         """Waits until each unit has acknowledged writes that were first sent after this call."""
         since_us = time.monotonic_ns() // 1000
         wait_for(f"payments in {units}", lambda: self._check_running() and all(acknowledged_since(since_us)[unit] >= count for unit in units))

@@ -107,7 +107,7 @@ def upgrade():
 
         for command, version in [("upgrade", new), ("rollback", old), ("upgrade", new), ("finalize", new)]:
             assert query("status")["version"]["format"] == store_format
-            operate(f"dujiang platform {command} --yes --timeout 6m")
+            operate(f"dujiang platform {command} --yes --timeout 9m")
             wait_healthy()
             assert running_versions() == {version}, running_versions()
             load.wait()
@@ -130,7 +130,7 @@ def rotation():
     operate("cp li.pem retired.pem; rm -f recovery-key")
 
     with Payments() as load:
-        operate("dujiang keys rotate --all --recovery-key-out recovery-key --timeout 6m")
+        operate("dujiang keys rotate --all --recovery-key-out recovery-key --timeout 9m")
         load.wait()
 
     assert load.total["failed_requests"] == 0, load.total

@@ -340,6 +340,7 @@ impl CompiledTable {
             .collect();
         Self {
             version: table.version,
+            restarting: table.restarting.clone().filter(|other| other == host),
             units,
             applications,
             backends,

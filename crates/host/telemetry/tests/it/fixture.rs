@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Three scrape intervals.
 const LONG_TERM_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Two data centers in loopback networks unique to this process.
+/// Two data centers in loopback networks unique to this test.
 pub(crate) struct Fixture {
     data: TempDir,
     authority: TestCa,
@@ -82,15 +82,17 @@ impl Fixture {
         let (mail, smtp_address) = smtp_server().await;
         let data = tempfile::tempdir().unwrap();
 
-        // Ports are fixed, so the network is derived from the PID.
-        let pid = std::process::id();
-        let network = |index: u32| {
-            format!(
-                "127.{}.{}.0/24",
-                100 + pid / 128 % 128,
-                pid % 128 * 2 + index
-            )
-        };
+        // Ports are fixed, so the network is derived from the thread ID, which also differs between the tests of one process.
+        let thread = std::fs::read_link("/proc/thread-self").unwrap();
+        let id: u32 = thread
+            .file_name()
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .parse()
+            .unwrap();
+        let network =
+            |index: u32| format!("127.{}.{}.0/24", 100 + id / 128 % 128, id % 128 * 2 + index);
 
         let names = ["a", "b"].into_iter().zip(0..);
         let record = |(name, index)| {

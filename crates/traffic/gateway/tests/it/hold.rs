@@ -388,9 +388,10 @@ async fn keeps_no_connection_alive_before_its_own_restart() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start(table(1, &[instance.address])).await;
     let mut client = RawClient::connect(fixture.clients()).await;
-    let own = table(1, &[]).units[0].home.clone();
 
-    for (version, restarting, connection) in [(2, host("other"), None), (3, own, Some("close"))] {
+    for (version, restarting, connection) in
+        [(2, host("other"), None), (3, host("a"), Some("close"))]
+    {
         let mut next = table(version, &[instance.address]);
         next.restarting = Some(restarting);
         fixture.publish(next).await;

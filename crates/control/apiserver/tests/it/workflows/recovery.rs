@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::harness::{Case, cases};
 use crate::fake_hosts::{self, FakeHosts, client};
 use crate::fleet::{UNIT, dc};
-use crate::server::TestServer;
+use crate::server::{TestServer, host};
 
 cases! { setup:
     recover_units => "recover-units",
@@ -138,9 +138,14 @@ impl Case for RecoveryCase {
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_needs_lost_hosts_and_an_approval() {
     let case = Box::pin(setup("recover-units")).await;
+    case.server
+        .put("/v1/hosts/a2", &host("a", "127.0.11.2", false))
+        .await;
+    case.hosts.tick(&case.server).await;
+
     for (kind, params, expected) in [
         ("recover-units", json!({"hosts": ["a"]}), "is not lost"),
-        ("repair-member", json!({"host": "a"}), "no etcd member"),
+        ("repair-member", json!({"host": "a2"}), "no etcd member"),
         (
             "drill",
             json!({"kind": "regions", "object": "a"}),
