@@ -22,6 +22,7 @@ use crate::connection_key::ConnectionKey;
 use crate::error::Error;
 use crate::gateway::Gateway;
 use crate::request::{DECODED_LENGTH, Operation, S3Request, check_key, parse_query};
+use crate::upstream::send;
 
 /// The size of a list of keys or parts.
 const DOCUMENT_BYTES_MAX: usize = 2 << 20;
@@ -180,7 +181,7 @@ async fn forward(
         }
     }
 
-    let mut response = http::Response::from(outgoing.send().await?).map(Body::new);
+    let mut response = http::Response::from(send(outgoing).await?).map(Body::new);
     // A client that expects `100 Continue` gets none for an empty body, and botocore then misreads the next response.
     let is_empty_upload = method == Method::PUT && payload.length == 0;
     if response.status().is_server_error() || is_empty_upload {

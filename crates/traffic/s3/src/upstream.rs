@@ -30,6 +30,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(8);
 /// For the gateway's own requests. A program's request lasts as long as the program waits.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_RETRIES: u32 = 7;
+/// Before the first retry. It doubles each time.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 pub(crate) struct Upstream {
     client: Client,
@@ -83,8 +86,30 @@ fn object_path(uid: &str, key: &str) -> String {
     format!("/{}{separator}{}", bucket_name(uid), encode_path(key))
 }
 
+/// Sends a request, and repeats a read that the store answers with 500, as S3 asks of its clients.
+///
+/// SeaweedFS looks for a missing key on all filers, and fails until its circuit breaker has excluded one that is down.
+pub(crate) async fn send(request: RequestBuilder) -> reqwest::Result<Response> {
+    let (client, request) = request.build_split();
+    let request = request?;
+
+    for attempt in 0..READ_RETRIES {
+        let Some(read) = request.try_clone().filter(|copy| copy.method().is_safe()) else {
+            break;
+        };
+
+        let response = client.execute(read).await?;
+        if response.status() != StatusCode::INTERNAL_SERVER_ERROR {
+            return Ok(response);
+        }
+        tokio::time::sleep(RETRY_DELAY * (1 << attempt)).await;
+    }
+
+    client.execute(request).await
+}
+
 async fn expect_success(request: RequestBuilder) -> Result<Response, Error> {
-    let response = request.timeout(CALL_TIMEOUT).send().await?;
+    let response = send(request.timeout(CALL_TIMEOUT)).await?;
     if response.status().is_success() {
         Ok(response)
     } else {
