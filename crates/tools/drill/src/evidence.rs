@@ -89,7 +89,8 @@ pub fn export_report(dir: &Path, id: &str, envelope: &Envelope) -> Result<PathBu
     let page = html::page(envelope)
         .map_err(|error| Failure::because("cannot render the report", &error))?;
     let path = dir.join(format!("{id}.html"));
-    files::write_json(&dir.join(format!("{id}.json")), envelope)
+    std::fs::create_dir_all(dir)
+        .and_then(|()| files::write_json(&dir.join(format!("{id}.json")), envelope))
         .and_then(|()| files::write_durably(&path, page.as_bytes(), files::MODE_PUBLIC))
         .map_err(|error| {
             Failure::because(format!("cannot export {id} to {}", dir.display()), &error)
