@@ -312,7 +312,7 @@ def fetch_site(path):
 def releases_of_site(host):
     """The editions that one control server can deliver."""
     editions = set()
-    for release in query("release", "list", "site"):
+    for release in query("release", "list", "site-deploy"):
         url = f"https://{ADDRESSES[host]}:7000/v1/releases/{release['metadata']['name']}/content"
         run("curl", "-fsS", "--cacert", "li.pem", "--cert", "li.pem", "--output", "release.tar", url)
         editions.update(re.findall(r"edition (\w+)", Path("release.tar").read_text(errors="replace")))

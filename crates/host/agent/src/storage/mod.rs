@@ -14,10 +14,12 @@ use dujiang_assignment::{StorageAssignment, StorageReport};
 use dujiang_pki::Role;
 use dujiang_service::files::{self, FileVersion};
 use dujiang_service::process::{Priority, Spec};
+use futures_util::future::join_all;
+use tokio::task::JoinHandle;
 
 use crate::cache::ResourceCache;
 use crate::options::Options;
-use crate::supervised::{DesiredProcess, ProcessSet};
+use crate::supervised::{DesiredProcess, GRACE, ProcessSet};
 
 const GATEWAY: &str = "dujiang-storage-gateway";
 
@@ -30,6 +32,8 @@ pub(crate) struct Storage {
     prepared: Option<Arc<StorageAssignment>>,
     /// Why those of the current one have not.
     failure: Option<String>,
+    /// Stops the servers for another key. That takes seconds, for which the main loop must not wait.
+    stopping: Option<JoinHandle<()>>,
 }
 
 impl Storage {
@@ -40,6 +44,7 @@ impl Storage {
             prepared: files::read_json(&dir.join(StorageAssignment::FILE)).unwrap_or_default(),
             processes: ProcessSet::new(client),
             failure: None,
+            stopping: None,
             options,
             dir,
         }
@@ -47,13 +52,23 @@ impl Storage {
 
     /// Starts and stops processes to match the assignment of the host at `address`. It never removes data.
     pub(crate) async fn apply(&mut self, resources: &ResourceCache, address: IpAddr) {
+        if self
+            .stopping
+            .as_ref()
+            .is_some_and(|task| !task.is_finished())
+        {
+            return;
+        }
+        self.stopping = None;
+
         let assigned = resources.object_stores.get(OBJECT_STORE);
-        let has_failed = self.failure.take().is_some();
+        // Servers whose new files cannot be written are not stopped again and again.
+        let is_retry = self.failure.take().is_some();
         if resources.synced && assigned != self.prepared.as_ref() {
-            // Another key restarts all servers. The gateway first finishes its requests, and sidecars turn to other hosts.
             let versions = assigned.zip(self.prepared.as_ref());
-            if versions.is_some_and(|(new, old)| new.key != old.key) && !has_failed {
-                self.processes.stop_until_applied(GATEWAY).await;
+            if versions.is_some_and(|(new, old)| new.key != old.key) && !is_retry {
+                self.begin_restart();
+                return;
             }
 
             let result = match assigned {
@@ -97,6 +112,29 @@ impl Storage {
             })
             .collect();
         self.processes.apply(desired).await;
+    }
+
+    /// The gateway stops first, so that it finishes its requests while sidecars turn to other hosts.
+    fn begin_restart(&mut self) {
+        let mut servers = self.processes.take_outdated(&[]);
+        let gateway = servers.remove(GATEWAY).map(|(_, supervisor)| supervisor);
+        let others: Vec<_> = servers
+            .into_values()
+            .map(|(_, supervisor)| supervisor)
+            .collect();
+
+        self.failure = Some("restarting with another key".to_owned());
+        self.stopping = Some(tokio::spawn(async move {
+            if let Some(gateway) = gateway {
+                gateway.stop(GRACE).await;
+            }
+
+            let stops: Vec<_> = others
+                .into_iter()
+                .map(|supervisor| supervisor.stop(GRACE))
+                .collect();
+            join_all(stops).await;
+        }));
     }
 
     fn prepare(&self, assignment: &StorageAssignment, address: IpAddr) -> io::Result<()> {
@@ -171,6 +209,9 @@ impl Storage {
     }
 
     pub(crate) async fn stop(&mut self) {
+        if let Some(task) = self.stopping.take() {
+            let _ = task.await;
+        }
         self.processes.apply(Vec::new()).await;
     }
 }
