@@ -176,8 +176,11 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
         .max()
         .unwrap_or_default()
         .max(recorded_epoch);
+
+    // While replicas are missing, one that was promoted before the recorded epoch says less than the record does.
+    let is_relevant = |promoted: Epoch| missing.is_empty() || promoted >= recorded_epoch;
     let leader = reports()
-        .filter(|(_, report)| promoted_epoch(report).is_some())
+        .filter(|(_, report)| promoted_epoch(report).is_some_and(is_relevant))
         .max_by_key(|(_, report)| promoted_epoch(report));
     let home = leader.map_or_else(|| status.home.clone(), |(dc, _)| dc.clone());
     let epoch = if missing.is_empty() {
