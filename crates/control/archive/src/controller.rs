@@ -173,6 +173,7 @@ async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
     state.repository_revision = archive.resource.metadata.revision;
 
     if has_passed(EXPIRY_INTERVAL, state.expired_at, now) {
+        state.expired_before = cutoff.max(state.expired_before);
         for collection in collections(app) {
             Box::pin(expiry::expire(&archive, collection, state, cutoff)).await?;
         }

@@ -69,6 +69,8 @@ async fn intervals_of(
         return Ok(current);
     }
 
+    history::check_retained(app, month).await?;
+
     let payers = match visibility {
         Visibility::All => Visibility::All,
         Visibility::Scopes(_) => Visibility::Scopes(tenants.into_iter().collect()),

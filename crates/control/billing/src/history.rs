@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::archive::Period;
-use dujiang_api::{Kind as _, Object};
-use dujiang_apiserver::archive::{self, Collection, Description};
-use dujiang_apiserver::error::ApiResult;
+use dujiang_api::{Code, Kind as _, Object};
+use dujiang_apiserver::archive::{self, ArchiveState, Collection, Description};
+use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::visibility::Visibility;
 use dujiang_cluster::{Cluster, codec};
 use dujiang_iaas::billing::Month;
@@ -95,6 +95,19 @@ fn describe_adjustment(entry: &Entry) -> Result<Option<Description>> {
         // Otherwise, applying the same file again would bill it a second time.
         outlives: Some(InvoiceSpec::key(&adjustment.spec.invoice)),
     }))
+}
+
+/// Fails if the usage of a month may have been deleted, so that it is never shown as zero.
+pub(crate) async fn check_retained(cluster: &Cluster, month: Month) -> ApiResult<()> {
+    let state = ArchiveState::read(cluster).await?.unwrap_or_default();
+    if (state.created_at..state.expired_before).contains(&last_second(month)) {
+        let detail = format!(
+            "the usage of {month} is older than the archive's retention; select a later month"
+        );
+        return Err(ApiError::new(Code::ArchiveUnavailable, detail));
+    }
+
+    Ok(())
 }
 
 /// The usage of a finished month by payer; `None` for a payer of whom a page is missing.

@@ -23,6 +23,8 @@ pub struct ArchiveState {
     pub repository_revision: Revision,
     /// When expired objects were last deleted.
     pub expired_at: Timestamp,
+    /// Records before this time may have been deleted, because their retention had ended.
+    pub expired_before: Timestamp,
     /// By collection, the revision up to which all finished entries are archived.
     pub archived: BTreeMap<String, Revision>,
     /// The restore that created the store to which those revisions refer.

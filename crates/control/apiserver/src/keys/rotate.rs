@@ -144,7 +144,7 @@ impl Workflow for RotateKeysWorkflow {
                 change(ctx, params, RootKeys::retire).await?;
                 operation
                     .status
-                    .log("retired", "the previous versions are retired", now);
+                    .log("retired", "the previous versions are retired; application instances were given time to load the new ones, but do not confirm it", now);
             }
         }
 

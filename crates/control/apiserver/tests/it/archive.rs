@@ -230,6 +230,9 @@ async fn five_years_leave_the_store_flat() {
         404
     );
     assert_eq!(verified_drills(&server).await, ["drill-9", "drill-10"]);
+
+    let expired = try_get(&server, &format!("/v1/billing/costs?month={month}")).await;
+    assert!(problem(expired).await.detail.contains("retention"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

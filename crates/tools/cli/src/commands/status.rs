@@ -441,7 +441,9 @@ fn notes(status: &Status) -> Vec<Cell> {
     for (key, error) in &status.unreadable {
         add(
             Tone::Bad,
-            format!("unreadable record {key}, which suspends most controllers: {error}"),
+            format!(
+                "unreadable record {key}, which suspends most controllers, so changes wait and statuses can be stale: {error}"
+            ),
         );
     }
 

@@ -51,6 +51,9 @@ pub(super) struct RestoreArgs {
     /// Install this control host of the backup in an empty data directory, after the loss of all of them
     #[arg(long, requires = "recovery_key")]
     host: Option<HostId>,
+    /// Accept a backup whose keys a removed control host had
+    #[arg(long)]
+    allow_exposed_keys: bool,
     /// Skip the confirmation
     #[arg(long)]
     yes: bool,
@@ -99,7 +102,7 @@ pub(super) fn restore(
     let path = key_dir(context.data());
     let backup = read_backup(args, &path)?;
     if let Ok(keys) = KeyStore::open(&path) {
-        check_origin(&backup, &keys)?;
+        check_origin(&backup, &keys, args.allow_exposed_keys)?;
     }
 
     let Header {
@@ -171,17 +174,24 @@ fn read_backup(args: &RestoreArgs, data: &Path) -> Result<StoreBackup, Failure> 
     })
 }
 
-fn check_origin(backup: &StoreBackup, keys: &KeyStore) -> Result<(), Failure> {
+fn check_origin(
+    backup: &StoreBackup,
+    keys: &KeyStore,
+    allows_exposed: bool,
+) -> Result<(), Failure> {
     let keys = keys.current();
     let version = backup.proof_of_origin(&keys).ok_or_else(|| {
         Failure::usage("the backup does not have this platform's keys")
             .hint("it is forged, or of another platform; use another backup")
     })?;
 
-    if version.exposed {
-        eprintln!(
-            "warning: a removed control host had this backup's keys and could have forged it; check when the file was stored"
-        );
+    if version.exposed && !allows_exposed {
+        return Err(Failure::usage(
+            "a removed control host had this backup's keys, and could have forged it",
+        )
+        .hint(
+            "if the file was stored before that host left your custody, pass --allow-exposed-keys",
+        ));
     }
     Ok(())
 }
