@@ -12,7 +12,7 @@ from payments import UNITS, Payments
 from servers import ADDRESSES, CHENGDU, CONTROL_HOSTS, DATA, HOSTS, on, on_each
 
 FIRST, SURVIVOR = "chengdu-1a", "guiyang-1a"
-CERTIFICATE_LIFETIME_S = 90
+CERTIFICATE_LIFETIME_S = 60
 REPOSITORY = "---\nkind: BackupRepository\nmetadata: { name: default }\nspec: { path: /srv/repository }\n"
 SITE = """name: site
 owner: web
@@ -196,6 +196,10 @@ def restore():
 
 def region():
     """Chengdu is cut off, acknowledges more payments, and fails. Guiyang recovers alone, and Chengdu returns."""
+    # The survivor has been a primary before, and must not pass for the last one.
+    operate("dujiang platform failback")
+    wait_healthy()
+    operate("dujiang move unit-1 --to guiyang-1")
     operate("dujiang platform failback")
     on(SURVIVOR, "rm -f li.pem wang.pem; dujiang operator create li --out li.pem; dujiang operator create wang --out wang.pem")
     deploy_site("second")

@@ -194,6 +194,23 @@ fn independent_recoveries_share_no_epoch() {
 }
 
 #[test]
+fn survivor_that_was_primary_earlier_is_not_the_last_primary() {
+    let mut harness = Harness::new(restored());
+    let state = ReplicaState::Stopped { sealed: None };
+    harness.receive("c", after_restore(state, Some(2), 3));
+
+    let operation = OperationId::new("force-1").unwrap();
+    harness.unit.status = force(&harness.unit, &dc("c"), operation);
+
+    let claims = harness
+        .assert_enters(&Phase::Electing)
+        .status
+        .claims
+        .clone();
+    assert_eq!(claims[0].primary, dc("a"));
+}
+
+#[test]
 fn forces_promotion_after_restore() {
     let mut harness = Harness::new(restored());
     let home = ReplicaState::Stopped { sealed: None };
