@@ -136,6 +136,9 @@ pub(super) fn restore(
         "restored {} records; the old store is kept beside the new one",
         result.entries
     ))?;
+    output::line(format_args!(
+        "users, roles and settings are as of {taken_at:.0}: disable again whoever has left since then"
+    ))?;
     output::line(if is_local_platform(context.data()) {
         "next: dujiang up"
     } else {
