@@ -30,7 +30,7 @@ def measure(runs):
     with Dujiang() as platform:
         platform.up()
         platform.run("apply", "-f", str(ROOT / "examples/storage.yaml"))
-        platform.run("wait", "objectstore", "default")
+        platform.run("wait", "objectstore", "default", "--for", "condition=Ready", "--timeout", "120s")
         platform.wait_healthy()
 
         project = shutil.copytree(ROOT / "examples/django", platform.data.with_name("archive"))

@@ -29,7 +29,7 @@ def measure(probe):
     events = {}
     with Dujiang() as platform:
         platform.program = install(platform, "dujiang")
-        install(platform, "examples/dujiang-next")
+        upgraded = install(platform, "examples/dujiang-next")
         platform.up("--ha")
         platform.wait_healthy()
         accounts = {unit: platform.account(unit) for unit in platform.units()}
@@ -41,6 +41,7 @@ def measure(probe):
             print(f"  {name}: {events[name][-1]}", file=sys.stderr)
             platform.wait_healthy()
 
+        platform.program = upgraded
         return {"events": events, "recovery_s": recover_region(platform, accounts.values())}
 
 

@@ -104,10 +104,15 @@ class BankWriter:
     def __init__(self, gateways, account, tls, authorization):
         self._authorization = authorization
         self._account = account
+        self._gateways = gateways
+        self._tls = tls
+        self._connect()
+
+    def _connect(self):
         error = None
-        for host, port in gateways:
+        for host, port in self._gateways:
             try:
-                self._connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=tls)
+                self._connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=self._tls)
                 self._connection.connect()
                 return
             except OSError as refused:
@@ -115,6 +120,10 @@ class BankWriter:
         raise error
 
     def write(self):
+        # After `Connection: close`, http.client would try only the same address again.
+        if self._connection.sock is None:
+            self._connect()
+
         body = json.dumps({"amount": {"minor": 1, "currency": "CNY"}})
         headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4()), **self._authorization}
         self._connection.request("POST", f"/v1/accounts/{self._account}/deposits", body, headers)
