@@ -236,6 +236,13 @@ fn read(file: &Path) -> Result<Vec<Entry>, Failure> {
         })?);
     }
 
+    if entries.is_empty() {
+        return Err(
+            Failure::failed(format!("{} has no entries", file.display()))
+                .hint("export the audit log again"),
+        );
+    }
+
     Ok(entries)
 }
 
