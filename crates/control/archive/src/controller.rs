@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use dujiang_api::archive::Period;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::{ConditionStatus, Kind as _, Revision};
 use dujiang_apiserver::App;
@@ -174,6 +175,15 @@ async fn run_pass(app: &App, state: &mut ArchiveState) -> ApiResult<()> {
 
     if has_passed(EXPIRY_INTERVAL, state.expired_at, now) {
         state.expired_before = cutoff.max(state.expired_before);
+        let expiring = Period::day_of(cutoff).month();
+        state.segment_counts.retain(|partition, _| {
+            partition
+                .split_once('/')
+                .is_some_and(|(_, month)| month > expiring.as_str())
+        });
+
+        // Readers must learn of the expiry before anything is deleted.
+        records::save(app, state, Txn::new()).await?;
         for collection in collections(app) {
             Box::pin(expiry::expire(&archive, collection, state, cutoff)).await?;
         }
@@ -211,6 +221,7 @@ async fn check_continuity(
         if presence != Presence::Intact {
             tracing::error!(segment, ?presence, "archiving all stored records again");
             state.last_segment = None;
+            state.segment_counts.clear();
             state.archived.clear();
         }
         if presence == Presence::Missing {
@@ -237,7 +248,7 @@ async fn check_continuity(
     let outcome = if state.gaps.is_empty() {
         (
             ConditionStatus::True,
-            "the repository continues the archive",
+            "the last segment is present; older ones are checked when they are read",
         )
     } else {
         (ConditionStatus::False, remedy.as_str())

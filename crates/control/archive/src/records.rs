@@ -65,6 +65,16 @@ pub(crate) async fn pass(
             .map(|(entry, description)| Record::new(&cache, entry, description))
             .collect();
         write_segment(archive, collection, &name, &records, cluster.now()).await?;
+
+        let is_by_month = entries
+            .iter()
+            .all(|(_, description)| description.block.is_none());
+        if let Some((partition, _)) = name.rsplit_once('/').filter(|_| is_by_month) {
+            *state
+                .segment_counts
+                .entry(partition.to_owned())
+                .or_default() += 1;
+        }
         state.last_segment = Some(name);
     }
     state.archived.insert(collection.name.to_owned(), revision);

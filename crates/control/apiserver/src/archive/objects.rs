@@ -7,6 +7,7 @@
 //!
 //! A partition is a month, or a block of a numbered log. A crash or a restore can leave a record in several segments.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dujiang_api::archive::{ARCHIVE_REPOSITORY, Period};
@@ -79,6 +80,7 @@ pub struct Archive {
     /// The repository.
     pub repository: Repository,
     root: String,
+    segment_counts: BTreeMap<String, usize>,
     configuration: Configuration,
 }
 
@@ -101,6 +103,7 @@ impl Archive {
             repository: Repository::open(&resource.spec).map_err(unavailable)?,
             resource,
             root,
+            segment_counts: state.segment_counts.clone(),
             configuration,
         })
     }
@@ -193,8 +196,21 @@ impl Archive {
         period: Option<&Period>,
         visit: &mut (dyn FnMut(Record) -> ApiResult<()> + Send),
     ) -> ApiResult<()> {
+        let names = self.list(partition).await?;
+        if let Some(written) = self
+            .segment_counts
+            .get(partition)
+            .filter(|count| **count > names.len())
+        {
+            let detail = format!(
+                "{partition} has only {} of its {written} segments; an operator must copy the others back to the repository",
+                names.len()
+            );
+            return Err(ApiError::new(Code::ArchiveUnavailable, detail));
+        }
+
         let mut segments = Vec::new();
-        for name in self.list(partition).await? {
+        for name in names {
             if period.is_none_or(|period| name.starts_with(period.as_str())) {
                 segments.push(format!("{partition}/{name}"));
             }

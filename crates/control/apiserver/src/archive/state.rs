@@ -33,6 +33,8 @@ pub struct ArchiveState {
     pub removed: BTreeMap<String, Timestamp>,
     /// The last segment written. A repository without it is another one, or an outdated copy.
     pub last_segment: Option<String>,
+    /// The segments written to each retained `COLLECTION/MONTH`. Records without a hash chain need it to reveal a deletion.
+    pub segment_counts: BTreeMap<String, usize>,
     /// Parts of the archive that the repository lacks.
     pub gaps: Vec<Gap>,
     /// What the last pass observed.

@@ -170,7 +170,7 @@ fn this_month(server: &TestServer) -> Month {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn five_years_leave_the_store_flat() {
-    let (server, _) = start().await;
+    let (server, repository) = start().await;
     let month = this_month(&server);
     let operation = work(&server, 0).await;
     let day = Period::day_of(server.clock.now());
@@ -196,11 +196,12 @@ async fn five_years_leave_the_store_flat() {
     }
 
     // Depending on the date, the store holds another month (two invoices, three pages of usage) and another day of scores.
+    // Each month within the retention also has its segment counts, of at most 64 bytes.
     let (entries, bytes) = sizes[2];
     assert!(
         sizes[3..]
             .iter()
-            .all(|size| size.0 <= entries + 6 && size.1 <= bytes + 4_096),
+            .all(|size| size.0 <= entries + 6 && size.1 <= bytes + 4_096 + 42 * 64),
         "{sizes:?}"
     );
     assert_eq!(stored(&server, "operations/").await.0, 0);
@@ -220,6 +221,17 @@ async fn five_years_leave_the_store_flat() {
 
     let log = audit_log(&server, 7).await;
     assert_eq!(audit::verify(&log).unwrap().seq, log.len() as u64);
+
+    // Deleted usage is an error, and not a month without cost.
+    let root = fs::read_dir(repository.join("_control"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
+    fs::remove_dir_all(root.join(format!("monthly-usage/{month}"))).unwrap();
+    let incomplete = try_get(&server, &format!("/v1/billing/costs?month={month}")).await;
+    assert!(problem(incomplete).await.detail.contains("segments"));
 
     use_repository(&server, "first", 400).await;
     pass_days(&server, 1).await;
