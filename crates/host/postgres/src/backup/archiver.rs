@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dujiang_api::versioned_secret::FIRST_VERSION;
 use dujiang_api::{Lsn, Position};
 use dujiang_database::report::BackupStatus;
 use dujiang_database::series::{BackupSet, BackupType, Series};
@@ -16,7 +17,7 @@ use jiff::Timestamp;
 use tokio::sync::Notify;
 
 use super::copies::ACTIVATED_FILE;
-use super::info::{GAP, VERIFIED};
+use super::info::{GAP, SUPERSEDES, VERIFIED};
 use super::pgbackrest::{Repository, display};
 use super::stanzas::{parse_stanza_name, stanza_name};
 use crate::error::{PostgresError, file_error};
@@ -215,7 +216,20 @@ impl Archiver {
                 .newest_part
                 .as_ref()
                 .filter(|_| progress.archive_error.is_none());
-            series.and_then(|series| series.due(&self.repository.spec.schedule, Timestamp::now()))
+            series.and_then(|series| {
+                // A primary can fail between the first backup under a new key and the end of the overlap.
+                let is_unfinished = progress
+                    .secret_version
+                    .is_some_and(|oldest| oldest < parse_stanza_name(&series.name).1)
+                    && series
+                        .backups
+                        .last()
+                        .is_some_and(|backup| !backup.has_checksum_errors);
+
+                series
+                    .due(&self.repository.spec.schedule, Timestamp::now())
+                    .or(is_unfinished.then_some(BackupType::Full))
+            })
         };
         match due.filter(|_| self.backup.try_lock().is_ok()) {
             Some(kind) => self.back_up(kind).await.map(Some),
@@ -272,14 +286,21 @@ impl Archiver {
 
         // A damaged backup must not displace an intact one.
         if !backup.has_checksum_errors {
-            self.supersede(stanza).await?;
+            self.supersede(stanza, &backup.label).await?;
         }
         Ok(backup)
     }
 
     /// Ends archiving under the keys before that of `stanza`, which has a new backup, and applies the retention.
-    async fn supersede(&self, stanza: &str) -> Result<(), PostgresError> {
+    async fn supersede(&self, stanza: &str, label: &str) -> Result<(), PostgresError> {
         let (_, version) = parse_stanza_name(stanza);
+        if version > FIRST_VERSION {
+            let _catalog = self.catalog.lock().await;
+            self.repository
+                .annotate(stanza, label, &format!("{SUPERSEDES}=true"))
+                .await?;
+        }
+
         if let Some(cursor) = self.cursor.lock().await.as_mut() {
             cursor
                 .destinations
@@ -334,8 +355,11 @@ impl Archiver {
 
         let parts = repository.parts(&series).await?;
         let mut versions = BTreeSet::new();
-        for part in parts.split_after(1).0 {
+        for part in &parts.0 {
             versions.insert(parse_stanza_name(&part.series.name).1);
+            if part.supersedes_earlier {
+                break;
+            }
         }
 
         // An earlier primary may have learned of a rotation before this host.

@@ -13,6 +13,8 @@ use crate::wal::{self, History};
 
 /// The annotation with the time of a successful test restore.
 pub(super) const VERIFIED: &str = "verified";
+/// Marks a backup after whose end the stanzas under earlier keys have a commit, so that they need no more WAL.
+pub(super) const SUPERSEDES: &str = "supersedes";
 /// Prefix of the annotation `gap-START=END`, which records WAL that is missing from the archive, in bytes.
 pub(super) const GAP: &str = "gap-";
 
@@ -134,6 +136,13 @@ impl Stanza {
     pub(super) fn backup_end(&self, label: &str) -> Option<Lsn> {
         let backup = self.backup.iter().find(|backup| backup.label == label)?;
         Some(backup.lsn.stop)
+    }
+
+    /// Whether a backup has the annotation [`SUPERSEDES`].
+    pub(super) fn supersedes_earlier(&self) -> bool {
+        self.backup
+            .iter()
+            .any(|backup| backup.annotation.contains_key(SUPERSEDES))
     }
 
     /// The label of the newest backup, whether or not it is restorable.

@@ -145,7 +145,11 @@ impl Repository {
             .backups
             .first()
             .and_then(|backup| stanza.backup_end(&backup.label));
-        Ok(SeriesPart { series, starts_at })
+        Ok(SeriesPart {
+            series,
+            starts_at,
+            supersedes_earlier: stanza.supersedes_earlier(),
+        })
     }
 
     /// Applies the retention to a series after a backup into `stanza`. An earlier stanza expires as a whole.

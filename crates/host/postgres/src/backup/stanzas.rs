@@ -32,6 +32,8 @@ pub(super) struct SeriesPart {
     pub(super) series: Series,
     /// The end of its first backup, up to which the WAL of the part before it must reach.
     pub(super) starts_at: Option<Lsn>,
+    /// Whether the parts before it need no more WAL.
+    pub(super) supersedes_earlier: bool,
 }
 
 impl SeriesPart {
@@ -55,7 +57,10 @@ impl SeriesParts {
         };
         let mut continued_at = None;
 
-        for SeriesPart { series, starts_at } in &self.0 {
+        for SeriesPart {
+            series, starts_at, ..
+        } in &self.0
+        {
             let ends_early = series.archived.map(|end| end.flushed) < continued_at;
             let later_gaps =
                 merged.backups.first().map_or(0, |next| next.later_gaps) + usize::from(ends_early);
@@ -123,6 +128,7 @@ mod tests {
                 ..Series::default()
             },
             starts_at: backups.first().map(|&second| Lsn(second.into())),
+            supersedes_earlier: false,
         }
     }
 

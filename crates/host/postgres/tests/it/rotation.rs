@@ -106,6 +106,11 @@ async fn every_time_stays_restorable_and_old_key_opens_nothing_new() {
     let status = archiver.status();
     assert_eq!((status.secret_version, status.windows.len()), (Some(2), 1));
 
+    // A later one writes nothing under the old key.
+    let successor = Archiver::new(repository.clone());
+    successor.archive(true).await.unwrap();
+    assert_eq!(successor.status().secret_version, Some(2));
+
     for (copy, target, base) in [
         ("during", RecoveryTarget::Time(during), &old),
         ("after", RecoveryTarget::Latest, &new),
