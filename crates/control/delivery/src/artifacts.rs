@@ -21,13 +21,13 @@ use dujiang_cluster::Cluster;
 use dujiang_pki::{KeyStore, ReleaseKey};
 use dujiang_release::pipeline::{PipelineSpec, subject_id};
 use dujiang_release::release::{REGISTRY_NAME, RegistrySpec, ReleaseOrigin, ReleaseSpec};
+use dujiang_service::disk_space::DiskSpace;
 use dujiang_service::{files, lock};
 use dujiang_standards::{Content, Enforcement, Finding, Input, SourceOptions};
 use dujiang_standards_service::{Evaluator, reject_blocking, rulebook, team_and_zone};
 use dujiang_store::Txn;
 use futures_util::{Stream, StreamExt as _};
 use jiff::Timestamp;
-use nix::sys::statvfs::statvfs;
 use tempfile::TempDir;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio::time::timeout;
@@ -305,9 +305,8 @@ pub(crate) async fn receive<E: std::error::Error>(
 
 /// Keeps a tenant's packages from filling the disk of the control store.
 fn check_free_space(dir: &Path) -> ApiResult<()> {
-    let disk = statvfs(dir).map_err(ApiError::internal)?;
-    let reserved = RESERVED_BYTES.min(disk.blocks() * disk.fragment_size() / 10);
-    if disk.blocks_available() * disk.fragment_size() < reserved {
+    let disk = DiskSpace::of(dir).map_err(ApiError::internal)?;
+    if disk.is_below(RESERVED_BYTES) {
         return Err(rejected(
             "the control host's disk is almost full; an operator must free space for packages",
         ));
@@ -333,8 +332,8 @@ fn check_share(cluster: &Cluster, scope: &Scope) -> ApiResult<()> {
         .map(|package| package.len())
         .sum();
 
-    let disk = statvfs(&store.dir).map_err(ApiError::internal)?;
-    if used > disk.blocks_available() * disk.fragment_size() {
+    let disk = DiskSpace::of(&store.dir).map_err(ApiError::internal)?;
+    if used > disk.available_bytes {
         return Err(rejected(format!(
             "the releases of {tenant} use {} MiB, which is more than the control host has left; delete unused applications \
              and pipelines, or ask an operator for a larger disk",

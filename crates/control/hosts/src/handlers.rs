@@ -57,7 +57,7 @@ async fn watch_assignment(
 }
 
 /// Records the state of the host's tasks and databases. Unlike the report that renews leases, it is sent only when it changes.
-#[utoipa::path(post, path = "/v1/agents/{host}/work/report", tag = "agents", params(("host" = String, Path,)),
+#[utoipa::path(post, path = "/v1/agents/{host}/assignment/report", tag = "agents", params(("host" = String, Path,)),
     request_body = Object, responses((status = 204)))]
 async fn report_work(
     State(app): State<App>,

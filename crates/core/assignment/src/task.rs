@@ -116,7 +116,7 @@ impl TaskState {
     }
 }
 
-/// Body of `POST /v1/agents/{host}/work/report`, which an agent sends to every control server when it changes.
+/// Body of `POST /v1/agents/{host}/assignment/report`, which an agent sends to every control server when it changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkReport {
     /// The session of the agent's other reports. This one counts only while those are fresh.

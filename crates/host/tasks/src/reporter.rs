@@ -36,7 +36,7 @@ impl WorkReporter {
     pub fn new(runner: &TaskRunner, server: Client, host: &HostId, session: &str) -> Self {
         Self {
             server,
-            path: format!("/v1/agents/{host}/work/report"),
+            path: format!("/v1/agents/{host}/assignment/report"),
             executor: Arc::clone(&runner.executor),
             states: runner.states.subscribe(),
             last: WorkReport {

@@ -6,15 +6,14 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use nix::sys::statvfs::statvfs;
-
 use super::cgroup::Cgroup;
+use crate::disk_space::DiskSpace;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Space that others free can hide what a program writes.
@@ -51,56 +50,40 @@ pub(super) struct DiskMonitor {
     pub(super) eviction: Arc<OnceLock<Eviction>>,
 }
 
-/// The state of a file system.
-struct FreeSpace {
-    bytes: u64,
-    inodes: u64,
-    is_under_pressure: bool,
-}
-
-impl FreeSpace {
-    fn of(dir: &Path) -> io::Result<Self> {
-        let disk = statvfs(dir)?;
-        let bytes = disk.blocks_available() * disk.fragment_size();
-        let reserved = RESERVED_BYTES.min(disk.blocks() * disk.fragment_size() / 10);
-
-        Ok(Self {
-            bytes,
-            inodes: disk.files_available(),
-            is_under_pressure: bytes < reserved,
-        })
-    }
-
-    fn bytes_lost_since(&self, earlier: &Self) -> u64 {
-        let by_inodes = earlier.inodes.saturating_sub(self.inodes) * FILE_BYTES_MIN;
-        earlier.bytes.saturating_sub(self.bytes).max(by_inodes)
-    }
+fn bytes_lost(earlier: DiskSpace, later: DiskSpace) -> u64 {
+    let bytes = earlier
+        .available_bytes
+        .saturating_sub(later.available_bytes);
+    let inodes = earlier
+        .available_inodes
+        .saturating_sub(later.available_inodes);
+    bytes.max(inodes * FILE_BYTES_MIN)
 }
 
 impl DiskMonitor {
     pub(super) fn start(self) -> io::Result<()> {
-        let initial = FreeSpace::of(&self.dirs[0])?;
+        let initial = DiskSpace::of(&self.dirs[0])?;
         thread::Builder::new()
             .name("disk".to_owned())
             .spawn(move || self.run(initial))
             .map(drop)
     }
 
-    fn run(&self, mut previous: FreeSpace) {
+    fn run(&self, mut previous: DiskSpace) {
         let mut unmeasured_bytes = 0;
         let mut measured_at = Instant::now();
         while self.cgroup.strong_count() > 0 {
             thread::sleep(POLL_INTERVAL);
-            let Ok(current) = FreeSpace::of(&self.dirs[0]) else {
+            let Ok(current) = DiskSpace::of(&self.dirs[0]) else {
                 continue;
             };
 
-            let limit = if current.is_under_pressure {
+            let limit = if current.is_below(RESERVED_BYTES) {
                 self.limit_bytes.min(PRESSURE_LIMIT_BYTES)
             } else {
                 self.limit_bytes
             };
-            unmeasured_bytes += current.bytes_lost_since(&previous);
+            unmeasured_bytes += bytes_lost(previous, current);
             previous = current;
 
             if unmeasured_bytes >= limit / MEASUREMENTS_PER_LIMIT

@@ -75,7 +75,7 @@ async fn preflight_check_round_trips() {
             ..WorkReport::default()
         };
         let request = server
-            .request(Method::POST, "/v1/agents/b/work/report")
+            .request(Method::POST, "/v1/agents/b/assignment/report")
             .json(&report);
         assert_eq!(request.send().await.unwrap().status(), 204);
     };

@@ -150,7 +150,7 @@ pub(super) const DENIED: &[&str] = &[
     "POST /v1/agents/{host}/report",
     "GET /v1/agents/{host}/watch",
     "GET /v1/agents/{host}/status",
-    "POST /v1/agents/{host}/work/report",
+    "POST /v1/agents/{host}/assignment/report",
     "GET /v1/agents/{host}/tasks/{id}/content",
     "GET /v1/agents/{host}/tasks/{id}/input",
     "GET /v1/agents/{host}/releases/{id}/content",
