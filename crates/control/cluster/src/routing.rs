@@ -100,8 +100,9 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
         .get(&placement.host)?
         .spec
         .socket(placement.port);
-    let is_open =
-        matches!(status.phase, Phase::Serving | Phase::Holding { .. }) && !status.is_fenced();
+    let is_open = matches!(status.phase, Phase::Serving | Phase::Holding { .. })
+        && !status.is_fenced()
+        && status.closed.is_none();
 
     (has_sidecars && is_open).then(|| DatabaseRoute {
         dc: status.home.clone(),

@@ -33,10 +33,7 @@ impl Controller for TaskCollector {
                 queue.add(&change.key);
             }
             Event::Changed(change) if change.plural() == OperationSpec::PLURAL => {
-                let key = records::operation_key(change.id());
-                if cluster.cache().record(&key).is_some() {
-                    queue.add(key);
-                }
+                queue.add_all(records::keys_of(&cluster.cache(), change.id()));
             }
             _ => {}
         }

@@ -91,7 +91,11 @@ impl Interest {
             | ObjectStoreSpec::PLURAL
             | TombstoneSpec::PLURAL
             | REVOKED_HOSTS => self.is_global = true,
-            OperationSpec::PLURAL => self.add_task(catalog, &records::operation_key(id)),
+            OperationSpec::PLURAL => {
+                for key in records::keys_of(&catalog.cache, id) {
+                    self.add_task(catalog, &key);
+                }
+            }
             _ if change.key.starts_with(TASKS_PREFIX) => self.add_task(catalog, &change.key),
             _ => {}
         }

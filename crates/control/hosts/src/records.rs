@@ -48,6 +48,21 @@ pub(crate) fn operation_key(operation: &str) -> String {
     format!("{TASKS_PREFIX}operations/{operation}")
 }
 
+/// The key of one of the tasks that an operation runs in parallel. Each part has one task at a time.
+pub(crate) fn part_key(operation: &str, part: &str) -> String {
+    format!("{}/{part}", operation_key(operation))
+}
+
+/// The keys of an operation's stored tasks.
+pub(crate) fn keys_of(cache: &ResourceCache, operation: &str) -> Vec<String> {
+    let prefix = part_key(operation, "");
+    cache
+        .records(&prefix)
+        .chain(cache.record(&operation_key(operation)))
+        .map(|record| record.entry.key.clone())
+        .collect()
+}
+
 /// `None` for a corrupt record, which the collector removes.
 pub(crate) fn decode(record: &Record) -> Option<Task> {
     tolerant::from_slice(&record.entry.value).ok()

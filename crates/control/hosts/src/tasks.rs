@@ -97,8 +97,19 @@ pub async fn assign(
     work: Work,
 ) -> ApiResult<Option<String>> {
     let key = records::operation_key(operation.id());
+    assign_at(cluster, operation, &key, label, hosts, work).await
+}
+
+async fn assign_at(
+    cluster: &Cluster,
+    operation: &Operation,
+    key: &str,
+    label: &str,
+    hosts: BTreeSet<HostId>,
+    work: Work,
+) -> ApiResult<Option<String>> {
     let cache = cluster.cache();
-    let record = cache.record(&key);
+    let record = cache.record(key);
     if let Some(task) = record.and_then(records::decode)
         && task.label == label
         && task.hosts == hosts
@@ -114,7 +125,7 @@ pub async fn assign(
 
     // The second check keeps a deposed leader from bringing back the task of an earlier step.
     let revision = record.map_or(Revision(0), |record| record.entry.revision);
-    let txn = replace(&key, revision, &task)?.check(operation.key(), operation.metadata.revision);
+    let txn = replace(key, revision, &task)?.check(operation.key(), operation.metadata.revision);
 
     Ok(records::commit(cluster, txn).await?.then_some(task.id))
 }
@@ -131,9 +142,35 @@ pub async fn poll(
     work: Work,
 ) -> ApiResult<TaskState> {
     let key = records::operation_key(operation.id());
-    let earlier = cluster.cache().record(&key).and_then(records::decode);
+    poll_at(cluster, operation, &key, label, host, work).await
+}
 
-    match assign(cluster, operation, label, [host.clone()].into(), work).await? {
+/// Like [`poll`], for one of several tasks that run in parallel. `part` tells them apart, for example by a unit's id.
+///
+/// Only another label or host for the same part runs the task again; [`repeat`] and [`withdraw`] do not affect it.
+pub async fn poll_part(
+    cluster: &Cluster,
+    operation: &Operation,
+    part: &str,
+    label: &str,
+    host: &HostId,
+    work: Work,
+) -> ApiResult<TaskState> {
+    let key = records::part_key(operation.id(), part);
+    poll_at(cluster, operation, &key, label, host, work).await
+}
+
+async fn poll_at(
+    cluster: &Cluster,
+    operation: &Operation,
+    key: &str,
+    label: &str,
+    host: &HostId,
+    work: Work,
+) -> ApiResult<TaskState> {
+    let earlier = cluster.cache().record(key).and_then(records::decode);
+
+    match assign_at(cluster, operation, key, label, [host.clone()].into(), work).await? {
         Some(id) if earlier.is_some_and(|task| task.id == id) => Ok(state(cluster, host, &id)),
         Some(id) => Ok(wait(cluster, host, &id, FIRST_WAIT).await),
         None => Ok(TaskState::Running(Value::Null)),

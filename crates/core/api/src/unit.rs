@@ -125,12 +125,12 @@ impl Unit {
             .or(self.spec.version.as_deref())
     }
 
-    /// The generation and the slots of the primary's fence, once the unit has taken part in a transfer.
+    /// The generation and the slots of the primary's fence, once the unit has been closed or has taken part in a transfer.
     pub fn fenced_slots(&self) -> Option<(u64, &[SlotRange])> {
         let generation = self.metadata.generation + self.status.ownership.as_ref()?.generation;
         Some((
             generation,
-            if self.status.is_fenced() {
+            if self.status.is_fenced() || self.status.closed.is_some() {
                 &[]
             } else {
                 &self.spec.slots
@@ -284,6 +284,19 @@ pub struct Activation {
     pub at: Timestamp,
 }
 
+/// Why a unit serves no client, although its database runs and fails over as usual. Its fence admits no slot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Closure {
+    /// The cause, and what ends it.
+    pub reason: String,
+    /// The operation that reopens the unit when it ends, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<OperationId>,
+    /// When the unit was closed.
+    #[schema(value_type = String, format = DateTime)]
+    pub since: Timestamp,
+}
+
 /// The controller's decisions about a unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnitStatus {
@@ -334,6 +347,9 @@ pub struct UnitStatus {
     /// The last activation of a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activation: Option<Activation>,
+    /// Set while the unit waits for a restore, or one reconciles its application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub closed: Option<Closure>,
     /// The state of slot transfers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<Ownership>,
@@ -360,7 +376,7 @@ impl UnitStatus {
 
     /// Whether gateways must hold the unit's requests.
     pub fn holds(&self) -> bool {
-        self.phase.holds() || self.handover().is_some()
+        self.phase.holds() || self.handover().is_some() || self.closed.is_some()
     }
 
     /// The last exchange of databases with another unit, if any.

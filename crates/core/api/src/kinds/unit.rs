@@ -90,6 +90,7 @@ impl Kind for UnitSpec {
             unverified: Vec::new(),
             version: None,
             activation: None,
+            closed: None,
             ownership: None,
             password_generation: 0,
         }

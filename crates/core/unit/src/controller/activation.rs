@@ -77,6 +77,7 @@ pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestam
         timing: unit.status.timing,
         placement: unit.status.placement.clone(),
         version: unit.status.version.clone(),
+        closed: unit.status.closed.clone(),
         ownership: unit.status.ownership.clone(),
         password_generation: unit.status.password_generation,
         activation: Some(Activation {

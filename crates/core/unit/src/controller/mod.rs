@@ -5,6 +5,7 @@
 
 mod activation;
 mod change;
+pub mod closure;
 mod cutover;
 pub mod exchange;
 mod failover;

@@ -59,6 +59,7 @@ pub fn mark_stale(
         unverified: status.unverified.clone(),
         version: status.version.clone(),
         activation: status.activation.clone(),
+        closed: status.closed.clone(),
         ownership: status.ownership.clone(),
         password_generation: status.password_generation,
     }
@@ -166,6 +167,8 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
         let reason = "no replica has data; initializing the unit".to_owned();
         let initial = UnitStatus {
             placement: status.placement.clone(),
+            closed: status.closed.clone(),
+            ownership: status.ownership.clone(),
             ..spec.initial_status(view.wall)
         };
         return change(view, initial, reason).decide();
