@@ -1,5 +1,6 @@
 -- Customers and their KYC records.
 -- The server enforces the business rules; the constraints and triggers of this schema are a second line of defence.
+-- Foreign keys say ON DELETE RESTRICT, because the default doubles the queries for each row that a split deletes.
 
 -- Trigger function that rejects the statement. Its argument becomes the error's hint.
 CREATE FUNCTION reject_change() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -29,7 +30,7 @@ CREATE TABLE customers (
 -- The canonical document keys of the unit's customers.
 CREATE TABLE identities (
     identity text COLLATE "C" PRIMARY KEY,
-    customer text COLLATE "C" NOT NULL REFERENCES customers
+    customer text COLLATE "C" NOT NULL REFERENCES customers ON DELETE RESTRICT
 );
 CREATE INDEX identities_by_customer ON identities (customer);
 -- Assigns each document key to one customer of the whole bank, in the unit that the key's SHA-256 digest hashes to.
@@ -38,7 +39,7 @@ CREATE TABLE identity_claims (
     customer text COLLATE "C" NOT NULL
 );
 CREATE TABLE identity_documents (
-    customer text COLLATE "C" NOT NULL REFERENCES customers,
+    customer text COLLATE "C" NOT NULL REFERENCES customers ON DELETE RESTRICT,
     document integer NOT NULL CHECK (document > 0),
     -- The document as submitted, with its full number.
     details jsonb NOT NULL,
@@ -53,7 +54,7 @@ CREATE TRIGGER identity_documents_append_only BEFORE UPDATE OR DELETE OR TRUNCAT
 
 -- Related parties of a customer.
 CREATE TABLE relations (
-    customer text COLLATE "C" NOT NULL REFERENCES customers,
+    customer text COLLATE "C" NOT NULL REFERENCES customers ON DELETE RESTRICT,
     relation integer NOT NULL CHECK (relation > 0),
     kind text COLLATE "C" NOT NULL
         CHECK (kind IN ('legal_representative', 'authorised_signatory', 'beneficial_owner', 'guardian')),
@@ -73,7 +74,7 @@ CREATE TRIGGER relations_no_delete BEFORE DELETE OR TRUNCATE ON relations
 
 -- Customers without a valid identity document.
 CREATE TABLE kyc_expirations (
-    customer text COLLATE "C" PRIMARY KEY REFERENCES customers,
+    customer text COLLATE "C" PRIMARY KEY REFERENCES customers ON DELETE RESTRICT,
     -- First day without a valid document.
     since date NOT NULL,
     -- True if the current suspension was automatic; a new document then lifts it.

@@ -138,7 +138,7 @@ $$;
 -- Balance updates must stay HOT: no index covers a balance, and half of each page is free.
 CREATE TABLE accounts (
     account text COLLATE "C" PRIMARY KEY,
-    customer text COLLATE "C" NOT NULL REFERENCES customers,
+    customer text COLLATE "C" NOT NULL REFERENCES customers ON DELETE RESTRICT,
     currency text COLLATE "C" NOT NULL,
     -- The lowest permitted balance.
     limit_minor bigint NOT NULL,

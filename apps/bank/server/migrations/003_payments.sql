@@ -62,7 +62,7 @@ CREATE TRIGGER holds_stamp_end BEFORE UPDATE ON holds
     FOR EACH ROW WHEN (OLD.state = 'open' AND NEW.state <> 'open') EXECUTE FUNCTION stamp_hold_end();
 
 CREATE TABLE account_blocks (
-    account text COLLATE "C" NOT NULL REFERENCES accounts,
+    account text COLLATE "C" NOT NULL REFERENCES accounts ON DELETE RESTRICT,
     block integer NOT NULL CHECK (block > 0),
     scope text COLLATE "C" NOT NULL CHECK (scope IN ('debits', 'credits', 'all')),
     -- The originator, who alone may lift the block.

@@ -36,7 +36,7 @@ $$;
 
 -- Accounts that were overdrawn at the last end of day.
 CREATE TABLE overdrafts (
-    account text COLLATE "C" PRIMARY KEY REFERENCES accounts,
+    account text COLLATE "C" PRIMARY KEY REFERENCES accounts ON DELETE RESTRICT,
     -- First day of the continuous overdraft.
     since date NOT NULL,
     -- Risk classification.
@@ -46,14 +46,14 @@ CREATE TABLE overdrafts (
 
 -- The account that receives uncapitalized interest and the principal of a time deposit.
 CREATE TABLE payees (
-    account text COLLATE "C" PRIMARY KEY REFERENCES accounts,
-    paid_to text COLLATE "C" NOT NULL REFERENCES accounts CHECK (paid_to <> account)
+    account text COLLATE "C" PRIMARY KEY REFERENCES accounts ON DELETE RESTRICT,
+    paid_to text COLLATE "C" NOT NULL REFERENCES accounts ON DELETE RESTRICT CHECK (paid_to <> account)
 );
 CREATE INDEX payees_by_payee ON payees (paid_to);
 
 -- Contract versions of time deposits. Past versions are retained, because end-of-day postings derive from them.
 CREATE TABLE time_deposits (
-    account text COLLATE "C" NOT NULL REFERENCES accounts,
+    account text COLLATE "C" NOT NULL REFERENCES accounts ON DELETE RESTRICT,
     since date NOT NULL,
     -- Null once fully paid out.
     contract jsonb,
@@ -62,7 +62,7 @@ CREATE TABLE time_deposits (
 
 -- A loan account has a negative balance.
 CREATE TABLE loan_agreements (
-    account text COLLATE "C" PRIMARY KEY REFERENCES accounts,
+    account text COLLATE "C" PRIMARY KEY REFERENCES accounts ON DELETE RESTRICT,
     -- For a credit line, the limit.
     principal_minor bigint NOT NULL CHECK (principal_minor > 0),
     -- Repayment method, rate, penalty terms and allocation order.
@@ -76,7 +76,7 @@ CREATE TRIGGER loan_agreements_append_only BEFORE DELETE OR TRUNCATE ON loan_agr
 
 -- Updated in place once a day.
 CREATE TABLE loan_state (
-    account text COLLATE "C" PRIMARY KEY REFERENCES loan_agreements,
+    account text COLLATE "C" PRIMARY KEY REFERENCES loan_agreements ON DELETE RESTRICT,
     -- The first day not yet processed.
     until date NOT NULL,
     penalty_minor bigint NOT NULL,
@@ -91,7 +91,7 @@ CREATE TABLE loan_state (
 ) WITH (fillfactor = 45);
 
 CREATE TABLE repayment_schedule (
-    account text COLLATE "C" NOT NULL REFERENCES loan_agreements,
+    account text COLLATE "C" NOT NULL REFERENCES loan_agreements ON DELETE RESTRICT,
     instalment smallint NOT NULL CHECK (instalment > 0),
     -- Start of the interest period.
     from_day date NOT NULL,
@@ -114,7 +114,7 @@ CREATE TABLE repayment_schedule (
 
 -- The drawn amount of a credit line and its interest since the last bill. Bills are rows of repayment_schedule.
 CREATE TABLE credit_state (
-    account text COLLATE "C" PRIMARY KEY REFERENCES loan_agreements,
+    account text COLLATE "C" PRIMARY KEY REFERENCES loan_agreements ON DELETE RESTRICT,
     drawn_minor bigint NOT NULL CHECK (drawn_minor >= 0),
     period date NOT NULL,
     exact_minor bigint NOT NULL,
@@ -125,7 +125,7 @@ CREATE TABLE credit_state (
 CREATE TABLE receivables (
     -- The originating posting.
     posting uuid PRIMARY KEY,
-    account text COLLATE "C" NOT NULL REFERENCES accounts,
+    account text COLLATE "C" NOT NULL REFERENCES accounts ON DELETE RESTRICT,
     since date NOT NULL,
     amount_minor bigint NOT NULL CHECK (amount_minor > 0),
     open_minor bigint NOT NULL CHECK (open_minor BETWEEN 0 AND amount_minor)

@@ -12,9 +12,9 @@ CREATE TABLE splits (
     lost int4multirange NOT NULL,
     -- In the new unit, the last entry number that the old one booked; null in the old unit.
     inherited_through bigint,
-    -- The cleanup's positions: the last customer and the last entry that it has examined.
+    -- The cleanup's positions: the last customer and the last posting that it has examined.
     examined_customer text COLLATE "C" NOT NULL DEFAULT '',
-    examined_entry bigint NOT NULL DEFAULT 0,
+    examined_posting uuid DEFAULT '00000000-0000-0000-0000-000000000000', -- null once all are
     is_cleaned_up boolean NOT NULL DEFAULT false
 );
 
@@ -93,42 +93,56 @@ BEGIN
 END
 $$;
 
+-- Deletes the inherited postings in a range of IDs that concern no account of the new unit.
+CREATE FUNCTION delete_foreign_postings(pending splits, through uuid) RETURNS void LANGUAGE plpgsql
+    -- The planner cannot know that a posting's range of entries is short, and would scan all entries for each batch.
+    SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off
+    SET enable_material = off AS $$
+DECLARE
+    foreign_postings uuid[];
+BEGIN
+    WITH deleted AS (
+        DELETE FROM postings
+        WHERE posting > pending.examined_posting AND posting <= through AND first_entry <= pending.inherited_through
+            -- Vouchers are kept, because they are reversed in the unit that owns their member's name.
+            AND NOT coalesce(account_slot(account) <@ pending.kept, kind IN ('voucher', 'reversal'))
+            AND NOT EXISTS (
+                SELECT FROM entries_between(first_entry, last_entry) AS leg
+                WHERE leg.booking_day = postings.booking_day AND account_slot(leg.account) <@ pending.kept)
+        RETURNING posting, first_entry, last_entry
+    ), legs AS (
+        DELETE FROM entries USING deleted WHERE entry BETWEEN first_entry AND last_entry AND entries.posting = deleted.posting
+    )
+    SELECT array_agg(posting) INTO foreign_postings FROM deleted;
+
+    DELETE FROM exchanges WHERE posting = ANY (foreign_postings);
+    DELETE FROM payments_in WHERE posting = ANY (foreign_postings);
+    DELETE FROM payments_out WHERE posting = ANY (foreign_postings);
+    DELETE FROM recalls WHERE posting = ANY (foreign_postings);
+END
+$$;
+
 -- Deletes one batch, and returns whether more remain. Background jobs wait until none does.
 CREATE FUNCTION clean_up_split() RETURNS boolean LANGUAGE plpgsql SET jit = off AS $$
 DECLARE
     pending splits;
     batch text[];
-    through bigint;
-    foreign_postings uuid[];
+    through uuid;
 BEGIN
     SELECT * INTO pending FROM splits WHERE NOT is_cleaned_up FOR UPDATE;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
-    batch := ARRAY(SELECT customer FROM customers WHERE customer > pending.examined_customer ORDER BY customer LIMIT 500);
+    batch := ARRAY(SELECT customer FROM customers WHERE customer > pending.examined_customer ORDER BY customer LIMIT 2000);
     IF batch <> '{}' THEN
         PERFORM delete_customers(ARRAY(SELECT customer FROM unnest(batch) AS customer WHERE customer_slot(customer) <@ pending.lost));
         UPDATE splits SET examined_customer = batch[cardinality(batch)] WHERE split = pending.split;
         RETURN true;
     END IF;
-    IF pending.examined_entry < pending.inherited_through THEN
-        through := least(pending.examined_entry + 5000, pending.inherited_through);
-        -- Vouchers are kept, because they are reversed in the unit that owns their member's name.
-        foreign_postings := ARRAY(
-            SELECT posting FROM entries JOIN postings USING (posting)
-            WHERE entry > pending.examined_entry AND entry <= through AND entry = first_entry
-                AND NOT coalesce(account_slot(postings.account) <@ pending.kept, kind IN ('voucher', 'reversal'))
-                AND NOT EXISTS (
-                    SELECT FROM entries_between(first_entry, last_entry) AS leg
-                    WHERE leg.booking_day = postings.booking_day AND account_slot(leg.account) <@ pending.kept));
-        WITH deleted AS (DELETE FROM postings WHERE posting = ANY (foreign_postings) RETURNING *)
-        DELETE FROM entries WHERE entry = ANY (ARRAY(
-            SELECT entry FROM deleted, entries_between(first_entry, last_entry) AS leg WHERE leg.posting = deleted.posting));
-        DELETE FROM exchanges WHERE posting = ANY (foreign_postings);
-        DELETE FROM payments_in WHERE posting = ANY (foreign_postings);
-        DELETE FROM payments_out WHERE posting = ANY (foreign_postings);
-        DELETE FROM recalls WHERE posting = ANY (foreign_postings);
-        UPDATE splits SET examined_entry = through WHERE split = pending.split;
+    IF pending.inherited_through IS NOT NULL AND pending.examined_posting IS NOT NULL THEN
+        through := (SELECT posting FROM postings WHERE posting > pending.examined_posting ORDER BY posting OFFSET 10000 LIMIT 1);
+        PERFORM delete_foreign_postings(pending, coalesce(through, 'ffffffff-ffff-ffff-ffff-ffffffffffff'));
+        UPDATE splits SET examined_posting = through WHERE split = pending.split;
         RETURN true;
     END IF;
     DELETE FROM payment_claims WHERE slot <@ pending.lost;
