@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from dujiang import READY_S
 from ledger.bank import Bank
@@ -40,7 +41,7 @@ def measure(runs):
         for _ in range(runs):
             seconds["ours"].append(timed(lambda: bank.run("db", "restore", UNIT, "--name", "measured")))
             bank.run("db", "delete-copy", UNIT, "measured")
-            seconds["peer"].append(bare_restore(bank, repository))
+            seconds["peer"].append(bare_restore(bank, repository, [UNIT]))
     return {"transfers_per_second": rates, "restore_seconds": seconds, "database_bytes": backup["bytes"]}
 
 
@@ -50,8 +51,8 @@ def timed(action):
     return time.monotonic() - started_at
 
 
-def backup_status(bank):
-    view = json.loads(bank.run("db", "list", "-o", "json"))[UNIT]
+def backup_status(bank, unit=UNIT):
+    view = json.loads(bank.run("db", "list", "-o", "json"))[unit]
     return view["replicas"][view["home"]]["backups"]
 
 
@@ -73,30 +74,45 @@ def stop_archiving(bank):
     bank.run("delete", "backuprepository", "default")
 
 
-def bare_restore(bank, repository):
-    """Seconds until a server that pgBackRest has restored accepts writes."""
-    directory = bank.data.with_name("bare")
-    directory.mkdir(0o700)
-    shutil.chown(directory, "postgres")
-    passphrase = json.loads((bank.data / "dc/chengdu-1/keyring.json").read_text())["passwords"][UNIT]["dujiang_backup"][0]["value"]
-    options = {"STANZA": backup_status(bank)["series"]["name"], "PG1_PATH": directory / "data", "REPO1_PATH": repository / UNIT,
-               "REPO1_CIPHER_TYPE": "aes-256-cbc", "REPO1_CIPHER_PASS": passphrase, "LOG_LEVEL_FILE": "off", "SPOOL_PATH": directory}
-    environment = {"PATH": os.environ["PATH"], **{f"PGBACKREST_{name}": str(value) for name, value in options.items()}}
+def bare_restore(bank, repository, units, *options):
+    """Seconds until the servers that pgBackRest restores concurrently all accept writes."""
+    servers = [BareServer(bank, repository, unit) for unit in units]
+    try:
+        with ThreadPoolExecutor(len(servers)) as pool:
+            return timed(lambda: list(pool.map(lambda server: server.restore(options), servers)))
+    finally:
+        for server in servers:
+            server.remove()
 
-    def run(*command):
-        subprocess.run(command, user="postgres", env=environment, cwd=directory, check=True, stdout=subprocess.DEVNULL)
 
-    def restore():
-        run("pgbackrest", "--no-config", "restore")
-        settings = f"-c listen_addresses= -c unix_socket_directories={directory} -c hot_standby=off -c shared_buffers=512MB"
-        run(PG_BIN / "pg_ctl", "start", "-D", "data", "-l", "log", "-o", settings)
+class BareServer:
+    """A unit's database, restored without the platform."""
+
+    def __init__(self, bank, repository, unit):
+        self._directory = directory = bank.data.with_name(f"bare-{unit}")
+        directory.mkdir(0o700)
+        shutil.chown(directory, "postgres")
+        passphrase = json.loads((bank.data / "dc/chengdu-1/keyring.json").read_text())["passwords"][unit]["dujiang_backup"][0]["value"]
+        options = {"STANZA": backup_status(bank, unit)["series"]["name"], "PG1_PATH": directory / "data", "REPO1_PATH": repository / unit,
+                   "REPO1_CIPHER_TYPE": "aes-256-cbc", "REPO1_CIPHER_PASS": passphrase, "LOG_LEVEL_FILE": "off", "SPOOL_PATH": directory}
+        self._environment = {"PATH": os.environ["PATH"], **{f"PGBACKREST_{name}": str(value) for name, value in options.items()}}
+
+    def _run(self, *command, check=True):
+        subprocess.run(command, user="postgres", env=self._environment, cwd=self._directory, check=check, stdout=subprocess.DEVNULL)
+
+    def restore(self, options):
+        """Returns when the server accepts writes."""
+        self._run("pgbackrest", "--no-config", *options, "restore")
+        settings = f"-c listen_addresses= -c unix_socket_directories={self._directory} -c hot_standby=off -c shared_buffers=512MB"
+        self._run(PG_BIN / "pg_ctl", "start", "-D", "data", "-l", "log", "-o", settings)
+
+        log = self._directory / "log"
         deadline = time.monotonic() + READY_S
-        while "ready to accept connections" not in (directory / "log").read_text():
+        while "ready to accept connections" not in log.read_text():
             if time.monotonic() > deadline:
-                raise TimeoutError((directory / "log").read_text())
+                raise TimeoutError(log.read_text())
             time.sleep(0.05)
 
-    elapsed = timed(restore)
-    run(PG_BIN / "pg_ctl", "stop", "-D", "data")
-    shutil.rmtree(directory)
-    return elapsed
+    def remove(self):
+        self._run(PG_BIN / "pg_ctl", "stop", "-D", "data", check=False)
+        shutil.rmtree(self._directory)

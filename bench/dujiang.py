@@ -1,5 +1,6 @@
 """Starts and controls a Dujiang platform of release binaries, with a temporary directory and private loopback networks."""
 
+import datetime
 import functools
 import json
 import os
@@ -186,6 +187,12 @@ class Dujiang:
             count, sum_kib = kinds.get(kind, (0, 0))
             kinds[kind] = (count + 1, sum_kib + kib)
         return kinds
+
+
+def timeline(operation, origin):
+    """The seconds from an operation's event `origin` to the last event of each name."""
+    times = {event["name"]: datetime.datetime.fromisoformat(event["at"]) for event in operation["status"]["events"] if event["name"] != "waiting"}
+    return {name: round((at - times[origin]).total_seconds(), 1) for name, at in times.items()}
 
 
 def _is_healthy(view):
