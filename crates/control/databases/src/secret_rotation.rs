@@ -38,7 +38,12 @@ impl KeyConsumer for DatabaseSecrets {
                 Stage::Trust if unit.status.link().is_some() => Some(
                     "its upgrade or split must end first; see `dujiang db finalize`".to_owned(),
                 ),
-                Stage::Use if !is_excused => outdated_part(&agents::view(&ctx.app, unit), active),
+                Stage::Use if !is_excused => {
+                    let mut view = agents::view(&ctx.app, unit);
+                    // The leftover of a failed transfer may never have archived.
+                    view.repository.take_if(|_| unit.is_transfer_target());
+                    outdated_part(&view, active)
+                }
                 _ => None,
             };
             pending.extend(obstacle.map(|obstacle| format!("{id}: {obstacle}")));

@@ -125,6 +125,11 @@ impl Unit {
             .or(self.spec.version.as_deref())
     }
 
+    /// Whether it only receives the data of another unit, and so has no commit of its own to lose.
+    pub fn is_transfer_target(&self) -> bool {
+        self.spec.slots.is_empty() && self.status.link().is_none_or(|link| !link.is_upgrade)
+    }
+
     /// The generation and the slots of the primary's fence, once the unit has been closed or has taken part in a transfer.
     pub fn fenced_slots(&self) -> Option<(u64, &[SlotRange])> {
         let generation = self.metadata.generation + self.status.ownership.as_ref()?.generation;

@@ -141,11 +141,14 @@ impl Metrics {
                     .maintenance()
                     .and_then(|maintenance| maintenance.report()?.backups)
                     .unwrap_or_default();
-                for (family, (_, _, time)) in backups.iter_mut().zip(BACKUP_GAUGES) {
-                    family.add(
-                        vec![unit()],
-                        time(&status).map_or(0, Timestamp::as_second) as f64,
-                    );
+                if handle
+                    .maintenance()
+                    .is_none_or(|maintenance| !maintenance.is_transfer_target())
+                {
+                    for (family, (_, _, time)) in backups.iter_mut().zip(BACKUP_GAUGES) {
+                        let seconds = time(&status).map_or(0, Timestamp::as_second);
+                        family.add(vec![unit()], seconds as f64);
+                    }
                 }
 
                 failing.add(vec![unit()], status.error.is_some().into());

@@ -79,6 +79,12 @@ impl Maintenance {
             .cloned()
     }
 
+    /// See [`Unit::is_transfer_target`].
+    pub(crate) fn is_transfer_target(&self) -> bool {
+        self.unit(&self.resources.borrow())
+            .is_some_and(|unit| unit.is_transfer_target())
+    }
+
     /// The latest report, without any I/O. `None` before the first inspection.
     pub(crate) fn report(&self) -> Option<DatabaseReport> {
         let inspection = lock(&self.inspection).clone()?;

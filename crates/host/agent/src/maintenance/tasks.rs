@@ -166,6 +166,12 @@ impl Maintenance {
         let archiver = Arc::new(Archiver::new(Repository::new(self.replica.clone(), spec)));
         self.archiver.send_replace(Some(archiver.clone()));
 
+        // No restore needs the WAL from before the first backup. That of a transfer's initial copy exceeds the database in size,
+        // so archiving begins with the backup that the transfer requests afterwards.
+        while self.is_transfer_target() && archiver.status().series.is_none() {
+            sleep(ARCHIVE_INTERVAL).await;
+        }
+
         let archive_wal = async {
             let mut flush_at = Instant::now();
             loop {
