@@ -5,6 +5,7 @@ use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_assignment::Assignment;
 use dujiang_database::command::{Command, CopyEndpoint, CopyProgress, TransferCommand};
 use dujiang_database::discard::Activity;
+use dujiang_database::reconciliation::ReconciliationReport;
 use dujiang_database::report::{
     BackupStatus, DatabaseCopy, DatabaseReport, REPLACED_COPY_PREFIX, VERIFICATION_COPY,
 };
@@ -95,6 +96,7 @@ impl Replica<'_> {
                 .collect(),
             version: Some(version),
             bytes: Some(1),
+            unresolved: None,
             secret_version: SECRET_VERSION,
             backups: self.backup_status().ok(),
             copies,
@@ -148,6 +150,16 @@ impl Replica<'_> {
                     self.open(copy)?;
                 }
                 return Ok(json!(Activity::default()));
+            }
+            Command::Reconcile(reconciliation) => {
+                self.open(&reconciliation.copy)?;
+                return Ok(json!(ReconciliationReport {
+                    is_complete: reconciliation.is_complete(),
+                    ..ReconciliationReport::default()
+                }));
+            }
+            Command::CheckCopy(reconciliation) => {
+                self.open(&reconciliation.copy)?;
             }
             Command::Transfer {
                 revision,

@@ -154,6 +154,20 @@ impl Catalog {
 
     fn with_passwords(&self, mut work: Work) -> Work {
         if let Work::Database {
+            command: Command::Reconcile(reconciliation) | Command::CheckCopy(reconciliation),
+            ..
+        } = &mut work
+        {
+            for peer in &mut reconciliation.peers {
+                let password = self
+                    .keys
+                    .keyring()
+                    .password(&peer.publisher.unit, MAINTENANCE_DATABASE_ROLE);
+                peer.publisher.maintenance_password = Secret(password);
+            }
+        }
+
+        if let Work::Database {
             command: Command::Transfer { step, .. },
             ..
         } = &mut work

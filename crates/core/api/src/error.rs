@@ -91,6 +91,7 @@ error_codes! {
         OutcomeUnknown = "outcome.unknown", 504, "The outcome is unknown; retry with the same Idempotency-Key";
         IdempotencyKeyMissing = "idempotency.key_missing", 400, "The request needs an Idempotency-Key";
         IdempotencyKeyReused = "idempotency.key_reused", 422, "The Idempotency-Key was used with another request";
+        IdempotencyDiscarded = "idempotency.discarded", 409, "A restore has discarded the request with this Idempotency-Key";
         IdempotencyInProgress = "idempotency.in_progress", 409, "A request with this Idempotency-Key is in progress";
         Forbidden = "identity.forbidden", 403, "Permission denied";
         TokenRequired = "token.required", 401, "An access token is required";

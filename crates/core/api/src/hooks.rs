@@ -29,6 +29,9 @@ pub struct HooksSpec {
     /// The SQL functions that a split calls. Without them, the application's units cannot be split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub split: Option<SplitHooks>,
+    /// The SQL functions that a restore calls, so that the units agree before they reopen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reconcile: Option<ReconcileHooks>,
     /// Access to its import API. Without it, nothing can be migrated to the application.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub import: Option<ImportAccess>,
@@ -58,6 +61,22 @@ pub struct SplitHooks {
     pub cleanup: String,
 }
 
+/// Names of the SQL functions that reconcile a restored unit with the application's other databases.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReconcileHooks {
+    /// `(request jsonb) RETURNS TABLE (kind text, key text, body jsonb)`. It runs read-only in each other database, and
+    /// returns the facts that the restored unit needs.
+    pub export: String,
+    /// `(request jsonb) RETURNS TABLE (outcome text, kind text, count bigint)`. It applies the facts in
+    /// `pg_temp.restore_facts` to the restored unit, and must be idempotent. An error aborts the restore.
+    pub apply: String,
+    /// `(request jsonb) RETURNS SETOF text`. It compares the reconciled unit with new facts. Any row aborts the restore.
+    pub check: String,
+    /// `() RETURNS bigint`. It counts the discrepancies that await a correction, and is polled.
+    pub unresolved: String,
+}
+
 impl HooksSpec {
     /// Returns the validation errors, each starting with the field's name.
     pub fn validate(&self) -> Vec<String> {
@@ -82,18 +101,28 @@ impl HooksSpec {
             }
         }
 
-        for (field, name) in self
-            .split
-            .iter()
-            .flat_map(|split| [("prepare", &split.prepare), ("cleanup", &split.cleanup)])
-        {
+        let split = self.split.iter().flat_map(|hooks| {
+            [
+                ("split", "prepare", &hooks.prepare),
+                ("split", "cleanup", &hooks.cleanup),
+            ]
+        });
+        let reconcile = self.reconcile.iter().flat_map(|hooks| {
+            [
+                ("reconcile", "export", &hooks.export),
+                ("reconcile", "apply", &hooks.apply),
+                ("reconcile", "check", &hooks.check),
+                ("reconcile", "unresolved", &hooks.unresolved),
+            ]
+        });
+        for (group, field, name) in split.chain(reconcile) {
             if name.is_empty()
                 || !name
                     .bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(&byte))
             {
                 errors.push(format!(
-                    "split.{field}: must be the name of an SQL function, such as public.{field}"
+                    "{group}.{field}: must be the name of an SQL function, such as public.{field}"
                 ));
             }
         }
@@ -152,6 +181,8 @@ mod tests {
         };
         assert_eq!(errors(r#"{"workload": ["a"], "checker": ["b"]}"#), "");
         assert!(errors(r#"{"workload": ["a"]}"#).starts_with("checker:"));
+        let injection = r#"{"reconcile": {"export": "a", "apply": "b(); --", "check": "c", "unresolved": "d"}}"#;
+        assert!(errors(injection).starts_with("reconcile.apply:"));
         assert!(errors(r#"{"smoke_test": [""]}"#).starts_with("smoke_test:"));
         assert!(errors(r#"{"token": {"claims": {"aud": "other"}}}"#).starts_with("token.claims:"));
     }

@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 
 use dujiang_api::migration::Migration;
-use dujiang_api::protocol::Secret;
-use dujiang_api::{DcId, Epoch, Revision, SlotRange, UnitId};
+use dujiang_api::{DcId, Epoch, Revision, SlotRange};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use crate::publisher::Publisher;
+use crate::reconciliation::Reconciliation;
 use crate::series::RecoveryTarget;
 
 /// A command. All but `CancelSession` are safe to repeat, because one that an agent's restart interrupts starts over.
@@ -66,6 +67,10 @@ pub enum Command {
     },
     /// Returns every `DatabaseSession`.
     ListSessions,
+    /// Reconciles a copy with the application's other databases. Returns the `ReconciliationReport`.
+    Reconcile(Box<Reconciliation>),
+    /// Runs the application's checks on a copy, once all copies are reconciled.
+    CheckCopy(Box<Reconciliation>),
     /// Cancels a session's statement.
     CancelSession {
         /// The server process.
@@ -152,23 +157,6 @@ impl TransferCommand {
             Self::Confirm | Self::Publish | Self::Progress | Self::Seal | Self::CleanUp => None,
         }
     }
-}
-
-/// The primary of another unit, with the credentials to replicate from it.
-///
-/// The passwords are empty in the store. They are filled in when the command is sent to its host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Publisher {
-    /// The unit.
-    pub unit: UnitId,
-    /// Its data center.
-    pub dc: DcId,
-    /// Where it listens.
-    pub address: SocketAddr,
-    /// The password of its replication role.
-    pub replication_password: Secret,
-    /// The password of its maintenance role.
-    pub maintenance_password: Secret,
 }
 
 /// The state of a subscription's initial copy.

@@ -7,6 +7,8 @@ pub mod command;
 pub mod discard;
 pub mod kinds;
 pub mod operation;
+mod publisher;
+pub mod reconciliation;
 pub mod report;
 pub mod schema;
 pub mod series;

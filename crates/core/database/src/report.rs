@@ -61,6 +61,8 @@ pub struct DatabaseReport {
     pub version: Option<String>,
     /// Size of the application's database.
     pub bytes: Option<u64>,
+    /// The discrepancies from restores that await a correction; `None` unless the application's hook has counted them.
+    pub unresolved: Option<u64>,
     /// The settings that take effect only after a restart, `version` among them.
     pub pending_restart: Vec<String>,
     /// The version of the platform secret whose password the server has last accepted.

@@ -29,6 +29,7 @@ mod passwords;
 mod primary;
 mod read_only;
 mod rebuild;
+pub mod reconciliation;
 mod recovery_target;
 mod replica;
 mod schema;

@@ -149,6 +149,11 @@ impl Session {
         })
     }
 
+    /// The connection, for statements that the caller bounds with its own timeout.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// True if the connection is gone.
     pub(crate) fn is_closed(&self) -> bool {
         self.client.is_closed()

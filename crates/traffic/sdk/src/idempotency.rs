@@ -64,6 +64,16 @@ impl RequestKey {
     }
 }
 
+/// The problem for a request whose fingerprint differs from the stored one. That of a restore's tombstone is empty.
+fn mismatch(stored_hash: &[u8]) -> Problem {
+    if !stored_hash.is_empty() {
+        return RequestKey::reused();
+    }
+
+    let detail = "this request was executed, and then discarded by a restore; check the current state before repeating it with a new key";
+    Problem::new(Code::IdempotencyDiscarded, detail)
+}
+
 /// Idempotency records in columnar form, for batched lookup and insertion.
 #[derive(Debug, Default)]
 pub struct IdempotencyRecords {
@@ -154,10 +164,15 @@ impl IdempotencyRecord<'_> {
         self.hash == key.hash
     }
 
-    /// The response to a retry. Fails with `idempotency.key_reused` if the request differs.
+    /// The problem for a request that does not match: `idempotency.key_reused`, or `idempotency.discarded` after a restore.
+    pub fn mismatch(&self) -> Problem {
+        mismatch(self.hash)
+    }
+
+    /// The response to a retry. Fails with [`Self::mismatch`] if the request differs.
     pub fn replay(&self, key: &RequestKey) -> Result<Reply, Failure> {
         if !self.matches(key) {
-            return Err(Failure::Rejected(RequestKey::reused()));
+            return Err(Failure::Rejected(self.mismatch()));
         }
 
         let status = u16::try_from(self.status)
@@ -402,9 +417,10 @@ async fn attempt<W: TransactionBody<Output = StoredResponse>>(
 }
 
 async fn replay(tx: Transaction, key: &RequestKey, first: &Row) -> Result<Attempt, Failure> {
-    if first.try_get::<_, &[u8]>(0)? != key.hash {
+    let stored_hash: &[u8] = first.try_get(0)?;
+    if stored_hash != key.hash {
         tx.rollback().await;
-        return Err(Failure::Rejected(RequestKey::reused()));
+        return Err(Failure::Rejected(mismatch(stored_hash)));
     }
 
     let status = u16::try_from(first.try_get::<_, i32>(1)?)

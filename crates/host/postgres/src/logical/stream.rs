@@ -56,7 +56,7 @@ pub(super) fn marker_sql(token: &str) -> String {
 
 impl Replica {
     /// Opens a maintenance session on the publisher.
-    pub(super) async fn connect_publisher(
+    pub(crate) async fn connect_publisher(
         &self,
         publisher: &Publisher,
     ) -> Result<Session, PostgresError> {

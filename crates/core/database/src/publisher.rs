@@ -1,0 +1,24 @@
+//! How an agent reaches the database of another unit.
+
+use std::net::SocketAddr;
+
+use dujiang_api::protocol::Secret;
+use dujiang_api::{DcId, UnitId};
+use serde::{Deserialize, Serialize};
+
+/// The primary of another unit, with the credentials to replicate from it.
+///
+/// The passwords are empty in the store. They are filled in when the command is sent to its host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publisher {
+    /// The unit.
+    pub unit: UnitId,
+    /// Its data center.
+    pub dc: DcId,
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// The password of its replication role.
+    pub replication_password: Secret,
+    /// The password of its maintenance role.
+    pub maintenance_password: Secret,
+}

@@ -1,0 +1,133 @@
+//! The reconciliation of a restored copy with the other databases of its application (ADR 0098).
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use dujiang_api::SlotRange;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::publisher::Publisher;
+
+/// What to reconcile or check. Only the copy is changed, and no application may write to any peer meanwhile.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reconciliation {
+    /// The copy's name.
+    pub copy: String,
+    /// The restore, by which a repeated command recognizes its own changes.
+    pub operation: String,
+    /// The last time at which the histories of the copy and of all peers agree.
+    pub to: Timestamp,
+    /// The slots of the copy's unit.
+    pub slots: Vec<SlotRange>,
+    /// What becomes of the copy.
+    pub purpose: Purpose,
+    /// The application's other databases.
+    pub peers: Vec<Peer>,
+}
+
+impl Reconciliation {
+    /// Whether everything that the copy lacks is known, because the database that it replaces is among the peers.
+    pub fn is_complete(&self) -> bool {
+        self.peers
+            .iter()
+            .any(|peer| peer.role == PeerRole::Replaced && peer.slots == self.slots)
+    }
+}
+
+/// What becomes of a restored copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Purpose {
+    /// It replaces the database of its unit.
+    InPlace,
+    /// It serves in another environment, and must not repeat the original's outside effects.
+    Clone,
+    /// It is checked and deleted.
+    Test,
+}
+
+/// Another database of the application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    /// Its server. Only the maintenance password is filled in.
+    pub publisher: Publisher,
+    /// The slots of its unit.
+    pub slots: Vec<SlotRange>,
+    /// Its part in the restore.
+    pub role: PeerRole,
+}
+
+/// The part that a database has in a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PeerRole {
+    /// The primary of a unit that is not restored.
+    Live,
+    /// The copy of another restored unit.
+    Restored,
+    /// The primary that a copy replaces.
+    Replaced,
+    /// The end of the WAL archive of a lost primary. It may lack the last commits.
+    Archived,
+}
+
+impl PeerRole {
+    /// Whether the database serves after the restore.
+    pub fn is_kept(self) -> bool {
+        matches!(self, Self::Live | Self::Restored)
+    }
+}
+
+/// The result for one unit. It has only counts, because users who may not read the data see it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReconciliationReport {
+    /// Whether the replaced database was read. Otherwise more may have been discarded than is counted.
+    pub is_complete: bool,
+    /// The records that the restore has discarded, by kind.
+    pub discarded: BTreeMap<String, u64>,
+    /// The records that were written again, because another unit or an outside party has acted on them, by kind.
+    pub replayed: BTreeMap<String, u64>,
+    /// The number of discrepancies that await a correction in the application.
+    pub unresolved: u64,
+    /// The number of sequences that were advanced.
+    pub sequences: u64,
+    /// Sequences without a value that is known to be unused. `nextval` fails until they are widened or set.
+    pub exhausted_sequences: Vec<String>,
+}
+
+impl fmt::Display for ReconciliationReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |counts: &BTreeMap<String, u64>| {
+            let items: Vec<_> = counts
+                .iter()
+                .map(|(kind, count)| format!("{kind} {count}"))
+                .collect();
+            if items.is_empty() {
+                "none recorded".to_owned()
+            } else {
+                items.join(", ")
+            }
+        };
+
+        write!(f, "discarded: {}", list(&self.discarded))?;
+        if !self.is_complete {
+            f.write_str(" (incomplete without the replaced database)")?;
+        }
+
+        write!(
+            f,
+            "; replayed: {}; unresolved: {}; sequences advanced: {}",
+            list(&self.replayed),
+            self.unresolved,
+            self.sequences
+        )?;
+        if !self.exhausted_sequences.is_empty() {
+            let names = self.exhausted_sequences.join(", ");
+            write!(f, "; widen these exhausted sequences: {names}")?;
+        }
+
+        Ok(())
+    }
+}

@@ -1,0 +1,27 @@
+-- Returns the queries with which a peer exports the platform's facts. Each has the columns kind, key and body.
+WITH request AS (
+    SELECT since, has_hooks, role = 'live' AS is_live, slots = own_slots AS is_own
+    FROM jsonb_to_record(current_setting('dujiang.restore')::jsonb)
+        AS fields (since timestamptz, has_hooks boolean, role text, slots text, own_slots text)
+)
+-- A sequence that was set or restarted has a position although pg_sequences shows none.
+SELECT format($$ SELECT 'dujiang.sequence', %L, jsonb_build_object('last_value', last_value, 'is_called', is_called) FROM %s $$, name, name)
+FROM request, pg_sequences, format('%I.%I', schemaname, sequencename) AS name
+WHERE is_own AND pg_has_role(sequenceowner, 'USAGE')
+UNION ALL
+SELECT format(query, since) FROM request, LATERAL (VALUES
+    ('public', 'dujiang_idempotency', is_own, $$
+        SELECT 'dujiang.request', key, to_jsonb(stored) FROM public.dujiang_idempotency AS stored WHERE created_at >= %L $$),
+    ('public', 'dujiang_outbox', NOT is_live, $$
+        SELECT 'dujiang.pending', message, to_jsonb(sent) FROM public.dujiang_outbox AS sent WHERE state = 'pending' $$),
+    ('public', 'dujiang_outbox', is_own, $$
+        SELECT 'dujiang.sent', message, NULL FROM public.dujiang_outbox WHERE created_at >= %L $$),
+    ('public', 'dujiang_inbox', NOT has_hooks, $$
+        SELECT 'dujiang.received', key, NULL FROM public.dujiang_inbox WHERE created_at >= %L AND request_hash <> '' $$),
+    -- The row without a key shows that the table was read.
+    ('outbox', 'messages', is_own, $$
+        SELECT 'dujiang.undelivered', id, NULL FROM outbox.messages UNION ALL SELECT 'dujiang.undelivered', NULL, NULL $$),
+    ('outbox', 'jobs', is_own, $$
+        SELECT 'dujiang.job', path, to_jsonb(scheduled_at) FROM outbox.jobs $$)
+) AS exports (schema, relation, is_wanted, query)
+WHERE is_wanted AND EXISTS (SELECT FROM pg_tables WHERE schemaname = schema AND tablename = relation)

@@ -1,0 +1,290 @@
+//! The statements of a reconciliation, on sessions that the caller has opened.
+
+use std::pin::pin;
+
+use dujiang_api::hooks::ReconcileHooks;
+use dujiang_api::ownership::multirange;
+use dujiang_database::reconciliation::{
+    Peer, PeerRole, Purpose, Reconciliation, ReconciliationReport,
+};
+use futures_util::SinkExt as _;
+use jiff::{SignedDuration, Timestamp};
+use serde::Serialize;
+use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
+
+use crate::error::PostgresError;
+use crate::sql::{field, identifier, literal};
+
+/// Facts begin this long before the restored time, to allow for running transactions and for clock skew between hosts.
+const OVERLAP: SignedDuration = SignedDuration::from_mins(5);
+/// Bounds the agent's memory. A longer body is cut off, and then fails as invalid JSON.
+const BODY_CHARS_MAX: usize = 4 << 20;
+/// Fits into an index entry.
+const KEY_CHARS_MAX: usize = 600;
+/// These keep a report within an operation's record.
+const REPORT_ROWS_MAX: usize = 64;
+const REPORT_NAME_CHARS_MAX: usize = 128;
+
+const CREATE_FACTS: &str = "
+    DROP TABLE IF EXISTS pg_temp.restore_facts;
+    CREATE TEMPORARY TABLE restore_facts (
+        unit text, role text, is_own boolean, kind text COLLATE \"C\", key text COLLATE \"C\", body jsonb)";
+const INDEX_FACTS: &str =
+    "CREATE INDEX ON pg_temp.restore_facts (kind, key); ANALYZE pg_temp.restore_facts";
+/// SQL expression: the session's [`Request`].
+const REQUEST: &str = "current_setting('dujiang.restore')::jsonb";
+
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Stage {
+    Apply,
+    Check,
+}
+
+/// The argument of the hooks, as `docs/reference/hooks.md` describes it. Slots are `int4multirange` literals.
+#[derive(Debug, Serialize)]
+struct Request<'a> {
+    operation: &'a str,
+    stage: Stage,
+    purpose: Purpose,
+    to: Timestamp,
+    since: Timestamp,
+    slots: String,
+    live_slots: String,
+    own_slots: String,
+    role: PeerRole,
+    is_complete: bool,
+    has_hooks: bool,
+}
+
+/// Reconciles or checks one copy: [`Self::begin`], a load for each peer, and then [`Self::apply`] or [`Self::check`].
+///
+/// The application's code runs in every session and can reset its role. None may be a superuser's, or be reused afterwards.
+#[derive(Debug)]
+pub struct Reconciler<'a> {
+    /// A session on the copy.
+    pub copy: &'a Client,
+    /// The application's role.
+    pub role: &'a str,
+    /// What to reconcile.
+    pub reconciliation: &'a Reconciliation,
+    /// Without hooks, only sequences and the platform's tables are reconciled.
+    pub hooks: Option<&'a ReconcileHooks>,
+}
+
+impl Reconciler<'_> {
+    /// Creates the empty table of facts.
+    pub async fn begin(&self) -> Result<(), PostgresError> {
+        self.configure(self.copy, Stage::Apply, None).await?;
+        run(self.copy, "create the table of facts", CREATE_FACTS)
+            .await
+            .map(drop)
+    }
+
+    /// Loads the facts of a peer, on which `session` is open, for [`Self::apply`].
+    pub async fn load(&self, peer: &Peer, session: &Client) -> Result<(), PostgresError> {
+        self.configure(session, Stage::Apply, Some(peer)).await?;
+
+        // Which tables exist decides the queries, and a peer is not written to, not even for a temporary function.
+        let queries = run(session, "list a peer's tables", include_str!("export.sql")).await?;
+        for query in queries.iter().filter_map(|row| field::<String>(row, 0)) {
+            self.stream(peer, session, &query).await?;
+        }
+
+        self.stream_export(peer, session).await
+    }
+
+    /// Loads the facts of a peer that serves after the restore, for [`Self::check`].
+    pub async fn load_for_check(&self, peer: &Peer, session: &Client) -> Result<(), PostgresError> {
+        self.configure(session, Stage::Check, Some(peer)).await?;
+        self.stream_export(peer, session).await
+    }
+
+    /// Applies the facts in one transaction.
+    pub async fn apply(&self) -> Result<ReconciliationReport, PostgresError> {
+        let begin = format!(
+            "{INDEX_FACTS}; BEGIN;
+             CREATE TEMPORARY TABLE restore_report (outcome text, kind text, count bigint) ON COMMIT DROP;
+             {}{}",
+            include_str!("sequences.sql"),
+            include_str!("messages.sql")
+        );
+        run(self.copy, "reconcile sequences and messages", &begin).await?;
+
+        if let Some(ReconcileHooks {
+            apply, unresolved, ..
+        }) = self.hooks
+        {
+            let call = format!(
+                "INSERT INTO pg_temp.restore_report SELECT * FROM {apply}({REQUEST});
+                 INSERT INTO pg_temp.restore_report SELECT 'unresolved', '', {unresolved}()"
+            );
+            run(self.copy, "run the application's apply hook", &call).await?;
+        }
+
+        let finish = format!(
+            "{}
+             SELECT outcome, left(kind, {REPORT_NAME_CHARS_MAX}), sum(count) FROM pg_temp.restore_report
+             WHERE count > 0 AND outcome IN ('unresolved', 'advanced', 'exhausted', 'discarded', 'replayed')
+             GROUP BY 1, 2 ORDER BY outcome IN ('discarded', 'replayed'), outcome = 'exhausted', 3 DESC LIMIT {REPORT_ROWS_MAX};
+             COMMIT",
+            include_str!("discarded.sql")
+        );
+        let rows = run(self.copy, "commit the reconciliation", &finish).await?;
+
+        Ok(self.report(&rows))
+    }
+
+    /// Fails if the application's check returns rows. The error omits them, because users who may not read the data see it.
+    pub async fn check(&self) -> Result<(), PostgresError> {
+        let Some(ReconcileHooks { check, .. }) = self.hooks else {
+            return Ok(());
+        };
+
+        self.configure(self.copy, Stage::Check, None).await?;
+        run(self.copy, "index the facts", INDEX_FACTS).await?;
+
+        let call = format!("BEGIN READ ONLY; SELECT count(*) FROM {check}({REQUEST}); ROLLBACK");
+        let rows = run(self.copy, "run the application's check hook", &call).await?;
+        match rows.first().and_then(|row| field::<u64>(row, 0)) {
+            Some(0) => Ok(()),
+            count => Err(PostgresError::State(format!(
+                "the units disagree: {check} returned {} rows; restore all units, or to another time",
+                count.unwrap_or_default()
+            ))),
+        }
+    }
+
+    /// Gives a session on the copy, or on a peer, the application's role and the request.
+    async fn configure(
+        &self,
+        session: &Client,
+        stage: Stage,
+        peer: Option<&Peer>,
+    ) -> Result<(), PostgresError> {
+        let reconciliation = self.reconciliation;
+        let live_slots: Vec<_> = reconciliation
+            .peers
+            .iter()
+            .filter(|other| other.role == PeerRole::Live)
+            .flat_map(|other| other.slots.iter().copied())
+            .collect();
+        let own_slots = peer.map_or(&reconciliation.slots, |peer| &peer.slots);
+        let request = Request {
+            operation: &reconciliation.operation,
+            stage,
+            purpose: reconciliation.purpose,
+            to: reconciliation.to,
+            since: reconciliation
+                .to
+                .checked_sub(OVERLAP)
+                .unwrap_or(Timestamp::UNIX_EPOCH),
+            slots: multirange(&reconciliation.slots),
+            live_slots: multirange(&live_slots),
+            own_slots: multirange(own_slots),
+            role: peer.map_or(PeerRole::Restored, |peer| peer.role),
+            is_complete: reconciliation.is_complete(),
+            has_hooks: self.hooks.is_some(),
+        };
+        let request = serde_json::to_string(&request)
+            .map_err(|error| PostgresError::State(error.to_string()))?;
+
+        let sql = format!(
+            "SET ROLE {}; SET search_path = public; SET client_min_messages = error; SET idle_in_transaction_session_timeout = 0;
+             SET default_transaction_read_only = {}; SET dujiang.restore = {}",
+            identifier(self.role),
+            peer.is_some(),
+            literal(&request)
+        );
+        run(session, "configure the session", &sql).await.map(drop)
+    }
+
+    async fn stream_export(&self, peer: &Peer, session: &Client) -> Result<(), PostgresError> {
+        let Some(ReconcileHooks { export, .. }) = self.hooks else {
+            return Ok(());
+        };
+
+        let query = format!("SELECT * FROM {export}({REQUEST})");
+        self.stream(peer, session, &query).await
+    }
+
+    /// Copies the rows of a query on a peer into the table of facts.
+    async fn stream(
+        &self,
+        peer: &Peer,
+        session: &Client,
+        query: &str,
+    ) -> Result<(), PostgresError> {
+        let operation = if peer.role.is_kept() {
+            "read the facts of another unit"
+        } else {
+            "read the facts of a replaced database (if it is damaged, restore with --without-replaced)"
+        };
+        let failed = |source| PostgresError::Sql { operation, source };
+
+        let export = format!(
+            "COPY (SELECT {}, (SELECT {REQUEST} ->> 'role'), {}, left(kind::text, {REPORT_NAME_CHARS_MAX}),
+                left(key::text, {KEY_CHARS_MAX}), left(body::text, {BODY_CHARS_MAX})
+             FROM ({query}) AS facts (kind, key, body)) TO STDOUT",
+            literal(peer.publisher.unit.as_str()),
+            peer.slots == self.reconciliation.slots
+        );
+        let rows = session.copy_out(export.as_str()).await.map_err(failed)?;
+        let table = self
+            .copy
+            .copy_in("COPY pg_temp.restore_facts FROM STDIN")
+            .await
+            .map_err(failed)?;
+
+        let mut rows = pin!(rows);
+        let mut table = pin!(table);
+        table.send_all(&mut rows).await.map_err(failed)?;
+        table.finish().await.map(drop).map_err(failed)
+    }
+
+    fn report(&self, rows: &[SimpleQueryRow]) -> ReconciliationReport {
+        let mut report = ReconciliationReport {
+            is_complete: self.reconciliation.is_complete(),
+            ..ReconciliationReport::default()
+        };
+
+        for row in rows {
+            // The application chooses the names, and they reach terminals.
+            let kind = field::<String>(row, 1)
+                .unwrap_or_default()
+                .replace(char::is_control, " ");
+            let count = field(row, 2).unwrap_or(u64::MAX);
+
+            match field::<String>(row, 0).as_deref() {
+                Some("unresolved") => report.unresolved = count,
+                Some("advanced") => report.sequences = count,
+                Some("exhausted") => report.exhausted_sequences.push(kind),
+                Some("replayed") => {
+                    report.replayed.insert(kind, count);
+                }
+                _ => {
+                    report.discarded.insert(kind, count);
+                }
+            }
+        }
+
+        report
+    }
+}
+
+async fn run(
+    session: &Client,
+    operation: &'static str,
+    sql: &str,
+) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+    let messages = session
+        .simple_query(sql)
+        .await
+        .map_err(|source| PostgresError::Sql { operation, source })?;
+    let rows = messages.into_iter().filter_map(|message| match message {
+        SimpleQueryMessage::Row(row) => Some(row),
+        _ => None,
+    });
+
+    Ok(rows.collect())
+}

@@ -1,0 +1,109 @@
+//! Opens the sessions of a reconciliation, and polls what it has left unresolved.
+
+use std::time::Duration;
+
+use dujiang_api::hooks::{HooksSpec, ReconcileHooks};
+use dujiang_database::reconciliation::{Reconciliation, ReconciliationReport};
+use tokio::time::timeout;
+
+use super::reconciler::Reconciler;
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::sql::{STATEMENT_TIMEOUT, Session, field};
+
+/// For all statements together. A hook could lift a timeout on the server.
+const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+impl Replica {
+    /// Reconciles this writable copy. A repeated call books nothing twice.
+    ///
+    /// # Errors
+    /// If a peer is unreachable or a hook fails. Only sequences have changed then.
+    pub async fn reconcile(
+        &self,
+        reconciliation: &Reconciliation,
+        hooks: &HooksSpec,
+    ) -> Result<ReconciliationReport, PostgresError> {
+        let copy = self.maintenance_session().await?;
+        let reconciler = self.reconciler(&copy, reconciliation, hooks);
+        let run = async {
+            reconciler.begin().await?;
+            for peer in &reconciliation.peers {
+                let session = self.connect_publisher(&peer.publisher).await?;
+                reconciler.load(peer, session.client()).await?;
+            }
+
+            reconciler.apply().await
+        };
+
+        timeout(TIMEOUT, Box::pin(run))
+            .await
+            .map_err(|_| PostgresError::Timeout("reconcile the copy"))?
+    }
+
+    /// Runs the application's checks on this writable copy, once all copies are reconciled.
+    ///
+    /// # Errors
+    /// If `restore_check` or the `check` hook returns a row.
+    pub async fn check_restored(
+        &self,
+        reconciliation: &Reconciliation,
+        hooks: &HooksSpec,
+    ) -> Result<(), PostgresError> {
+        if let Some(query) = &hooks.restore_check {
+            self.run_check(query).await?;
+        }
+
+        if hooks.reconcile.is_none() {
+            return Ok(());
+        }
+
+        let copy = self.maintenance_session().await?;
+        let reconciler = self.reconciler(&copy, reconciliation, hooks);
+        let run = async {
+            reconciler.begin().await?;
+            for peer in &reconciliation.peers {
+                if peer.role.is_kept() {
+                    let session = self.connect_publisher(&peer.publisher).await?;
+                    reconciler.load_for_check(peer, session.client()).await?;
+                }
+            }
+
+            reconciler.check().await
+        };
+
+        timeout(TIMEOUT, Box::pin(run))
+            .await
+            .map_err(|_| PostgresError::Timeout("check the copy"))?
+    }
+
+    /// The number of discrepancies that await a correction in the application; `None` if its hook fails.
+    pub async fn unresolved(&self, hooks: &ReconcileHooks) -> Option<u64> {
+        let session = self.maintenance_session().await.ok()?;
+        let sql = format!(
+            "BEGIN READ ONLY; {}; SELECT {}()::bigint LIMIT 1; ROLLBACK",
+            self.as_application_sql(),
+            hooks.unresolved
+        );
+        let rows = session
+            .rows_within(STATEMENT_TIMEOUT, "count the discrepancies", &sql)
+            .await
+            .ok()?;
+
+        field(rows.first()?, 0)
+    }
+
+    fn reconciler<'a>(
+        &'a self,
+        copy: &'a Session,
+        reconciliation: &'a Reconciliation,
+        hooks: &'a HooksSpec,
+    ) -> Reconciler<'a> {
+        Reconciler {
+            copy: copy.client(),
+            role: self.settings.application.as_str(),
+            reconciliation,
+            hooks: hooks.reconcile.as_ref(),
+        }
+    }
+}
