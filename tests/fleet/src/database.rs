@@ -98,6 +98,7 @@ impl Replica<'_> {
             bytes: Some(1),
             unresolved: None,
             secret_version: SECRET_VERSION,
+            fence: None,
             backups: self.backup_status().ok(),
             copies,
         }
@@ -108,6 +109,8 @@ impl Replica<'_> {
         match command {
             Command::Archive => return Ok(json!((self.backup_status()?, None::<String>))),
             Command::Backup { .. } => return Ok(json!(self.back_up()?)),
+            Command::ReadSeries { .. } => return Ok(json!(self.series())),
+            Command::DeleteSeries { .. } => return Ok(json!(true)),
             Command::ListSeries => return Ok(json!([self.series()])),
             Command::Verify { .. } => {
                 return Ok(json!(self.recover(

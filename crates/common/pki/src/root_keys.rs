@@ -71,6 +71,9 @@ pub struct RootKeys {
     pub platform: PlatformId,
     /// Increases with every change.
     pub generation: u64,
+    /// Whether the platform was founded with the secret of an earlier one, whose backups it can read.
+    #[serde(default)]
+    pub is_rebuilt: bool,
     /// A random ID for each change. Unlike the generation, it tells a newer copy from one that has diverged.
     history: Vec<String>,
     policy: IssuancePolicy,
@@ -90,6 +93,7 @@ impl RootKeys {
         let mut keys = Self {
             platform: platform.clone(),
             generation: 0,
+            is_rebuilt: false,
             history: Vec::new(),
             policy,
             keys: BTreeMap::new(),
@@ -250,6 +254,7 @@ impl RootKeys {
     pub fn adopt(&mut self, name: KeyName, other: &Self) {
         self.keys
             .extend(other.keys.get(&name).map(|key| (name, key.clone())));
+        self.is_rebuilt |= name == KeyName::PlatformSecret;
         self.record_change();
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::unit::{FENCE_MATCHES, Phase, Unit, UnitSpec};
 use dujiang_api::{Kind, Object};
 use dujiang_apiserver::admission::new_object;
 use dujiang_apiserver::deletion::PURGE_FINALIZER;
@@ -16,22 +16,24 @@ use dujiang_apiserver::error::ApiResult;
 use dujiang_cache::ResourceCache;
 use dujiang_cluster::Cluster;
 use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_database::fence::FenceMismatch;
 use dujiang_database::kinds::{
     Backup, BackupSpec, Database, DatabaseSpec, DatabaseState, derived_name,
 };
+use dujiang_database::lineage::begin_period;
 use dujiang_database::series::Series;
 use dujiang_store::Txn;
 use jiff::SignedDuration;
 
-use crate::{agents, lineage};
+use crate::agents::{self, rejected};
+use crate::{conditions, lineage};
 
+pub(crate) const NAME: &str = "database-catalog";
 /// Scheduled backups raise no event.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// One reconciliation serves all changes of an application's units within this time.
 const CHANGE_DELAY: Duration = Duration::from_secs(1);
-/// Writes per transaction, well within the store's limit.
-const BATCH: usize = 32;
-/// The age from which a retired database without backups or children is forgotten.
+/// The age from which a retired database is forgotten, if it has never served and has neither backups nor children.
 const RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Its keys are the ids of applications.
@@ -82,6 +84,8 @@ impl Controller for Catalog {
             cluster.commit(txn).await?;
         }
 
+        compare_fences(cluster, id).await?;
+
         Ok(if cache.dependents(&key).next().is_some() {
             Action::RequeueAfter(INTERVAL)
         } else {
@@ -101,7 +105,7 @@ impl Changes<'_> {
     /// Takes the last transaction if it has room, and otherwise starts one.
     fn open_batch(&mut self) -> Txn {
         self.batches
-            .pop_if(|txn| txn.writes.len() < BATCH)
+            .pop_if(|txn| txn.writes.len() < lineage::BATCH)
             .unwrap_or_default()
     }
 
@@ -130,14 +134,19 @@ impl Changes<'_> {
         for &database in &stored {
             let backups: Vec<&Backup> = cache.referring::<BackupSpec>(&database.key()).collect();
             let is_expired = database.status.state == DatabaseState::Retired
-                && backups.is_empty()
+                && database.status.series.is_none()
+                && database.status.periods.is_empty()
                 && !parents.contains(database.id())
                 && database.metadata.created_at < Some(self.cluster.now() - RETENTION);
 
-            if is_expired || cache.record(key).is_none() {
+            let is_removed = is_expired || cache.record(key).is_none();
+            if is_removed || database.status.series.is_none() {
                 for backup in backups {
                     self.remove::<BackupSpec>(backup);
                 }
+            }
+
+            if is_removed {
                 self.remove::<DatabaseSpec>(database);
             } else {
                 self.observe(database.clone())?;
@@ -238,19 +247,42 @@ impl Changes<'_> {
 
 /// Updates the status of a unit's current database. Returns its series, if the primary has read that.
 fn observe_current(cluster: &Cluster, unit: &Unit, database: &mut Database) -> Option<Series> {
-    let status = &mut database.status;
-    status.replicas = unit.status.placement.keys().cloned().collect();
-    if !unit.spec.slots.is_empty() {
-        status.slots.clone_from(&unit.spec.slots);
+    database.status.replicas = unit.status.placement.keys().cloned().collect();
+
+    // An update of the unit's spec can add slots, or choose another repository.
+    let is_unchanged = database.status.periods.last().is_some_and(|period| {
+        period.slots == unit.spec.slots && period.repository == unit.spec.repository()
+    });
+    if !is_unchanged {
+        begin_period(database, unit, lineage::next_start(cluster, unit));
     }
 
-    let report = agents::current_report(cluster, unit)?;
-    status.version = Some(report.version?);
+    lineage::observe(database, unit, agents::current_report(cluster, unit)?)
+}
 
-    let series = report
-        .backups?
-        .series
-        .filter(|series| series.error.is_none())?;
-    status.series = Some(series.name.clone());
-    Some(series)
+/// Shows each fence of an application that differs from its record, and then fails, which raises an alert.
+async fn compare_fences(cluster: &Cluster, application: &str) -> ApiResult<()> {
+    let mut result = Ok(());
+    for mut unit in lineage::units(&cluster.cache(), application) {
+        let Some(fence) = agents::current_report(cluster, &unit).and_then(|report| report.fence)
+        else {
+            continue;
+        };
+
+        match fence.mismatch(&unit) {
+            None => conditions::set_fault(cluster, &unit, FENCE_MATCHES, None).await?,
+            // The slots agree, so a restored store has only forgotten changes that were undone.
+            Some(FenceMismatch::Generation { generation }) => {
+                unit.status.ownership.get_or_insert_default().generation = generation;
+                cluster.save(unit).await?;
+            }
+            Some(mismatch) => {
+                let reason = mismatch.to_string();
+                conditions::set_fault(cluster, &unit, FENCE_MATCHES, Some(&reason)).await?;
+                result = Err(rejected(format!("{}: {reason}", unit.name())));
+            }
+        }
+    }
+
+    result
 }

@@ -24,8 +24,8 @@ use dujiang_database::series::Series;
 use dujiang_pki::{DBA_DATABASE_ROLE, SpiffeId, credential_name};
 use utoipa_axum::routes;
 
-use crate::agents;
 use crate::workflows::write_access;
+use crate::{agents, lineage};
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add_filtered(Action::DatabasesList, routes!(list_databases));
@@ -64,10 +64,22 @@ async fn list_backups(
     Path(name): Path<String>,
 ) -> ApiResult<Json<Vec<Series>>> {
     let unit = app.require::<UnitSpec>(&name).await?;
-    let dc = agents::worker(&unit, &agents::view(&app, &unit))?;
-    agents::call(&app, &unit, &dc, Command::ListSeries)
-        .await
-        .map(Json)
+    let view = agents::view(&app, &unit);
+    let dc = agents::worker(&unit, &view)?;
+    let mut all: Vec<Series> = agents::call(&app, &unit, &dc, Command::ListSeries).await?;
+
+    // The directory may also hold the backups of an earlier owner of the unit's name.
+    let known = lineage::of(&app.cache(), &unit.spec.application).databases;
+    let written = view.backups().and_then(|status| status.series.as_ref());
+    all.retain(|series| {
+        let name = Some(&series.name);
+        written.map(|own| &own.name) == name
+            || known
+                .iter()
+                .any(|database| database.status.series.as_ref() == name)
+    });
+
+    Ok(Json(all))
 }
 
 /// Lists the client sessions on the unit's primary, with their statements and the sessions that block them.

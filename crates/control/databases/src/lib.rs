@@ -7,12 +7,18 @@ mod admission;
 mod agents;
 mod applied;
 mod catalog;
+mod conditions;
 mod discard;
+mod expiry;
 mod final_backup;
 mod handlers;
 mod lineage;
+mod lineage_objects;
+mod rebuild;
+mod recorder;
 mod scheduler;
 mod secret_rotation;
+mod sources;
 mod workflows;
 
 use std::sync::Arc;
@@ -30,12 +36,22 @@ pub fn register(extensions: &mut Extensions) {
     extensions
         .admission
         .push(Box::new(admission::AppliedMigrations));
+    extensions.admission.push(Box::new(rebuild::AwaitRestore));
     extensions
         .key_consumers
         .push(Arc::new(secret_rotation::DatabaseSecrets));
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
-    extensions.controller(Settings::new("database-catalog"), |_| catalog::Catalog);
+    extensions.controller(Settings::new(catalog::NAME), |_| catalog::Catalog);
+    extensions.controller(Settings::new(recorder::NAME), |app| {
+        recorder::Recorder(app.trust.keys.clone())
+    });
+    extensions.controller(Settings::new("rebuild"), |app| {
+        rebuild::Rebuild(app.trust.keys.clone())
+    });
+    extensions.controller(Settings::new("backup-expiry"), |app| {
+        expiry::Expiry(app.clone())
+    });
     extensions.controller(Settings::new("test-restores"), |_| {
         scheduler::TestRestores::default()
     });

@@ -1,16 +1,128 @@
-//! The changes of `Database` resources that workflows commit together with their steps.
+//! The lineage in the control store, and the changes of it that workflows commit together with their steps.
+
+use std::cmp::Reverse;
 
 use dujiang_api::platform::ApplicationSpec;
-use dujiang_api::unit::Unit;
-use dujiang_api::{Kind as _, UnitId};
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::{AppId, Kind as _, Revision, UnitId};
 use dujiang_apiserver::admission::new_object;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::Context;
 use dujiang_cache::ResourceCache;
+use dujiang_cluster::Cluster;
 use dujiang_database::kinds::{
     Database, DatabaseOrigin, DatabaseSpec, DatabaseState, derived_name,
 };
-use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX};
+use dujiang_database::lineage::{BackupSource, Lineage, begin_period};
+use dujiang_database::report::{DatabaseCopy, DatabaseReport, REPLACED_COPY_PREFIX};
+use dujiang_database::series::Series;
+use dujiang_store::Txn;
+use jiff::{SignedDuration, Timestamp};
+
+use crate::agents;
+
+/// Writes per transaction, well within the store's limit.
+pub(crate) const BATCH: usize = 32;
+
+/// All units of the application with this id.
+pub(crate) fn units(cache: &ResourceCache, application: &str) -> Vec<Unit> {
+    cache
+        .referring::<UnitSpec>(&ApplicationSpec::key(application))
+        .cloned()
+        .collect()
+}
+
+/// An application's lineage, without what is valid only in this store and on these hosts.
+pub(crate) fn of(cache: &ResourceCache, application: &AppId) -> Lineage {
+    let key = ApplicationSpec::key(application.as_str());
+    let databases = cache
+        .referring::<DatabaseSpec>(&key)
+        .filter(|database| !database.status.periods.is_empty() || database.status.series.is_some())
+        .map(|database| {
+            let mut database = database.clone().with_revision(Revision(0));
+            database.status.replicas.clear();
+            database
+        });
+    let units = cache
+        .referring::<UnitSpec>(&key)
+        .filter(|unit| !unit.spec.slots.is_empty())
+        .filter_map(|unit| Some((UnitId::new(unit.id()).ok()?, unit.spec.clone())));
+
+    Lineage {
+        application: application.clone(),
+        is_deleted: cache
+            .applications
+            .get(application)
+            .is_some_and(|resource| resource.metadata.deleted_at.is_some()),
+        databases: databases.collect(),
+        units: units.collect(),
+    }
+}
+
+/// Stores databases from a repository. The latest come first, so that an earlier one never appears to be the last.
+pub(crate) async fn import(cluster: &Cluster, mut databases: Vec<Database>) -> ApiResult<()> {
+    let cache = cluster.cache();
+    databases
+        .sort_by_key(|database| Reverse(database.status.periods.last().map(|period| period.from)));
+
+    for batch in databases.chunks(BATCH) {
+        let mut txn = Txn::new();
+        for database in batch {
+            let stored = cache.get::<DatabaseSpec>(database.id());
+            let revision = stored.map_or(Revision(0), |stored| stored.metadata.revision);
+            txn.save(&database.clone().with_revision(revision))?;
+        }
+        cluster.commit(txn).await?;
+    }
+
+    Ok(())
+}
+
+/// The start of a period that begins now. It follows all others, even if an earlier leader's clock was ahead.
+pub(crate) fn next_start(cluster: &Cluster, unit: &Unit) -> Timestamp {
+    let latest = of(&cluster.cache(), &unit.spec.application)
+        .changed_at()
+        .max(unit.metadata.created_at)
+        .unwrap_or_default();
+
+    cluster.now().max(latest + SignedDuration::from_nanos(1))
+}
+
+/// Takes a database's version and series from its primary's report. Returns the series, if the primary has read it.
+pub(crate) fn observe(
+    database: &mut Database,
+    unit: &Unit,
+    report: DatabaseReport,
+) -> Option<Series> {
+    let status = &mut database.status;
+    status.version = Some(report.version?);
+
+    let series = report
+        .backups?
+        .series
+        .filter(|series| series.error.is_none())?;
+    status.series = Some(series.name.clone());
+    status.repository = Some(unit.spec.repository().to_owned());
+    Some(series)
+}
+
+/// A unit's database before the step that changes the unit. The catalog may not have seen its series yet.
+fn before_switch(cluster: &Cluster, unit: &Unit) -> Database {
+    let cache = cluster.cache();
+    let stored = cache.get::<UnitSpec>(unit.id()).unwrap_or(unit);
+    let mut database = current(&cache, stored);
+
+    if database.status.series.is_none()
+        && stored.status.phase == Phase::Serving
+        && let Some(report) = agents::view(cluster, stored)
+            .replicas
+            .remove(&stored.status.home)
+    {
+        observe(&mut database, stored, report);
+    }
+
+    database
+}
 
 /// The databases that a unit has or had.
 fn of_unit(cache: &ResourceCache, unit: &Unit) -> Vec<Database> {
@@ -38,7 +150,16 @@ fn new_database(unit: &Unit, origin: DatabaseOrigin, seed: &str) -> Database {
 
 /// The first database of a unit, which is not stored yet.
 pub(crate) fn initial(unit: &Unit) -> Database {
-    new_database(unit, DatabaseOrigin::Initial, &unit.metadata.uid)
+    let mut database = new_database(unit, DatabaseOrigin::Initial, &unit.metadata.uid);
+    if !unit.status.awaits_restore {
+        begin_period(
+            &mut database,
+            unit,
+            unit.metadata.created_at.unwrap_or_default(),
+        );
+    }
+
+    database
 }
 
 /// The database that the unit's replicas run. It is the same whether or not the controller has stored it yet.
@@ -85,17 +206,23 @@ pub(crate) fn record_cutover(
     is_exchange: bool,
 ) -> ApiResult<()> {
     let cache = ctx.app.cache();
-    let old = current(&cache, source);
-    let mut new = current(&cache, target);
+    let now = next_start(&ctx.app, source);
+    let mut old = before_switch(&ctx.app, source);
+    let mut new = before_switch(&ctx.app, target);
 
     // A rollback returns to the parent.
     if new.spec.parent.as_deref() == Some(old.id()) {
-        new.spec.branched_at.get_or_insert(ctx.app.now());
+        new.spec.branched_at.get_or_insert(now);
     }
 
     if !is_exchange {
+        begin_period(&mut old, source, now);
+        begin_period(&mut new, target, now);
+        ctx.txn.save(&old)?;
         return Ok(ctx.txn.save(&new)?);
     }
+
+    begin_period(&mut new, source, now);
 
     // Copies are in the directory of their replica, and go with it.
     for (database, from, to) in [(old, source, target), (new, target, source)] {
@@ -112,26 +239,17 @@ pub(crate) fn record_cutover(
     Ok(())
 }
 
-/// Records a copy that was restored from `series`, or else from the backups of the unit's current database.
+/// Records a copy that was restored from `source`.
 pub(crate) fn record_restore(
     ctx: &mut Context,
     unit: &Unit,
     copy: &DatabaseCopy,
-    series: Option<&str>,
+    source: &BackupSource,
 ) -> ApiResult<()> {
-    let cache = ctx.app.cache();
-    let parent = match series {
-        None => Some(current(&cache, unit).id().to_owned()),
-        Some(_) => cache
-            .referring::<DatabaseSpec>(&ApplicationSpec::key(unit.spec.application.as_str()))
-            .find(|database| database.status.series.as_deref() == series)
-            .map(|database| database.id().to_owned()),
-    };
-
     // An earlier copy with this name may have been lost with its host.
     record_deleted_copy(ctx, unit, &copy.name)?;
 
-    let mut database = restored(unit, copy, parent);
+    let mut database = restored(unit, copy, Some(source.database.clone()));
     database.status.state = DatabaseState::Copy;
     database.status.copy = Some(copy.name.clone());
 
@@ -153,10 +271,14 @@ pub(crate) fn record_activation(
     copy: &DatabaseCopy,
 ) -> ApiResult<()> {
     let cache = ctx.app.cache();
-    let mut replaced = current(&cache, unit);
-    replaced.status.state = DatabaseState::Copy;
-    replaced.status.copy = Some(format!("{REPLACED_COPY_PREFIX}{}", unit.status.epoch));
-    ctx.txn.save(&replaced)?;
+    let mut replaced = before_switch(&ctx.app, unit);
+
+    // A unit that has awaited the restore had no database.
+    if replaced.metadata.revision > Revision(0) || !replaced.status.periods.is_empty() {
+        replaced.status.state = DatabaseState::Copy;
+        replaced.status.copy = Some(format!("{REPLACED_COPY_PREFIX}{}", unit.status.epoch));
+        ctx.txn.save(&replaced)?;
+    }
 
     let mut activated = match find_copy(&cache, unit, &copy.name) {
         Some(database) if !copy.name.starts_with(REPLACED_COPY_PREFIX) => database,
@@ -165,6 +287,7 @@ pub(crate) fn record_activation(
     };
     activated.status.state = DatabaseState::Current;
     activated.status.copy = None;
+    begin_period(&mut activated, unit, next_start(&ctx.app, unit));
 
     Ok(ctx.txn.save(&activated)?)
 }

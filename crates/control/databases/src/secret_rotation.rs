@@ -33,7 +33,8 @@ impl KeyConsumer for DatabaseSecrets {
         let mut pending = Vec::new();
         for (id, unit) in &cache.units {
             let home = unit.status.host_in(&unit.status.home);
-            let is_excused = home.is_none_or(|host| rotation.without.contains(host));
+            let is_excused = unit.status.awaits_restore
+                || home.is_none_or(|host| rotation.without.contains(host));
             let obstacle = match stage {
                 Stage::Trust if unit.status.link().is_some() => Some(
                     "its upgrade or split must end first; see `dujiang db finalize`".to_owned(),

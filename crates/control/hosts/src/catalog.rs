@@ -22,6 +22,7 @@ use dujiang_assignment::{
 };
 use dujiang_cache::{ResourceCache, TASKS_PREFIX};
 use dujiang_database::command::Command;
+use dujiang_database::lineage::SourceAccess;
 use dujiang_pki::{KeyName, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, RootKeys};
 
 use crate::{records, storage};
@@ -153,6 +154,16 @@ impl Catalog {
     }
 
     fn with_passwords(&self, mut work: Work) -> Work {
+        if let Work::Database { command, .. } = &mut work
+            && let Some(source) = command.source_mut()
+            && let Some(repository) = self.cache.get::<BackupRepositorySpec>(&source.repository)
+        {
+            source.access = Some(SourceAccess {
+                repository: repository.spec.clone(),
+                passphrases: self.keys.keyring().backup_passphrases(&source.unit),
+            });
+        }
+
         if let Work::Database {
             command: Command::Reconcile(reconciliation) | Command::CheckCopy(reconciliation),
             ..

@@ -15,8 +15,6 @@ pub const SHADOW_SUFFIX: &str = "-shadow";
 pub struct Ownership {
     /// Raised by every change of the slots that the fence admits, so that a delayed agent cannot revert a later one.
     pub generation: u64,
-    /// How often the unit was split.
-    pub splits: u32,
     /// When the unit last gained or lost slots. Earlier backups hold other slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, format = DateTime)]

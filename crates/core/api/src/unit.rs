@@ -22,6 +22,12 @@ pub type Unit = Resource<UnitSpec, UnitStatus>;
 
 /// The condition that a unit has, with status `False`, while no host can be found for one of its replicas.
 pub const PLACED: &str = "Placed";
+/// Likewise, while a unit [awaits a restore](UnitStatus::awaits_restore).
+pub const RESTORED: &str = "Restored";
+/// Likewise, while the repository lacks the current lineage of the unit's application.
+pub const LINEAGE_RECORDED: &str = "LineageRecorded";
+/// Likewise, while the primary's fence admits other slots than the record has.
+pub const FENCE_MATCHES: &str = "FenceMatches";
 
 /// Replication mode of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -349,6 +355,9 @@ pub struct UnitStatus {
     /// The PostgreSQL version of the last upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// Whether the unit's data may be in a repository, so that its home must not create an empty database.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_restore: bool,
     /// The last activation of a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activation: Option<Activation>,

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::lineage::BackupSource;
 pub use crate::publisher::Publisher;
 use crate::reconciliation::Reconciliation;
 use crate::series::RecoveryTarget;
@@ -25,12 +26,24 @@ pub enum Command {
     },
     /// Returns every `Series` of the unit in its repository.
     ListSeries,
-    /// Restores into a new copy. Returns the `DatabaseCopy`.
+    /// Returns a `Series` of any unit.
+    ReadSeries {
+        /// The series.
+        source: Box<BackupSource>,
+    },
+    /// Deletes a series of any unit. Returns whether it is gone.
+    DeleteSeries {
+        /// The series.
+        source: Box<BackupSource>,
+        /// It is spared if it has a later backup, as when another platform still writes it.
+        before: Timestamp,
+    },
+    /// Restores a series of any unit into a new copy, which gets this unit's names and passwords. Returns the `DatabaseCopy`.
     Restore {
         /// The copy's name.
         copy: String,
-        /// The name of the backup series.
-        series: String,
+        /// The series.
+        source: Box<BackupSource>,
         /// Where recovery stops.
         target: RecoveryTarget,
         /// The operation, by which a repeated command recognizes its own copy.
@@ -105,6 +118,18 @@ pub enum Command {
         /// The step.
         step: TransferCommand,
     },
+}
+
+impl Command {
+    /// The series that the command opens, if it names one.
+    pub fn source_mut(&mut self) -> Option<&mut BackupSource> {
+        match self {
+            Self::ReadSeries { source }
+            | Self::DeleteSeries { source, .. }
+            | Self::Restore { source, .. } => Some(source.as_mut()),
+            _ => None,
+        }
+    }
 }
 
 /// The steps of a slot transfer that agents run.

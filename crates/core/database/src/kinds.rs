@@ -1,6 +1,6 @@
 //! The kinds `Database` and `Backup`, which record the lineage of an application's data (ADR 0080).
 //!
-//! Only the control plane writes them. Neither failover nor a restore needs them to exist.
+//! Only the control plane writes them. Failover does not need them, and a rebuilt platform reads them from the repository.
 
 use std::collections::BTreeSet;
 
@@ -73,9 +73,23 @@ pub enum DatabaseState {
     Current,
     /// It is a read-only copy beside one or more of them.
     Copy,
-    /// The unit or the copy was deleted. Its backups remain in the repository.
+    /// The unit or the copy was deleted. Its backups remain in the repository until they expire.
     #[default]
     Retired,
+}
+
+/// A time in which a database served the same slots. It ends when a later period of the application has any of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ServicePeriod {
+    /// Its start, by the control plane's clock.
+    #[schema(value_type = String, format = DateTime)]
+    pub from: Timestamp,
+    /// The unit that ran the database.
+    pub unit: UnitId,
+    /// The unit's slots.
+    pub slots: Vec<SlotRange>,
+    /// The `BackupRepository` that the unit archived to.
+    pub repository: String,
 }
 
 /// Where a database is, and what its hosts last reported about it.
@@ -91,10 +105,13 @@ pub struct DatabaseStatus {
     pub replicas: BTreeSet<DcId>,
     /// The release that its primary last ran, such as `18.6`.
     pub version: Option<String>,
-    /// The slots that it last served.
-    pub slots: Vec<SlotRange>,
-    /// The series of its backups.
+    /// When it served which slots, oldest first.
+    #[serde(default)]
+    pub periods: Vec<ServicePeriod>,
+    /// The series of its backups, until they expire.
     pub series: Option<String>,
+    /// The `BackupRepository` that it last archived to.
+    pub repository: Option<String>,
 }
 
 impl Kind for DatabaseSpec {

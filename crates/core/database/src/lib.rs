@@ -5,7 +5,9 @@
 
 pub mod command;
 pub mod discard;
+pub mod fence;
 pub mod kinds;
+pub mod lineage;
 pub mod operation;
 mod publisher;
 pub mod reconciliation;

@@ -43,7 +43,7 @@ params! {
         /// Where recovery stops.
         #[serde(default)]
         pub to: RecoveryTarget,
-        /// The series of backups. Default: the one that the unit writes.
+        /// The series of backups. Default: that of the database which served the unit's slots at the time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub series: Option<String>,
         /// The data center of the replica beside which the copy is made. Default: that of a standby.

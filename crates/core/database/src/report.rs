@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::fence::FenceState;
 use crate::series::{RecoveryWindow, Series};
 
 /// The name of the temporary copy of a test restore.
@@ -67,6 +68,8 @@ pub struct DatabaseReport {
     pub pending_restart: Vec<String>,
     /// The version of the platform secret whose password the server has last accepted.
     pub secret_version: Option<u32>,
+    /// Set by a primary whose fence has slots.
+    pub fence: Option<FenceState>,
     /// Set by a primary that has a repository.
     pub backups: Option<BackupStatus>,
     /// The copies on the replica's host.

@@ -250,6 +250,7 @@ pub fn next(view: &AgentView) -> Step {
 
     let at_home = status.home == *view.dc;
     match &status.phase {
+        Phase::Initializing if status.awaits_restore => wait("the unit awaits a restore"),
         Phase::Initializing | Phase::Promoting { .. } if at_home => become_primary(view, unit),
         Phase::Serving | Phase::Holding { .. } if at_home => stay_primary(unit, local),
         Phase::Sealing { .. } if at_home => match local.process {

@@ -242,14 +242,15 @@ async fn run_test_promotion(
     let cancelled = cancellation(shared, resources, &handle.unit, &unit);
     let progress = |step: &str| task.set_progress(step.into());
 
+    // The open replica has other binaries if it was restored to a time before an upgrade.
+    let replica = handle.replica();
+    let settings = replica
+        .as_ref()
+        .map_or(handle.settings(), |replica| replica.settings());
+
     // The epoch of a real failover also exercises the placeholder histories of skipped timelines.
-    match test_promotion::promote_copy(
-        handle.settings(),
-        unit.status.epoch.next(),
-        cancelled,
-        progress,
-    )
-    .await
+    match test_promotion::promote_copy(settings, unit.status.epoch.next(), cancelled, progress)
+        .await
     {
         Ok(promoted) => TestPromotion::Promoted(promoted),
         Err(PostgresError::Cancelled(reason)) => TestPromotion::Rejected { reason },

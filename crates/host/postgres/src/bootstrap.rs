@@ -101,7 +101,7 @@ impl Replica {
         self.install_staging_dir(staging).await
     }
 
-    async fn single_user(
+    pub(crate) async fn single_user(
         &self,
         data: &Path,
         database: &str,

@@ -136,7 +136,7 @@ impl Replica {
         Ok(())
     }
 
-    fn all_roles_sql(&self, secret_version: u32) -> String {
+    pub(crate) fn all_roles_sql(&self, secret_version: u32) -> String {
         self.roles()
             .map(|role| self.role_sql(role, secret_version))
             .join(" ")

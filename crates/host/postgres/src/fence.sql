@@ -20,13 +20,15 @@ CREATE TABLE dujiang.slots (
     only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
     generation bigint NOT NULL,
     admitted int4multirange NOT NULL,
-    -- The last value of `admitted` that was not empty.
+    -- The slots whose data it holds, also while it admits none.
     owned int4multirange NOT NULL,
-    -- The number of splits for which the application's hook has run.
-    splits integer NOT NULL
+    -- The slots that it has lost in splits. No record can bring them back.
+    released int4multirange NOT NULL DEFAULT '{}',
+    -- Whether the application's `prepare` hook has run, and its `cleanup` hook has not finished.
+    needs_cleanup boolean NOT NULL DEFAULT false
 );
 GRANT SELECT ON dujiang.slots TO PUBLIC;
-GRANT UPDATE (splits) ON dujiang.slots TO dujiang_maintenance;
+GRANT UPDATE (owned, released, needs_cleanup) ON dujiang.slots TO dujiang_maintenance;
 
 -- Positions in logical replication: a subscriber that has a marker has every earlier commit of its publisher.
 CREATE TABLE dujiang.markers (token text PRIMARY KEY);

@@ -147,6 +147,22 @@ impl Installation {
         })
     }
 
+    /// Like [`Self::select`], but it searches the host only if this installation has another major version.
+    pub async fn matching(&self, version: Option<&str>, dir: &Path) -> Result<Self, PostgresError> {
+        let data = fs::read_to_string(dir.join("pgdata/PG_VERSION")).ok();
+        let own = self.version().await?;
+        let is_suitable = data
+            .as_deref()
+            .or(version)
+            .is_none_or(|wanted| wanted.trim().split('.').next() == own.split('.').next());
+        if is_suitable {
+            return Ok(self.clone());
+        }
+
+        // This one may itself be an alternative, and the host's default in none of the searched directories.
+        self.select(&Self::find()?.alternatives().await, version, dir)
+    }
+
     /// Path of one of the programs, or `program` itself if it is absolute.
     pub fn path(&self, program: &str) -> PathBuf {
         self.bin.join(program)

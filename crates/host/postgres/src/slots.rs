@@ -6,11 +6,13 @@ use dujiang_api::SlotRange;
 use dujiang_api::hooks::SplitHooks;
 use dujiang_api::ownership::multirange;
 use dujiang_api::unit::Unit;
+use dujiang_api::validation::join;
+use dujiang_database::fence::FenceState;
 use tokio::time::{Instant, sleep};
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::sql::{Session, flag, literal};
+use crate::sql::{Session, field, flag, literal};
 
 /// A terminated session ends at once, unless it is blocked on I/O.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,49 +23,64 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(300);
 const CLEANUP_PAUSE_FACTOR: u32 = 1;
 
 impl Replica {
-    /// Makes the fence admit the slots of the unit's record, unless it has seen a later one. After a split, the
-    /// application's hook runs first. While the fence admits no slot, no role that can write may log in.
+    /// The fence's slots; `None` before the unit's first transfer or restore.
+    pub async fn fence_state(&self) -> Result<Option<FenceState>, PostgresError> {
+        let ranges = |column: &str| {
+            format!(
+                "(SELECT string_agg(lower(part) || '-' || (upper(part) - 1), ',') FROM unnest({column}) AS part)"
+            )
+        };
+        let sql = format!(
+            "SELECT generation, {}, {}, needs_cleanup FROM dujiang.slots",
+            ranges("admitted"),
+            ranges("owned")
+        );
+
+        let session = self.session().await?;
+        let row = session.rows("read the fence's slots", &sql).await?.pop();
+        Ok(row.map(|row| FenceState {
+            generation: field(&row, 0).unwrap_or_default(),
+            admitted: parse_ranges(row.get(1)),
+            owned: parse_ranges(row.get(2)),
+            needs_cleanup: flag(&row, 3),
+        }))
+    }
+
+    /// Makes the fence admit the slots of the unit's record, unless it has seen a later one. If the data has more slots,
+    /// the application's hook runs first. While the fence admits no slot, no role that can write may log in.
+    ///
+    /// A slot that a split has taken away is never admitted again, whatever an outdated record says.
     pub async fn apply_slots(
         &self,
         unit: &Unit,
         hooks: Option<&SplitHooks>,
     ) -> Result<(), PostgresError> {
-        let (Some((generation, slots)), Some(ownership)) =
-            (unit.fenced_slots(), &unit.status.ownership)
-        else {
+        let Some((generation, admitted)) = unit.fenced_slots() else {
             return Ok(());
         };
 
         let shared = self.session().await?;
-        let splits = ownership.splits;
-        let slots = literal(&multirange(slots));
+        let admitted = slots_sql(admitted);
+        let owned = slots_sql(&unit.spec.slots);
         let state =
-            format!("SELECT generation >= {generation}, splits < {splits} FROM dujiang.slots");
+            format!("SELECT generation >= {generation}, owned <@ {owned} FROM dujiang.slots");
         let row = shared.rows("read the fence's slots", &state).await?.pop();
 
         match row.map(|row| (flag(&row, 0), flag(&row, 1))) {
             Some((true, _)) => return Ok(()),
-            Some((_, true)) => {
+            // A shadow has no slots, but keeps all its data.
+            Some((_, false)) if !unit.spec.slots.is_empty() => {
                 let session = self.maintenance_session().await?;
-                let claim = format!(
-                    "BEGIN; UPDATE dujiang.slots SET splits = {splits} WHERE splits < {splits} RETURNING 1"
-                );
-                if !session.rows("record the split", &claim).await?.is_empty() {
-                    let lost = format!("(SELECT owned - {slots} FROM dujiang.slots)");
-                    self.prepare_split(&session, hooks, &format!("{slots}, {lost}, false"))
-                        .await?;
-                }
-
-                session.rows("commit the split", "COMMIT").await?;
+                self.release_slots(&session, hooks, &owned, false).await?;
             }
             _ => {}
         }
 
         let update = format!(
-            "INSERT INTO dujiang.slots AS old VALUES (true, {generation}, {slots}, {slots}, {splits})
-             ON CONFLICT (only_row) DO UPDATE SET generation = {generation}, admitted = {slots},
-                owned = CASE WHEN isempty(excluded.owned) THEN old.owned ELSE excluded.owned END
-             WHERE old.generation < {generation}; {}",
+            "INSERT INTO dujiang.slots AS fence (generation, admitted, owned) VALUES ({generation}, {admitted}, {owned})
+             ON CONFLICT (only_row) DO UPDATE SET generation = {generation}, admitted = excluded.admitted - fence.released,
+                owned = fence.owned + excluded.owned - fence.released
+             WHERE fence.generation < {generation}; {}",
             self.login_sql()
         );
 
@@ -72,6 +89,83 @@ impl Replica {
             .rows("write the fence's slots", &update)
             .await
             .map(drop)
+    }
+
+    /// Calls the `prepare` hook if the data has other slots than `kept`, and records that in the same transaction.
+    async fn release_slots(
+        &self,
+        session: &Session,
+        hooks: Option<&SplitHooks>,
+        kept: &str,
+        is_new: bool,
+    ) -> Result<(), PostgresError> {
+        let claim = format!(
+            "BEGIN; SELECT owned - {kept} FROM dujiang.slots WHERE NOT owned <@ {kept} FOR UPDATE"
+        );
+        let row = session.rows("lock the fence's slots", &claim).await?.pop();
+
+        if let Some(row) = row {
+            let lost = literal(row.get(0).unwrap_or_default());
+            let record = format!(
+                "UPDATE dujiang.slots SET owned = owned * {kept}, released = released + (owned - {kept})"
+            );
+            session.rows("record the split", &record).await?;
+            self.prepare_split(session, hooks, &format!("{kept}, {lost}, {is_new}"))
+                .await?;
+        }
+
+        session.rows("commit the split", "COMMIT").await.map(drop)
+    }
+
+    /// Reduces a writable copy to `slots` with the application's split hooks, and ends what its database was doing at the
+    /// restored time: logical replication, or the cleanup of a split. A repetition changes nothing.
+    ///
+    /// `is_new` is passed to the `prepare` hook. It must be false for exactly one of the copies of a database.
+    ///
+    /// # Errors
+    /// If a split has taken one of the slots from the data, or a hook is missing or fails.
+    pub async fn narrow_slots(
+        &self,
+        slots: &[SlotRange],
+        hooks: Option<&SplitHooks>,
+        is_new: bool,
+    ) -> Result<(), PostgresError> {
+        let kept = slots_sql(slots);
+        let session = self.maintenance_session().await?;
+        let covering =
+            format!("SELECT FROM dujiang.slots WHERE owned && {kept} AND NOT released && {kept}");
+        if !session.exists("read the fence's slots", &covering).await? {
+            return Err(PostgresError::State(format!(
+                "the copy does not hold all of the slots {}",
+                join(slots)
+            )));
+        }
+
+        self.end_replication().await?;
+        self.clean_up_copy(&session, hooks).await?;
+        self.release_slots(&session, hooks, &kept, is_new).await?;
+        self.clean_up_copy(&session, hooks).await?;
+
+        let reset =
+            format!("UPDATE dujiang.slots SET generation = 0, admitted = {kept}, owned = {kept}");
+        let admin = self.new_session().await?;
+        admin
+            .rows("write the fence's slots", &reset)
+            .await
+            .map(drop)
+    }
+
+    /// A copy has neither clients nor standbys to wait for.
+    async fn clean_up_copy(
+        &self,
+        session: &Session,
+        hooks: Option<&SplitHooks>,
+    ) -> Result<(), PostgresError> {
+        while self.begin_cleanup_batch(session, hooks).await? {
+            session.rows("commit the cleanup", "COMMIT").await?;
+        }
+
+        Ok(())
     }
 
     /// Ends every session that could write, and proves that the closed fence is replicated. No commit of the application
@@ -153,7 +247,7 @@ impl Replica {
         arguments: &str,
     ) -> Result<(), PostgresError> {
         let call = format!(
-            "{}; SELECT {}({arguments}); RESET ROLE",
+            "UPDATE dujiang.slots SET needs_cleanup = true; {}; SELECT {}({arguments}); RESET ROLE",
             self.as_application_sql(),
             require(hooks)?.prepare
         );
@@ -163,33 +257,62 @@ impl Replica {
             .map(drop)
     }
 
-    /// Calls the `cleanup` hook, each time in its own transaction, until it returns false.
-    pub async fn clean_up_split(&self, hooks: Option<&SplitHooks>) -> Result<(), PostgresError> {
-        let session = self.maintenance_session().await?;
+    /// Calls the `cleanup` hook, and leaves its transaction open. Returns false instead if no cleanup is due.
+    async fn begin_cleanup_batch(
+        &self,
+        session: &Session,
+        hooks: Option<&SplitHooks>,
+    ) -> Result<bool, PostgresError> {
+        let due = "SELECT FROM dujiang.slots WHERE needs_cleanup";
+        if !session.exists("read the fence's slots", due).await? {
+            return Ok(false);
+        }
+
         let call = format!(
             "BEGIN; {}; SELECT {}()",
             self.as_application_sql(),
             require(hooks)?.cleanup
         );
+        let rows = session
+            .rows_within(HOOK_TIMEOUT, "run the application's cleanup hook", &call)
+            .await?;
+        if !rows.first().is_some_and(|row| flag(row, 0)) {
+            let finish = "RESET ROLE; UPDATE dujiang.slots SET needs_cleanup = false";
+            session.rows("record the cleanup", finish).await?;
+        }
+
+        Ok(true)
+    }
+
+    /// If a split has left rows, calls the `cleanup` hook, each time in its own transaction, until it returns false.
+    pub async fn clean_up_split(&self, hooks: Option<&SplitHooks>) -> Result<(), PostgresError> {
+        let session = self.maintenance_session().await?;
 
         loop {
             let started = Instant::now();
-            let rows = session
-                .rows_within(HOOK_TIMEOUT, "run the application's cleanup hook", &call)
-                .await?;
+            if !self.begin_cleanup_batch(&session, hooks).await? {
+                return Ok(());
+            }
             session
                 .commit_replicated(
                     "commit the cleanup",
                     "SELECT pg_logical_emit_message(true, 'dujiang', '')",
                 )
                 .await?;
-            if !rows.first().is_some_and(|row| flag(row, 0)) {
-                return Ok(());
-            }
 
             sleep(started.elapsed() * CLEANUP_PAUSE_FACTOR).await;
         }
     }
+}
+
+fn slots_sql(slots: &[SlotRange]) -> String {
+    format!("{}::int4multirange", literal(&multirange(slots)))
+}
+
+/// Parses a list such as `0-99,200-299`.
+fn parse_ranges(text: Option<&str>) -> Vec<SlotRange> {
+    let ranges = text.unwrap_or_default().split(',');
+    ranges.filter_map(|range| range.parse().ok()).collect()
 }
 
 fn require(hooks: Option<&SplitHooks>) -> Result<&SplitHooks, PostgresError> {

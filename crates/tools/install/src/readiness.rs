@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dujiang_api::status::Status;
-use dujiang_api::unit::Phase;
+use dujiang_api::unit::{Phase, RESTORED, Unit};
 use dujiang_api::validation::join;
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
@@ -42,9 +42,12 @@ pub(crate) fn missing(
         return Some(format!("the agents of {agents}"));
     }
 
+    // A rebuild removes a declared unit that the repository does not know.
     let units: Vec<String> = manifest
         .units
-        .keys()
+        .iter()
+        .filter(|(_, spec)| !awaits_restore(spec.application.as_str(), status))
+        .map(|(unit, _)| unit)
         .filter_map(|unit| not_serving(unit, status))
         .collect();
     if !units.is_empty() {
@@ -61,10 +64,9 @@ pub(crate) fn missing(
                 })
             })
         };
-        let apps = manifest
-            .applications
-            .iter()
-            .filter(|(_, app)| app.data_centers.contains(dc));
+        let apps = manifest.applications.iter().filter(|(name, app)| {
+            app.data_centers.contains(dc) && !awaits_restore(name.as_str(), status)
+        });
 
         let names = apps.map(|(name, _)| name.as_str()).chain(["gateway"]);
         instances.extend(
@@ -146,15 +148,37 @@ pub fn starting(status: &Status) -> Option<String> {
         return Some("the agents".to_owned());
     }
 
-    let unit = status
+    let (unrestored, others): (Vec<_>, Vec<_>) = status
         .units
-        .keys()
-        .find_map(|unit| not_serving(unit, status));
+        .iter()
+        .partition(|(_, view)| is_unrestored(&view.unit));
+    let needs_restore = |instance: &str| {
+        unrestored
+            .iter()
+            .any(|(_, view)| of_application(instance, view.unit.spec.application.as_str()))
+    };
+
+    let unit = others
+        .iter()
+        .find_map(|(unit, _)| not_serving(unit, status));
     unit.or_else(|| {
         instances
-            .find(|(_, instance)| !instance.ready)
+            .find(|(name, instance)| !instance.ready && !needs_restore(name))
             .map(|(name, _)| name.clone())
     })
+}
+
+/// Whether a unit of a rebuilt platform starts only when an operator acts.
+fn is_unrestored(unit: &Unit) -> bool {
+    let conditions = &unit.status.conditions;
+    conditions
+        .iter()
+        .any(|condition| condition.kind == RESTORED)
+}
+
+fn awaits_restore(application: &str, status: &Status) -> bool {
+    let mut units = status.units.values().map(|view| &view.unit);
+    units.any(|unit| unit.spec.application.as_str() == application && is_unrestored(unit))
 }
 
 /// Instances are named after their application, with a number if there are several.

@@ -49,12 +49,7 @@ async fn start() -> (TestServer, FakeHosts) {
     let server = TestServer::paused().await;
     make_cloud(&server).await;
     set_retention(&server, 1).await;
-    server
-        .put(
-            "/v1/backuprepositories/default",
-            &json!({"spec": {"path": "/backups"}}),
-        )
-        .await;
+    fake_hosts::add_repository(&server, &server.files).await;
 
     let hosts = fake_hosts::start(&server).await;
     deploy(&server, &hosts).await;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -57,14 +58,21 @@ pub(crate) async fn start(server: &TestServer) -> FakeHosts {
     hosts
 }
 
+/// Makes `dir` the units' repository. The archive gets a missing directory, which spares each test the backups of the store.
+pub(crate) async fn add_repository(server: &TestServer, dir: &Path) {
+    for (name, path) in [("archive", Path::new("/backups")), ("default", dir)] {
+        server
+            .put(
+                &format!("/v1/backuprepositories/{name}"),
+                &json!({"spec": {"path": path}}),
+            )
+            .await;
+    }
+}
+
 /// Like [`start`], with a fully replicated [`UNIT`] that has a backup repository.
 pub(crate) async fn with_unit(server: &TestServer) -> FakeHosts {
-    server
-        .put(
-            "/v1/backuprepositories/default",
-            &json!({"spec": {"path": "/backups"}}),
-        )
-        .await;
+    add_repository(server, &server.files).await;
     server
         .put(
             &format!("/v1/units/{UNIT}"),

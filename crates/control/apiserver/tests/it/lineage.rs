@@ -1,15 +1,18 @@
-//! The `Database` and `Backup` resources follow a unit's backups.
+//! The `Database` and `Backup` resources follow a unit's backups, and a rebuilt platform finds them in the repository.
 
 use std::time::Duration;
 
+use dujiang_api::unit::{LINEAGE_RECORDED, Phase, RESTORED, Unit};
+use dujiang_api::validation::join;
 use dujiang_cache::ResourceCache;
-use dujiang_database::kinds::BackupSpec;
+use dujiang_database::kinds::{BackupSpec, DatabaseSpec};
+use dujiang_pki::{KeyName, RootKeys};
 use serde_json::json;
 
 use crate::deletion::delete;
-use crate::fake_hosts;
+use crate::fake_hosts::{self, FakeHosts};
 use crate::fleet::UNIT;
-use crate::server::TestServer;
+use crate::server::{TestServer, application, unit};
 
 fn labels(cache: &ResourceCache) -> Vec<String> {
     cache
@@ -54,4 +57,116 @@ async fn backups_follow_the_repository() {
     drop(hosts);
     server.advance(Duration::from_secs(60)).await;
     assert_eq!(labels(&server.app().cache()), ["1F"]);
+}
+
+fn has_fault(unit: &Unit, kind: &str) -> bool {
+    let conditions = &unit.status.conditions;
+    conditions.iter().any(|condition| condition.kind == kind)
+}
+
+/// A platform whose unit was split while its repository was missing. The repository is its `files` again.
+async fn split_platform() -> (TestServer, FakeHosts) {
+    let server = TestServer::paused().await;
+    let mut shop = application();
+    shop["spec"]["hooks"] = json!({"split": {"prepare": "prepare", "cleanup": "clean_up"}});
+    server.put("/v1/applications/shop", &shop).await;
+    let hosts = fake_hosts::with_unit(&server).await;
+
+    fake_hosts::add_repository(&server, &server.files.join("missing")).await;
+    hosts
+        .run(&server, "split-unit", json!({"database": UNIT}))
+        .await;
+    hosts
+        .until(&server, "unrecorded", &|cache| {
+            cache
+                .units
+                .values()
+                .all(|unit| has_fault(unit, LINEAGE_RECORDED))
+        })
+        .await;
+
+    fake_hosts::add_repository(&server, &server.files).await;
+    hosts
+        .until(&server, "recorded", &|cache| {
+            !cache
+                .units
+                .values()
+                .any(|unit| has_fault(unit, LINEAGE_RECORDED))
+        })
+        .await;
+
+    (server, hosts)
+}
+
+/// A platform with the secret and the repository of `old`, and with the unit as it was first declared.
+async fn rebuild(old: &TestServer, labels: serde_json::Value) -> TestServer {
+    let server = TestServer::paused().await;
+    let mut keys = RootKeys::clone(&server.ca.keys().current());
+    keys.adopt(KeyName::PlatformSecret, &old.ca.keys().current());
+    server.ca.keys().install(keys).unwrap();
+
+    let mut declared = unit("0-16383", 5401, "synchronous");
+    declared["metadata"] = json!({"labels": labels});
+    server.put(&format!("/v1/units/{UNIT}"), &declared).await;
+    server.settle().await;
+    assert_eq!(
+        awaiting_slots(&server),
+        ["0-16383"],
+        "the repository is unknown"
+    );
+
+    let repository = json!({"spec": {"path": old.files}});
+    server
+        .put("/v1/backuprepositories/default", &repository)
+        .await;
+    // A controller backs off after a conflict with the placement of replicas.
+    for _ in 0..3 {
+        server.advance(Duration::from_secs(60)).await;
+    }
+    server
+}
+
+fn awaiting_slots(server: &TestServer) -> Vec<String> {
+    let cache = server.app().cache();
+    let awaiting = cache
+        .units
+        .values()
+        .filter(|unit| unit.status.awaits_restore);
+    awaiting.map(|unit| join(&unit.spec.slots)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rebuilt_platform_finds_its_units() {
+    let (old, _hosts) = split_platform().await;
+    let new = rebuild(&old, json!({})).await;
+
+    assert_eq!(awaiting_slots(&new), ["0-8191", "8192-16383"]);
+    let cache = new.app().cache();
+    for unit in cache.units.values() {
+        assert!(
+            unit.status.phase == Phase::Initializing && has_fault(unit, RESTORED),
+            "{unit:?}"
+        );
+    }
+    for database in old.app().cache().list::<DatabaseSpec>() {
+        let found = &cache.get::<DatabaseSpec>(database.id()).unwrap().status;
+        assert_eq!(found.periods, database.status.periods);
+        assert!(found.series.is_some() && found.series == database.status.series);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_application_is_recovered_only_on_request() {
+    let old = TestServer::paused().await;
+    let hosts = fake_hosts::with_unit(&old).await;
+    hosts.run(&old, "backup", json!({"database": UNIT})).await;
+    let (status, body) = delete(&old, "/v1/applications/shop?cascade=true").await;
+    assert_eq!(status, 200, "{body}");
+    old.settle().await;
+
+    for (labels, count) in [(json!({}), 0), (json!({"dujiang/recover": "true"}), 1)] {
+        let new = rebuild(&old, labels).await;
+        assert_eq!(awaiting_slots(&new).len(), count);
+        assert_eq!(new.app().cache().list::<DatabaseSpec>().count(), count);
+    }
 }

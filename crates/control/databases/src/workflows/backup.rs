@@ -12,16 +12,25 @@ use dujiang_database::series::BackupSet;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;
 
-use super::steps::{COPY_TIMEOUT_S, require_repository, wait};
+use super::steps::{COPY_TIMEOUT_S, await_lineage, require_repository, stored, wait};
 use crate::agents::{self, Poll, rejected};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum BackupStep {
+    BackUp,
+    RecordLineage,
+}
 
 pub(super) struct BackupWorkflow;
 
 impl Workflow for BackupWorkflow {
     type Params = BackupDatabase;
-    type Step = ();
+    type Step = BackupStep;
 
-    const STEPS: &'static [Step<()>] = &[Step::new((), "backup").timeout_s(COPY_TIMEOUT_S)];
+    const STEPS: &'static [Step<BackupStep>] = &[
+        Step::new(BackupStep::BackUp, "backup").timeout_s(COPY_TIMEOUT_S),
+        Step::new(BackupStep::RecordLineage, "record-lineage").timeout_s(120),
+    ];
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
@@ -34,10 +43,20 @@ impl Workflow for BackupWorkflow {
     async fn run(
         ctx: &mut Context,
         params: &BackupDatabase,
-        (): (),
+        step: BackupStep,
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let unit = require_repository(&ctx.app, &params.database).await?;
+        if step == BackupStep::RecordLineage {
+            let progress = await_lineage(ctx, operation, &unit).await;
+            if progress == Progress::Done {
+                let BackupSet { label, .. } = stored(operation)?;
+                let reason = format!("backup {label} and its WAL are in the repository");
+                operation.status.log("completed", reason, ctx.app.now());
+            }
+            return Ok(progress);
+        }
+
         if unit.status.phase != Phase::Serving {
             return Ok(wait(
                 operation,
@@ -82,8 +101,6 @@ impl Workflow for BackupWorkflow {
             )));
         }
 
-        let reason = format!("backup {} and its WAL are in the repository", backup.label);
-        operation.status.log("completed", reason, ctx.app.now());
         operation.status.result = Some(json!(backup));
         Ok(Progress::Done)
     }

@@ -3,24 +3,30 @@
 use dujiang_access::Action;
 use dujiang_api::UnitId;
 use dujiang_api::operation::Operation;
-use dujiang_api::unit::Unit;
+use dujiang_api::unit::{Phase, Unit};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::deletion;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
-use dujiang_database::command::TransferCommand;
+use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::FinalizeUpgrade;
+use dujiang_database::report::BackupStatus;
 use dujiang_store::Check;
 use dujiang_unit::controller::handover;
 use dujiang_workflow::{Progress, Step};
 use serde_json::json;
 
-use super::steps::{EXCLUSIVE, change_approval, check_exclusive, retry_on_primary, stored};
+use super::steps::{
+    EXCLUSIVE, change_approval, check_exclusive, retry_on_primary, run_job, stored,
+};
 use super::transfer_plan::{slot_owner, upgrade_peer};
+use crate::agents::{self, rejected};
+use crate::lineage;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum FinalizeStep {
+    Archive,
     Delete,
     Unpublish,
 }
@@ -32,6 +38,7 @@ impl Workflow for FinalizeWorkflow {
     type Step = FinalizeStep;
 
     const STEPS: &'static [Step<FinalizeStep>] = &[
+        Step::new(FinalizeStep::Archive, "archive").timeout_s(3600),
         Step::new(FinalizeStep::Delete, "delete").timeout_s(60),
         Step::new(FinalizeStep::Unpublish, "unpublish").point_of_no_return(),
     ];
@@ -64,6 +71,10 @@ impl Workflow for FinalizeWorkflow {
         }
 
         let (mut owner, retired) = units(&ctx.app, params, Some(operation)).await?;
+        if let FinalizeStep::Archive = step {
+            return archive(&ctx.app, operation, &retired).await;
+        }
+
         handover::unlink(&mut owner.status);
         ctx.txn.save(&owner)?;
         ctx.txn.checks.push(Check {
@@ -74,13 +85,48 @@ impl Workflow for FinalizeWorkflow {
         deletion::reserve_name(&ctx.app, &retired.to_document(), &mut ctx.txn)?;
 
         let reason = format!(
-            "{} is deleted; its hosts keep its files, and its backups remain among those of {}",
+            "{} is deleted; its hosts keep its files, and its backups remain restorable among those of {}",
             retired.name(),
             owner.name()
         );
         operation.status.log("finalized", reason, ctx.app.now());
         operation.status.result = Some(json!(owner.id()));
         Ok(Progress::Done)
+    }
+}
+
+/// Archives the shadow's last WAL, without which the time before the cutover could not be restored.
+async fn archive(app: &App, operation: &mut Operation, shadow: &Unit) -> ApiResult<Progress> {
+    let name = shadow.name();
+    let view = agents::view(app, shadow);
+    let cache = app.cache();
+    let known = lineage::of(&cache, &shadow.spec.application);
+    let database = lineage::current(&cache, shadow);
+    let served_until = database
+        .status
+        .periods
+        .last()
+        .and_then(|period| known.end_of(period));
+    let archived_until = view.backups().and_then(BackupStatus::restorable_until);
+    if view.repository.is_none() || archived_until >= served_until {
+        return Ok(Progress::Done);
+    }
+
+    // A lost shadow must not keep its unit from being restored or migrated.
+    if shadow.status.phase != Phase::Serving {
+        let reason = format!("{name} has no primary, so its last commits may not be archived");
+        operation.status.log("warning", reason, app.now());
+        return Ok(Progress::Done);
+    }
+
+    let outcome: Option<(BackupStatus, Option<String>)> =
+        run_job(app, operation, (shadow, &view.home), Command::Archive).await?;
+    match outcome {
+        None => Ok(Progress::Waiting),
+        Some((_, None)) => Ok(Progress::Done),
+        Some((_, Some(error))) => Err(rejected(format!(
+            "{name} cannot archive its last WAL: {error}; repair the repository first"
+        ))),
     }
 }
 

@@ -1,25 +1,37 @@
 //! The `restore` workflow: point-in-time recovery of a unit's database into a new copy.
 
 use dujiang_access::Action;
+use dujiang_api::DcId;
 use dujiang_api::ids::check_name;
 use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::unit::Unit;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
 use dujiang_database::command::Command;
+use dujiang_database::lineage::{BackupSource, LineageError};
 use dujiang_database::operation::RestoreDatabase;
 use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX, VERIFICATION_COPY};
 use dujiang_database::series::{RecoveryTarget, describe_windows};
 use dujiang_workflow::{Progress, Step};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::steps::{
-    COPY_TIMEOUT_S, RestorePlan, check_exclusive, delete_everywhere, plan_restore,
-    require_repository, run_job, stored,
+    CALL_INTERVAL, COPY_TIMEOUT_S, check_exclusive, delete_everywhere, require_repository, run_job,
+    stored,
 };
 use crate::agents::{self, rejected};
-use crate::lineage;
+use crate::{lineage, sources};
+
+/// The source and destination of a restore.
+#[derive(Debug, Serialize, Deserialize)]
+struct RestorePlan {
+    dc: DcId,
+    source: BackupSource,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RestoreStep {
@@ -98,11 +110,7 @@ impl Workflow for RestoreWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let RestoreDatabase {
-            database,
-            copy,
-            to,
-            series,
-            dc,
+            database, copy, to, ..
         } = params;
         let unit = require_repository(&ctx.app, database).await?;
 
@@ -113,20 +121,14 @@ impl Workflow for RestoreWorkflow {
                 &[RestoreDatabase::TYPE],
                 Some(operation),
             )?;
-            return plan_restore(
-                &ctx.app,
-                operation,
-                &unit,
-                to,
-                (series.as_deref(), dc.as_ref()),
-            )
-            .await;
+            ctx.retry_after = Some(CALL_INTERVAL);
+            return Box::pin(plan(&ctx.app, operation, &unit, params)).await;
         }
 
-        let RestorePlan { dc, series } = stored(operation)?;
+        let RestorePlan { dc, source } = stored(operation)?;
         let command = Command::Restore {
             copy: copy.clone(),
-            series: series.clone(),
+            source: Box::new(source.clone()),
             target: to.clone(),
             operation: operation.name().to_owned(),
         };
@@ -137,14 +139,15 @@ impl Workflow for RestoreWorkflow {
             return Ok(Progress::Waiting);
         };
 
-        lineage::record_restore(ctx, &unit, &restored, params.series.as_deref())?;
+        lineage::record_restore(ctx, &unit, &restored, &source)?;
 
         let reason = format!(
             "the copy {copy} in {dc} holds {database} as of {:.0}",
             restored.recovered_until.unwrap_or_default()
         );
         operation.status.log("restored", reason, ctx.app.now());
-        operation.status.result = Some(json!({"dc": dc, "series": series, "copy": restored}));
+        operation.status.result =
+            Some(json!({"dc": dc, "series": source.series, "copy": restored}));
         Ok(Progress::Done)
     }
 
@@ -154,4 +157,60 @@ impl Workflow for RestoreWorkflow {
         }
         Ok(())
     }
+}
+
+/// The named series, or else that of the database which served the unit's slots at the target.
+fn find_source(
+    app: &App,
+    unit: &Unit,
+    params: &RestoreDatabase,
+) -> Result<BackupSource, LineageError> {
+    let cache = app.cache();
+    let known = lineage::of(&cache, &unit.spec.application);
+    let slots = &unit.spec.slots;
+
+    match (&params.series, &params.to) {
+        (Some(series), _) => known.named_source(series, &params.database),
+        (None, RecoveryTarget::Time(time)) if !slots.is_empty() => known.source(slots, Some(*time)),
+        (None, RecoveryTarget::Latest) if !slots.is_empty() => known.source(slots, None),
+        // A backup may be from before its database served.
+        (None, _) => {
+            BackupSource::of(&lineage::current(&cache, unit)).ok_or(LineageError::UnknownSeries)
+        }
+    }
+}
+
+/// Checks that the target is reachable, and stores a [`RestorePlan`].
+async fn plan(
+    app: &App,
+    operation: &mut Operation,
+    unit: &Unit,
+    params: &RestoreDatabase,
+) -> ApiResult<Progress> {
+    let target = &params.to;
+    let view = agents::view(app, unit);
+    let dc = params
+        .dc
+        .clone()
+        .map_or_else(|| agents::worker(unit, &view), Ok)?;
+    let source = find_source(app, unit, params).map_err(|error| {
+        let windows = view
+            .backups()
+            .map(|status| format!("; {}", describe_windows(&status.windows)));
+        rejected(format!(
+            "{target} cannot be reached{}; {error}",
+            windows.unwrap_or_default()
+        ))
+    })?;
+
+    let Some(backup) =
+        sources::check_reachable(app, operation, (unit, &dc), &source, target).await?
+    else {
+        return Ok(Progress::Waiting);
+    };
+
+    let reason = format!("restoring backup {} in {dc}", backup.label);
+    operation.status.log("restoring", reason, app.now());
+    operation.status.result = Some(json!(RestorePlan { dc, source }));
+    Ok(Progress::Done)
 }

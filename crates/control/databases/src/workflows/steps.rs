@@ -4,26 +4,23 @@ use std::time::Duration;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::{Operation, OperationState, Params as _};
-use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{DcId, UnitId};
 use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::Context;
 use dujiang_apiserver::state::App;
 use dujiang_database::command::{Command, TransferCommand};
 use dujiang_database::operation::{
     ActivateCopy, FinalizeUpgrade, MigrateDatabase, RollBackUpgrade, SplitUnit, UpdateDatabase,
     UpgradeDatabase,
 };
-use dujiang_database::report::BackupStatus;
-use dujiang_database::series::{RecoveryTarget, Series, describe_windows};
 use dujiang_hosts::tasks;
 use dujiang_workflow::Progress;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::agents::{self, Poll, rejected};
-use crate::lineage;
+use crate::recorder;
 
 /// Long enough to find an approver, short enough that the request still describes the situation.
 pub(super) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
@@ -209,125 +206,17 @@ pub(super) async fn delete_everywhere(
         .collect())
 }
 
-/// The source and destination of a restore.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct RestorePlan {
-    pub(super) dc: DcId,
-    pub(super) series: String,
-}
-
-/// Archives the primary's WAL, checks that `target` is reachable, and stores a [`RestorePlan`]. Without a primary, only
-/// recovery itself can tell where the archive ends.
-pub(super) async fn plan_restore(
-    app: &App,
+/// Waits until a rebuilt platform would find the backups of a unit's current database.
+pub(super) async fn await_lineage(
+    ctx: &mut Context,
     operation: &mut Operation,
     unit: &Unit,
-    target: &RecoveryTarget,
-    (series, dc): (Option<&str>, Option<&DcId>),
-) -> ApiResult<Progress> {
-    let view = agents::view(app, unit);
-    let dc = dc
-        .cloned()
-        .map_or_else(|| agents::worker(unit, &view), Ok)?;
-    let (status, error): (Option<BackupStatus>, Option<String>) = match unit.status.phase {
-        Phase::Initializing | Phase::Electing => (None, None),
-        Phase::Serving => {
-            match run_job(app, operation, (unit, &view.home), Command::Archive).await? {
-                Some(outcome) => outcome,
-                None => return Ok(Progress::Waiting),
-            }
+) -> Progress {
+    match Box::pin(recorder::pending(&ctx.app, unit)).await {
+        None => Progress::Done,
+        Some(reason) => {
+            ctx.retry_after = Some(CALL_INTERVAL);
+            wait(operation, reason, ctx.app.now())
         }
-        ref phase => {
-            return Ok(wait(
-                operation,
-                format!("{} is {phase}", unit.name()),
-                app.now(),
-            ));
-        }
-    };
-
-    let written = status
-        .as_ref()
-        .and_then(|status| Some(status.series.as_ref()?.name.as_str()));
-    let all: Vec<Series> = agents::call(app, unit, &dc, Command::ListSeries).await?;
-
-    // The repository also has the series of the unit's shadow.
-    let recorded = lineage::current(&app.cache(), unit).status.series;
-
-    // A series name ends with the time of the activation that began it.
-    let suffix = format!(
-        "-{}",
-        unit.status
-            .activation
-            .as_ref()
-            .map_or(0, |activation| activation.at.as_second())
-    );
-    let is_selected = |candidate: &&Series| {
-        series
-            .or(written)
-            .or(recorded.as_deref())
-            .map_or(candidate.name.ends_with(&suffix), |name| {
-                candidate.name == name
-            })
-    };
-
-    let selected = all
-        .iter()
-        .filter(is_selected)
-        .max_by_key(|series| series.backups.last().map(|backup| backup.finished_at));
-    let selected = selected.ok_or_else(|| {
-        rejected(format!(
-            "no such series; see `dujiang db backups {}`",
-            unit.name()
-        ))
-    })?;
-
-    match &status {
-        None => {
-            operation.status.log(
-                "warning",
-                "the unit has no primary, so its last commits may not be archived",
-                app.now(),
-            );
-        }
-        Some(status) if series.is_none() || series == written => {
-            let cause = error
-                .as_ref()
-                .map(|error| format!("; WAL cannot be archived: {error}"));
-            let windows = format!(
-                "{}{}",
-                describe_windows(&status.windows),
-                cause.unwrap_or_default()
-            );
-            let is_reachable = match target {
-                RecoveryTarget::Latest => error.is_none(),
-                RecoveryTarget::Time(time) => {
-                    written.is_none()
-                        || status
-                            .windows
-                            .iter()
-                            .any(|window| (window.from..=window.until).contains(time))
-                }
-                RecoveryTarget::Backup(_) => true,
-            };
-
-            if !is_reachable {
-                return Err(rejected(format!("{target} cannot be reached; {windows}")));
-            }
-        }
-        Some(_) => {}
     }
-
-    let backup = selected.base_backup(target).map_err(rejected)?;
-    operation.status.log(
-        "restoring",
-        format!("restoring backup {} in {dc}", backup.label),
-        app.now(),
-    );
-    operation.status.result = Some(json!(RestorePlan {
-        dc,
-        series: selected.name.clone()
-    }));
-
-    Ok(Progress::Done)
 }

@@ -89,6 +89,7 @@ impl Kind for UnitSpec {
             conditions: Vec::new(),
             unverified: Vec::new(),
             version: None,
+            awaits_restore: false,
             activation: None,
             closed: None,
             ownership: None,

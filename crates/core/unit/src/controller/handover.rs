@@ -135,7 +135,6 @@ pub fn commit(
 
     kept.retain(|slot| moved.binary_search(slot).is_err());
     let is_split = !kept.is_empty();
-    ownership(&mut source.status).splits += u32::from(is_split);
     for (unit, slots) in [(source, kept), (target, moved)] {
         unit.spec.slots = compress(&slots);
         unit.metadata.generation += 1;

@@ -68,6 +68,7 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
     }
 
     match &status.phase {
+        Phase::Initializing if status.awaits_restore => keep("the unit awaits a restore"),
         Phase::Initializing => reconfigure(view, memory)
             .or_else(|| start_serving(view))
             .or_else(|| primary_terminated(view))

@@ -58,6 +58,7 @@ pub fn mark_stale(
         conditions: status.conditions.clone(),
         unverified: status.unverified.clone(),
         version: status.version.clone(),
+        awaits_restore: status.awaits_restore,
         activation: status.activation.clone(),
         closed: status.closed.clone(),
         ownership: status.ownership.clone(),
@@ -169,6 +170,7 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
             placement: status.placement.clone(),
             closed: status.closed.clone(),
             ownership: status.ownership.clone(),
+            awaits_restore: status.awaits_restore,
             ..spec.initial_status(view.wall)
         };
         return change(view, initial, reason).decide();

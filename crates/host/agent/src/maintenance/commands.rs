@@ -8,7 +8,7 @@ use dujiang_api::unit::{Phase, Unit};
 use dujiang_database::command::Command;
 use dujiang_database::report::{DatabaseCopy, VERIFICATION_COPY};
 use dujiang_database::series::{BackupType, RecoveryTarget};
-use dujiang_postgres::backup::{Archiver, CopyServer, Repository, delete_copy};
+use dujiang_postgres::backup::{Archiver, CopyServer, Repository, delete_copy, restore};
 use dujiang_postgres::{PostgresError, exchange};
 use dujiang_service::lock;
 use serde_json::{Value, json};
@@ -43,16 +43,22 @@ impl Maintenance {
                 json!(self.archiver().await?.back_up(kind).await?)
             }
             Command::ListSeries => json!(self.repository()?.list_series().await?),
+            Command::ReadSeries { source } => {
+                let repository = Repository::of_source(self.replica.clone(), &source)?;
+                json!(repository.series(&source.series).await?)
+            }
+            Command::DeleteSeries { source, before } => {
+                let repository = Repository::of_source(self.replica.clone(), &source)?;
+                json!(repository.delete_series(&source.series, before).await?)
+            }
             Command::Restore {
                 copy,
-                series,
+                source,
                 target,
                 operation,
             } => {
-                let restored = self
-                    .repository()?
-                    .restore(&copy, &operation, &series, &target)
-                    .await?;
+                let restored =
+                    Box::pin(restore(&self.replica, &copy, &operation, &source, &target)).await?;
                 self.refresh_copies().await;
                 json!(restored)
             }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use dujiang_api::unit::Unit;
 use dujiang_api::{HostId, UnitId};
 use dujiang_database::command::Command;
+use dujiang_database::fence::FenceState;
 use dujiang_database::report::{DatabaseCopy, DatabaseReport};
 use dujiang_postgres::Replica;
 use dujiang_postgres::backup::{Archiver, CopyServer};
@@ -32,6 +33,10 @@ pub(crate) struct Maintenance {
     /// Serializes starting and deleting copies.
     pub(super) copy_lock: tokio::sync::Mutex<()>,
     pub(super) jobs: Mutex<Vec<Job>>,
+    /// The primary's fence, as of the last record that was applied.
+    pub(super) fence: Mutex<Option<FenceState>>,
+    /// Held during the cleanup of a split.
+    pub(super) cleanup_lock: tokio::sync::Mutex<()>,
     pub(super) restart: AtomicBool,
     /// The record that is in force on the primary. The lock serializes its application.
     pub(super) enforced: tokio::sync::Mutex<Option<Arc<Unit>>>,
@@ -57,6 +62,8 @@ impl Maintenance {
             servers: Mutex::default(),
             copy_lock: tokio::sync::Mutex::default(),
             jobs: Mutex::default(),
+            fence: Mutex::default(),
+            cleanup_lock: tokio::sync::Mutex::default(),
             restart: AtomicBool::default(),
             enforced: tokio::sync::Mutex::default(),
         }
@@ -95,6 +102,7 @@ impl Maintenance {
             .map(|archiver| archiver.status());
         Some(DatabaseReport {
             secret_version: self.replica.secret_version(),
+            fence: lock(&self.fence).clone(),
             backups,
             copies: lock(&self.copies).clone(),
             ..inspection

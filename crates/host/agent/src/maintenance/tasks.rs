@@ -43,6 +43,7 @@ impl Maintenance {
             self.inspect_periodically(),
             self.archive_while_primary(),
             self.renew_copies(),
+            self.resume_cleanups(),
             self.apply_options_while_primary(),
             self.enforce_while_primary()
         );

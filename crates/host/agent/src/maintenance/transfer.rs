@@ -8,6 +8,7 @@ use dujiang_api::unit::{Phase, Unit};
 use dujiang_api::{Epoch, Revision};
 use dujiang_database::command::TransferCommand;
 use dujiang_postgres::PostgresError;
+use dujiang_service::lock;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -80,6 +81,40 @@ impl Maintenance {
         }
     }
 
+    /// Finishes the cleanup of a split even if its operation is gone. Never returns.
+    pub(super) async fn resume_cleanups(&self) {
+        loop {
+            sleep(ENFORCE_INTERVAL).await;
+            let is_due = lock(&self.fence)
+                .as_ref()
+                .is_some_and(|fence| fence.needs_cleanup && !fence.admitted.is_empty());
+
+            if is_due && let Err(error) = self.clean_up_split().await {
+                tracing::warn!(unit = %self.name(), error = error.chain(), "cannot clean up after a split");
+            }
+        }
+    }
+
+    async fn clean_up_split(&self) -> Result<(), PostgresError> {
+        let _running = self.cleanup_lock.lock().await;
+        Box::pin(self.replica.clean_up_split(self.split_hooks().as_ref())).await
+    }
+
+    /// Fails unless the data has exactly the record's slots. A transfer would pass any difference on to its target.
+    fn check_fence(&self, unit: &Unit) -> Result<(), PostgresError> {
+        let Some(fence) = lock(&self.fence).clone() else {
+            return Ok(());
+        };
+
+        match fence.mismatch(unit) {
+            Some(mismatch) => Err(PostgresError::State(mismatch.to_string())),
+            None if fence.needs_cleanup => Err(PostgresError::State(
+                "the cleanup of an earlier split is running; try again afterwards".to_owned(),
+            )),
+            None => Ok(()),
+        }
+    }
+
     async fn passwords_outdated(&self) {
         loop {
             sleep(KEYRING_POLL).await;
@@ -93,6 +128,7 @@ impl Maintenance {
     async fn enforce_record(&self) -> Result<Option<Arc<Unit>>, PostgresError> {
         let mut enforced = self.enforced.lock().await;
         let Some(unit) = self.serving_unit(&self.resources.borrow()) else {
+            *lock(&self.fence) = None;
             return Ok(None);
         };
 
@@ -112,6 +148,8 @@ impl Maintenance {
         self.replica
             .apply_slots(&unit, self.split_hooks().as_ref())
             .await?;
+        let fence = self.replica.fence_state().await?;
+        *lock(&self.fence) = fence;
         rotated?;
 
         if status.ownership.is_some()
@@ -146,7 +184,12 @@ impl Maintenance {
             return Err(failed("the agent has not received the unit's record"));
         }
 
-        self.enforce_record().await?;
+        if let Some(unit) = self.enforce_record().await?
+            && step == TransferCommand::Publish
+        {
+            self.check_fence(&unit)?;
+        }
+
         let needs_link = !matches!(step, TransferCommand::Confirm | TransferCommand::CleanUp);
         let has_ended = |resources: &ResourceCache| {
             self.serving_unit(resources).is_none_or(|unit| {
@@ -195,7 +238,7 @@ impl Maintenance {
                 )
             }
             TransferCommand::Follow(unit) => json!(replica.follow_publisher(&unit).await?),
-            TransferCommand::CleanUp => json!(replica.clean_up_split(hooks.as_ref()).await?),
+            TransferCommand::CleanUp => json!(self.clean_up_split().await?),
         })
     }
 }

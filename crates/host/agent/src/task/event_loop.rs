@@ -72,14 +72,21 @@ async fn open(
             .cloned()
     };
 
-    if let Some(status) = unit.as_ref().map(|unit| &unit.status)
-        && let Some(activation) = &status.activation
+    let mut settings = settings.clone();
+    if let Some(unit) = &unit
+        && let Some(activation) = &unit.status.activation
     {
-        let is_source = status.phase == Phase::Initializing && activation.dc == settings.dc;
-        backup::install_activated_copy(settings, activation, is_source).await?;
+        let is_source = unit.status.phase == Phase::Initializing && activation.dc == settings.dc;
+        backup::install_activated_copy(&settings, activation, is_source).await?;
+
+        // The copy may be from before an upgrade.
+        settings.installation = settings
+            .installation
+            .matching(unit.version(), &settings.dir)
+            .await?;
     }
 
-    Replica::open(settings.clone()).await
+    Replica::open(settings).await
 }
 
 async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<ReplicaHandle>) {

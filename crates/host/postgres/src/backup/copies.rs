@@ -39,14 +39,17 @@ pub struct CopyServer {
 }
 
 impl CopyServer {
-    /// Prepares a stopped server on a free port.
+    /// Prepares a stopped server on a free port, with the binaries that the copy's data needs.
     pub(super) async fn new(owner: &Settings, name: &str) -> Result<Self, PostgresError> {
         let free =
             TcpListener::bind((owner.address.ip(), 0)).and_then(|listener| listener.local_addr());
         let address = free.map_err(file_error("allocate a port for", Path::new(name)))?;
+        let settings = copy_settings(owner, name)?;
+        let installation = owner.installation.matching(None, &settings.dir).await?;
         let replica = Replica::open(Settings {
             address,
-            ..copy_settings(owner, name)?
+            installation,
+            ..settings
         })
         .await?;
 
@@ -129,7 +132,7 @@ fn copies_dir(owner: &Settings) -> PathBuf {
     owner.dir.join("copies")
 }
 
-fn copy_settings(owner: &Settings, name: &str) -> Result<Settings, PostgresError> {
+pub(super) fn copy_settings(owner: &Settings, name: &str) -> Result<Settings, PostgresError> {
     check_name(name).map_err(|error| PostgresError::State(error.to_string()))?;
     let dir = copies_dir(owner).join(name);
     let tuning = Tuning {

@@ -3,6 +3,7 @@
 //! The agent archives WAL itself, and `archive_mode` stays off: PostgreSQL would wait for its archiver before a shutdown,
 //! so an unreachable repository could delay a move (ADR 0062).
 
+mod adoption;
 mod archiver;
 mod copies;
 mod info;
@@ -13,3 +14,4 @@ mod stanzas;
 pub use archiver::{Archiver, drop_archive_slot};
 pub use copies::{CopyServer, delete_copy, install_activated_copy, list_copies};
 pub use pgbackrest::{Repository, pgbackrest_program};
+pub use restore::restore;

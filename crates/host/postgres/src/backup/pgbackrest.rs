@@ -9,8 +9,11 @@ use std::time::Duration;
 use dujiang_api::backup::{BackupRepositorySpec, S3Storage};
 use dujiang_api::ownership::principal_id;
 use dujiang_api::protocol::Secret;
+use dujiang_api::versioned_secret::VersionedSecret;
+use dujiang_database::lineage::BackupSource;
 use dujiang_database::series::Series;
 use dujiang_service::process::Priority;
+use jiff::Timestamp;
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -60,11 +63,15 @@ pub fn pgbackrest_program() -> String {
 
 pub(super) type Environment = BTreeMap<&'static str, String>;
 
-/// A replica's access to its unit's backups.
+/// A replica's access to the backups of one unit.
 #[derive(Debug, Clone)]
 pub struct Repository {
     pub(super) replica: Arc<Replica>,
     pub(super) spec: BackupRepositorySpec,
+    /// The unit's directory in the repository.
+    dir: PathBuf,
+    /// Those that came with a command. The replica's own are read from the keyring each time, because they rotate.
+    passphrases: Option<VersionedSecret>,
 }
 
 /// Content of [`S3Storage::credentials_file`].
@@ -75,9 +82,63 @@ struct S3Credentials {
 }
 
 impl Repository {
-    /// Does not access the repository yet.
+    /// The directory of the replica's own unit. Does not access the repository yet.
     pub fn new(replica: Arc<Replica>, spec: BackupRepositorySpec) -> Self {
-        Self { replica, spec }
+        Self {
+            dir: spec.path.join(principal_id(replica.settings.unit.as_str())),
+            passphrases: None,
+            replica,
+            spec,
+        }
+    }
+
+    /// The directory that holds `source`. Fails if the control plane has sent no access to it.
+    pub fn of_source(replica: Arc<Replica>, source: &BackupSource) -> Result<Self, PostgresError> {
+        let access = source.access.clone().ok_or_else(|| {
+            PostgresError::Missing(format!(
+                "BackupRepository {} does not exist",
+                source.repository
+            ))
+        })?;
+
+        Ok(Self {
+            dir: access
+                .repository
+                .path
+                .join(principal_id(source.unit.as_str())),
+            passphrases: Some(access.passphrases),
+            replica,
+            spec: access.repository,
+        })
+    }
+
+    /// One series. It has no backups if it does not exist.
+    pub async fn series(&self, name: &str) -> Result<Series, PostgresError> {
+        Ok(self.parts(name).await?.merge(name))
+    }
+
+    /// Deletes a series unless it has a backup from `before` or later. Returns whether it is gone.
+    pub async fn delete_series(
+        &self,
+        name: &str,
+        before: Timestamp,
+    ) -> Result<bool, PostgresError> {
+        let backups = self.series(name).await?.backups;
+        if backups.iter().any(|backup| backup.finished_at >= before) {
+            return Ok(false);
+        }
+
+        let versions = self.secret_versions().await?.remove(name);
+        for version in versions.unwrap_or_default() {
+            self.delete_stanza(&stanza_name(name, version)).await?;
+        }
+
+        Ok(true)
+    }
+
+    async fn delete_stanza(&self, stanza: &str) -> Result<(), PostgresError> {
+        self.run(Some(stanza), &["stop"]).await?;
+        self.run_long(stanza, &["stanza-delete", "--force"]).await
     }
 
     /// Every series of the unit, including those of earlier databases. An unreadable one has an `error`.
@@ -157,9 +218,7 @@ impl Repository {
         let parts = self.parts(parse_stanza_name(stanza).0).await?;
         let (_, expired) = parts.split_after(self.spec.schedule.retention.into());
         for part in expired {
-            self.run(Some(&part.series.name), &["stop"]).await?;
-            self.run_long(&part.series.name, &["stanza-delete", "--force"])
-                .await?;
+            self.delete_stanza(&part.series.name).await?;
         }
 
         self.run_long(stanza, &["expire"]).await
@@ -292,7 +351,10 @@ impl Repository {
     pub(super) fn environment(&self, stanza: Option<&str>) -> Result<Environment, PostgresError> {
         let settings = &self.replica.settings;
         let conf = &self.replica.files;
-        let passphrases = settings.keyring().backup_passphrases(&settings.unit);
+        let passphrases = self
+            .passphrases
+            .clone()
+            .unwrap_or_else(|| settings.keyring().backup_passphrases(&settings.unit));
         let version = stanza.map_or(passphrases.active().number, |name| {
             parse_stanza_name(name).1
         });
@@ -302,7 +364,6 @@ impl Repository {
             ))
         })?;
 
-        let path = self.spec.path.join(principal_id(settings.unit.as_str()));
         settings.installation.create_dir(&self.work_dir())?;
 
         let mut env: Environment = OPTIONS
@@ -315,7 +376,7 @@ impl Repository {
             ("PGBACKREST_PG1_PATH", display(&self.replica.pgdata())),
             ("PGBACKREST_PG1_PORT", settings.address.port().to_string()),
             ("PGBACKREST_REPO1_CIPHER_PASS", passphrase.value.0.clone()),
-            ("PGBACKREST_REPO1_PATH", display(&path)),
+            ("PGBACKREST_REPO1_PATH", display(&self.dir)),
             (
                 "PGBACKREST_REPO1_RETENTION_FULL",
                 self.spec.schedule.retention.to_string(),
@@ -350,7 +411,7 @@ impl Repository {
         static THREADS: Semaphore = Semaphore::const_new(4);
         let root = self.spec.path.clone();
         let settings = &self.replica.settings;
-        let path = root.join(principal_id(settings.unit.as_str()));
+        let path = self.dir.clone();
         let installation = settings.installation.clone();
         let ensure = async {
             let permit = THREADS.acquire().await;

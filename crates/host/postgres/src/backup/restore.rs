@@ -1,21 +1,24 @@
 //! Restores a backup and its WAL into a new copy.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dujiang_api::Position;
+use dujiang_database::lineage::BackupSource;
 use dujiang_database::report::DatabaseCopy;
-use dujiang_database::series::{BackupSet, RecoveryTarget};
+use dujiang_database::series::{BackupSet, RecoveryTarget, Series};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
 use nix::sys::statvfs::statvfs;
-use tokio::sync::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::copies::{CopyServer, delete_copy, list_copies};
+use super::copies::{CopyServer, copy_settings, delete_copy, list_copies};
 use super::pgbackrest::{LONG_TIMEOUT, Repository, display};
 use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
+use crate::replica::Replica;
 use crate::wal::{self, SEGMENT_BYTES};
 
 /// A restore leaves at least this much disk space to the host's replicas.
@@ -24,109 +27,121 @@ const RESERVE_BYTES: u64 = 256 << 20;
 const BUFFERS_MB_MAX: u32 = 512;
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One restore runs on a host at a time, so that its check of the free space holds.
-static RUNNING: Mutex<()> = Mutex::const_new(());
+/// Bounds the memory and the processes that restores take from a host's replicas.
+static RUNNING: Semaphore = Semaphore::const_new(4);
+/// The size of the backups that the host is restoring.
+static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-impl Repository {
-    /// Creates the copy `name` for an operation, and leaves it stopped. It replaces an incomplete copy of that name, and
-    /// returns one that the operation has completed before.
-    ///
-    /// # Errors
-    /// If a file is damaged or missing, the disk fills up, or the target is not reached. No new copy remains then.
-    pub async fn restore(
-        &self,
-        name: &str,
-        operation: &str,
-        series: &str,
-        target: &RecoveryTarget,
-    ) -> Result<DatabaseCopy, PostgresError> {
-        let owner = &self.replica.settings;
-        let _running = RUNNING.lock().await;
-        match list_copies(owner)?
-            .into_iter()
-            .find(|copy| copy.name == name)
-        {
-            Some(copy) if copy.operation.as_deref() == Some(operation) => return Ok(copy),
-            Some(_) => {
-                return Err(PostgresError::State(format!(
-                    "a copy {name} exists already"
-                )));
-            }
-            None => delete_copy(owner, name).await?,
-        }
+/// One restore's share of [`RESERVED_BYTES`].
+struct Reservation(u64);
 
-        let parts = self.parts(series).await?;
-        let whole = parts.merge(series);
-        let backup = whole
-            .base_backup(target)
-            .map_err(|error| PostgresError::State(error.to_string()))?;
-        let series = parts.holding(&backup.label).unwrap_or(&whole);
-        let version = owner.installation.version().await?;
-        if version.split('.').next() != Some(&series.major_version) {
-            let major = &series.major_version;
+impl Reservation {
+    /// Fails unless the file system of `dir` has room for all running restores.
+    fn new(dir: &Path, bytes: u64) -> Result<Self, PostgresError> {
+        let others = RESERVED_BYTES.fetch_add(bytes, Ordering::Relaxed);
+        let reservation = Self(bytes);
+
+        check_space(dir, others + bytes).map(|()| reservation)
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        RESERVED_BYTES.fetch_sub(self.0, Ordering::Relaxed);
+    }
+}
+
+/// Creates the copy `name` beside a replica for an operation, and leaves it stopped. It replaces an incomplete copy of that
+/// name, and returns one that the operation has completed before.
+///
+/// # Errors
+/// If a file is damaged or missing, the host lacks the source's major version, the disk fills up, or the target is not
+/// reached. No new copy remains then.
+pub async fn restore(
+    replica: &Arc<Replica>,
+    name: &str,
+    operation: &str,
+    source: &BackupSource,
+    target: &RecoveryTarget,
+) -> Result<DatabaseCopy, PostgresError> {
+    let mut owner = replica.settings.clone();
+    let _running = RUNNING.acquire().await;
+    match list_copies(&owner)?
+        .into_iter()
+        .find(|copy| copy.name == name)
+    {
+        Some(copy) if copy.operation.as_deref() == Some(operation) => return Ok(copy),
+        Some(_) => {
             return Err(PostgresError::State(format!(
-                "the backup is of PostgreSQL {major}, but the unit runs {version}"
+                "a copy {name} exists already"
             )));
         }
-
-        check_space(&owner.dir, backup.bytes)?;
-        let create = async {
-            let mut server = CopyServer::new(owner, name).await?;
-            let timeline = self
-                .recover(
-                    &server,
-                    &series.name,
-                    backup,
-                    target,
-                    series.archived.unwrap_or_default(),
-                )
-                .await?;
-
-            let name = name.to_owned();
-            let operation = Some(operation.to_owned());
-            let backup = Some(backup.label.clone());
-            let record = DatabaseCopy {
-                name,
-                operation,
-                backup,
-                recovered_until: None,
-                timeline,
-                primary_epoch: None,
-            };
-
-            let record = server.launch(record).await?;
-            server.stop().await.map(|()| record)
-        };
-
-        let watch_disk = async {
-            loop {
-                sleep(DISK_CHECK_INTERVAL).await;
-                check_space(&owner.dir, 0)?;
-            }
-        };
-        let result = tokio::select! {
-            result = create => result,
-            full = watch_disk => full,
-        };
-        if result.is_err() {
-            delete_copy(owner, name).await?;
-        }
-
-        result
+        None => delete_copy(&owner, name).await?,
     }
 
+    let repository = Repository::of_source(Arc::clone(replica), source)?;
+    let parts = repository.parts(&source.series).await?;
+    let whole = parts.merge(&source.series);
+    let backup = whole
+        .base_backup(target)
+        .map_err(|error| PostgresError::State(error.to_string()))?;
+    let part = parts.holding(&backup.label).unwrap_or(&whole);
+
+    let dir = copy_settings(&owner, name)?.dir;
+    owner.installation = owner
+        .installation
+        .matching(Some(&source.version), &dir)
+        .await?;
+    let _reservation = Reservation::new(&owner.dir, backup.bytes)?;
+
+    let create = async {
+        let mut server = CopyServer::new(&owner, name).await?;
+        let recovery = repository.recover(&server, source, part, backup, target);
+        let timeline = Box::pin(recovery).await?;
+        let record = DatabaseCopy {
+            name: name.to_owned(),
+            operation: Some(operation.to_owned()),
+            backup: Some(backup.label.clone()),
+            recovered_until: None,
+            timeline,
+            primary_epoch: None,
+        };
+
+        let record = server.launch(record).await?;
+        server.stop().await.map(|()| record)
+    };
+
+    let watch_disk = async {
+        loop {
+            sleep(DISK_CHECK_INTERVAL).await;
+            check_space(&owner.dir, 0)?;
+        }
+    };
+    let result = tokio::select! {
+        result = create => result,
+        full = watch_disk => full,
+    };
+    if result.is_err() {
+        delete_copy(&owner, name).await?;
+    }
+
+    result
+}
+
+impl Repository {
     /// Restores the server's data directory, and returns its new timeline.
     async fn recover(
         &self,
         server: &CopyServer,
-        stanza: &str,
+        source: &BackupSource,
+        part: &Series,
         backup: &BackupSet,
         target: &RecoveryTarget,
-        archived: Position,
     ) -> Result<u32, PostgresError> {
         let copy = &server.replica;
+        let archived = part.archived.unwrap_or_default();
         let staging = copy.create_staging_dir().await?;
-        let mut env = self.environment(Some(stanza))?;
+        let mut env = self.environment(Some(&part.name))?;
         env.insert("PGBACKREST_PG1_PATH", display(&staging));
         let set = format!("--set={}", backup.label);
         let timeline = format!("--target-timeline={}", archived.timeline);
@@ -183,6 +198,7 @@ impl Repository {
         // pgBackRest's recovery settings would be reported as configuration drift.
         let settings = staging.join("postgresql.auto.conf");
         files::remove_file(&settings).map_err(file_error("remove", &settings))?;
+        copy.adopt_restored(&staging, source).await?;
         copy.install_staging_dir(staging).await?;
 
         let timeline = copy.control_data().await?.timeline();

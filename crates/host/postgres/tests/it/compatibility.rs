@@ -88,7 +88,7 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
     let admin = target.connect_as("dujiang").await.unwrap();
     run(
         &admin,
-        &["INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}', 0)"],
+        &["INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}')"],
     )
     .await;
 

@@ -12,6 +12,7 @@ mod fake_agent;
 mod fixtures;
 mod guard;
 mod host_faults;
+mod lineage;
 mod metrics;
 mod read_only;
 mod rejoin;

@@ -9,13 +9,14 @@ use dujiang_api::versioned_secret::{SecretVersion, VersionedSecret};
 use dujiang_api::{AppId, UnitId};
 use dujiang_database::series::{BackupType, RecoveryTarget};
 use dujiang_pki::Keyring;
-use dujiang_postgres::backup::{Archiver, Repository};
+use dujiang_postgres::backup::{Archiver, Repository, restore};
 use dujiang_postgres::{Replica, Settings};
 use dujiang_service::files;
 use jiff::Timestamp;
 use tokio_postgres::error::SqlState;
 
 use crate::fixtures::{Renewal, TTL_LONG_MS, node_with, promote};
+use crate::lineage::source_of;
 use crate::support::{Node, SECRET, set, settings, temp_dir};
 
 /// Replaces a host's keyring with one that has these versions, the active one first.
@@ -111,11 +112,12 @@ async fn every_time_stays_restorable_and_old_key_opens_nothing_new() {
     successor.archive(true).await.unwrap();
     assert_eq!(successor.status().secret_version, Some(2));
 
+    let source = source_of(&replica, &spec, &name).await;
     for (copy, target, base) in [
         ("during", RecoveryTarget::Time(during), &old),
         ("after", RecoveryTarget::Latest, &new),
     ] {
-        let restored = Box::pin(repository.restore(copy, "test", &name, &target))
+        let restored = Box::pin(restore(&replica, copy, "test", &source, &target))
             .await
             .unwrap();
         assert_eq!(restored.backup.as_ref(), Some(&base.label));

@@ -10,8 +10,8 @@ use dujiang_api::isolation::Isolation;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
-use dujiang_api::unit::PLACED;
 use dujiang_api::unit::{Durability, Phase};
+use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, PLACED, RESTORED};
 use dujiang_api::{ConditionStatus, DcId};
 use dujiang_install::Failure;
 use jiff::{SignedDuration, Timestamp};
@@ -392,21 +392,19 @@ fn notes(status: &Status) -> Vec<Cell> {
     }
 
     for view in status.units.values() {
-        for condition in view
-            .unit
-            .status
-            .conditions
-            .iter()
-            .filter(|condition| condition.kind == PLACED)
-        {
-            add(
-                Tone::Bad,
-                format!(
-                    "{} has a replica without a host: {}",
-                    view.unit.path(),
-                    condition.reason
+        for condition in &view.unit.status.conditions {
+            let unit = view.unit.path();
+            let reason = &condition.reason;
+            match condition.kind.as_str() {
+                PLACED => add(
+                    Tone::Bad,
+                    format!("{unit} has a replica without a host: {reason}"),
                 ),
-            );
+                FENCE_MATCHES | LINEAGE_RECORDED | RESTORED => {
+                    add(Tone::Bad, format!("{unit}: {reason}"))
+                }
+                _ => {}
+            }
         }
 
         unit_warnings(view, status.at, &mut add);

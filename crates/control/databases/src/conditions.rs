@@ -1,0 +1,37 @@
+//! The conditions that a unit has only while something is wrong with its database.
+
+use dujiang_api::unit::Unit;
+use dujiang_api::{Condition, ConditionStatus};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_cluster::Cluster;
+
+/// The reason of a unit's condition, if it has that.
+pub(crate) fn fault<'a>(unit: &'a Unit, kind: &str) -> Option<&'a str> {
+    let conditions = &unit.status.conditions;
+    let condition = conditions.iter().find(|condition| condition.kind == kind)?;
+    Some(&condition.reason)
+}
+
+/// Sets a condition to `False` for a reason, or removes it. Writes only a change.
+pub(crate) async fn set_fault(
+    cluster: &Cluster,
+    unit: &Unit,
+    kind: &str,
+    reason: Option<&str>,
+) -> ApiResult<()> {
+    if fault(unit, kind) == reason {
+        return Ok(());
+    }
+
+    let mut unit = unit.clone();
+    let conditions = &mut unit.status.conditions;
+    conditions.retain(|condition| condition.kind != kind);
+    conditions.extend(reason.map(|reason| Condition {
+        kind: kind.to_owned(),
+        status: ConditionStatus::False,
+        reason: reason.to_owned(),
+        since: cluster.now(),
+    }));
+
+    cluster.save(unit).await.map(drop)
+}

@@ -1,0 +1,86 @@
+//! The controller that deletes the backups of a replaced database, once the retention no longer covers its time of service.
+//!
+//! A running database expires its own backups by their number. A replaced one takes no more, so its retention is the time
+//! in which the schedule takes that number.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::AppId;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::unit::Unit;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::state::App;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_database::command::Command;
+use dujiang_database::kinds::DatabaseSpec;
+use dujiang_database::lineage::BackupSource;
+use jiff::SignedDuration;
+
+use crate::{agents, lineage};
+
+const INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Its keys are the ids of applications.
+pub(crate) struct Expiry(pub(crate) App);
+
+/// Whether the unit's present is restorable without any earlier database.
+fn has_own_backups(cluster: &Cluster, unit: &Unit) -> bool {
+    agents::current_report(cluster, unit)
+        .and_then(|report| report.backups)
+        .is_some_and(|status| status.error.is_none() && !status.windows.is_empty())
+}
+
+#[async_trait]
+impl Controller for Expiry {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add_all(cluster.cache().applications.keys());
+        }
+        if let Some(database) = event.written::<DatabaseSpec>() {
+            queue.add(&database.spec.application);
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let known = lineage::of(&cache, &AppId::new(id).map_err(ApiError::internal)?);
+        let mut units = lineage::units(&cache, id);
+        units.retain(|unit| !unit.spec.slots.is_empty());
+        let Some(worker) = units.first() else {
+            return Ok(Action::Done);
+        };
+
+        for database in &known.databases {
+            let Some(source) = BackupSource::of(database) else {
+                continue;
+            };
+            let Some(repository) = cache.get::<BackupRepositorySpec>(&source.repository) else {
+                continue;
+            };
+
+            let schedule = repository.spec.schedule;
+            let hours = i64::from(schedule.retention) * i64::from(schedule.full_hours);
+            let before = cluster.now() - SignedDuration::from_hours(hours);
+            let is_expired = known.superseded_at(database).is_some_and(|at| at < before);
+            if !is_expired || !units.iter().all(|unit| has_own_backups(cluster, unit)) {
+                continue;
+            }
+
+            let command = Command::DeleteSeries {
+                source: Box::new(source),
+                before,
+            };
+            let is_deleted: bool =
+                agents::call(&self.0, worker, &worker.status.home, command).await?;
+            if is_deleted && let Some(stored) = cache.get::<DatabaseSpec>(database.id()) {
+                let mut expired = stored.clone();
+                expired.status.series = None;
+                cluster.save(expired).await?;
+            }
+        }
+
+        Ok(Action::RequeueAfter(INTERVAL))
+    }
+}

@@ -1,0 +1,124 @@
+//! The encrypted lineages in a repository: `_lineage/APPLICATION-ID/APPLICATION-UID`.
+//!
+//! A rebuilt platform finds them by the id, which follows from the scope and the name. The UID keeps a later application
+//! with that id from overwriting one.
+
+use std::time::Duration;
+
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::platform::Application;
+use dujiang_api::protocol::Secret;
+use dujiang_api::{Object, tolerant};
+use dujiang_apiserver::error::{ApiError, ApiResult, chain};
+use dujiang_backup::{Error, Repository, cipher};
+use dujiang_database::lineage::Lineage;
+use dujiang_pki::{KeyName, KeyStore};
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
+
+use crate::agents::rejected;
+
+/// No unit's directory starts with an underscore.
+const ROOT: &str = "_lineage";
+/// A network file system can block indefinitely.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An open repository.
+pub(crate) struct LineageObjects {
+    name: String,
+    repository: Repository,
+    active: Secret,
+    /// Every version of the platform secret.
+    secrets: Vec<Secret>,
+}
+
+/// An application's own object.
+pub(crate) struct Recorded {
+    pub(crate) lineage: Lineage,
+    pub(crate) has_active_key: bool,
+}
+
+fn key_of(application: &Application) -> String {
+    format!("{ROOT}/{}/{}", application.id(), application.metadata.uid)
+}
+
+fn failed(repository: &str, error: &Error) -> ApiError {
+    rejected(format!("BackupRepository {repository}: {}", chain(error)))
+}
+
+impl LineageObjects {
+    pub(crate) fn open(
+        resource: &Object<BackupRepositorySpec>,
+        keys: &KeyStore,
+    ) -> ApiResult<Self> {
+        let name = resource.name();
+        let secret = keys.current().secret(KeyName::PlatformSecret);
+
+        Ok(Self {
+            name: name.to_owned(),
+            repository: Repository::open(&resource.spec).map_err(|error| failed(name, &error))?,
+            active: secret.active().value,
+            secrets: secret.0.into_iter().map(|version| version.value).collect(),
+        })
+    }
+
+    async fn call<T>(&self, request: BoxFuture<'_, Result<T, Error>>) -> ApiResult<T> {
+        timeout(TIMEOUT, request)
+            .await
+            .map_err(|_| rejected(format!("BackupRepository {} does not respond", self.name)))?
+            .map_err(|error| failed(&self.name, &error))
+    }
+
+    fn decode(&self, key: &str, object: &[u8]) -> Result<Lineage, Error> {
+        let content = cipher::decrypt(&self.secrets, key, object)?;
+        Ok(tolerant::from_slice(&content)?)
+    }
+
+    /// Whether no application has a lineage here.
+    pub(crate) async fn is_empty(&self) -> ApiResult<bool> {
+        Ok(self.call(self.repository.list(ROOT)).await?.is_empty())
+    }
+
+    /// The application's own lineage, unless it is missing or damaged.
+    pub(crate) async fn read(&self, application: &Application) -> ApiResult<Option<Recorded>> {
+        let key = key_of(application);
+        let Some(object) = self.call(self.repository.get(&key)).await? else {
+            return Ok(None);
+        };
+
+        let active = std::slice::from_ref(&self.active);
+        Ok(self.decode(&key, &object).ok().map(|lineage| Recorded {
+            lineage,
+            has_active_key: cipher::decrypt(active, &key, &object).is_ok(),
+        }))
+    }
+
+    /// The lineages of all applications that have had this id. Fails if one is unreadable, because it may be the latest.
+    pub(crate) async fn read_all(&self, id: &str) -> ApiResult<Vec<Lineage>> {
+        let dir = format!("{ROOT}/{id}");
+        let mut all = Vec::new();
+        for uid in self.call(self.repository.list(&dir)).await? {
+            let key = format!("{dir}/{uid}");
+            let lineage = match self.call(self.repository.get(&key)).await? {
+                Some(object) => self.decode(&key, &object),
+                None => Err(Error::Missing(key.clone())),
+            };
+            all.push(lineage.map_err(|error| failed(&self.name, &error))?);
+        }
+
+        Ok(all)
+    }
+
+    /// Replaces the application's own lineage atomically.
+    pub(crate) async fn write(
+        &self,
+        application: &Application,
+        lineage: &Lineage,
+    ) -> ApiResult<()> {
+        let key = key_of(application);
+        let content = serde_json::to_vec(lineage).map_err(ApiError::internal)?;
+        let object = cipher::encrypt(&self.active, &key, &content).map_err(ApiError::internal)?;
+
+        self.call(self.repository.put(&key, object, None)).await
+    }
+}

@@ -1,0 +1,312 @@
+//! Finds an application's units in the repository, on a platform that was founded with the secret of an earlier one.
+//!
+//! Admission marks an application's first units, so that no host creates an empty database for them. The controller then
+//! either gives them the recorded slots and lineage, or lets them start because there is nothing to restore.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::ownership::expand;
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::scope::name_of;
+use dujiang_api::unit::{Phase, RESTORED, Unit, UnitSpec};
+use dujiang_api::{Kind as _, SlotRange, UnitId};
+use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep, new_object};
+use dujiang_apiserver::deletion;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::state::App;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_database::kinds::DatabaseSpec;
+use dujiang_database::lineage::Lineage;
+use dujiang_pki::KeyStore;
+use dujiang_store::Txn;
+use jiff::SignedDuration;
+
+use crate::agents::rejected;
+use crate::lineage_objects::LineageObjects;
+use crate::{conditions, lineage};
+
+/// A unit's label. `true` also recovers a deleted application, on any platform, and `false` starts with an empty database.
+/// Tenants cannot write units, so the backups of a name's former owner stay out of their reach.
+const RECOVER_LABEL: &str = "dujiang/recover";
+/// A manifest's units are created one by one. The missing ones are left to it for this long.
+const DECLARATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+fn recovery_choice(unit: &Unit) -> Option<bool> {
+    unit.metadata.labels.get(RECOVER_LABEL)?.parse().ok()
+}
+
+/// The admission step.
+pub(crate) struct AwaitRestore;
+
+#[async_trait]
+impl AdmissionStep for AwaitRestore {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let (None, Some(new)) = (&request.old, &mut request.new) else {
+            return Ok(());
+        };
+        if new.kind != UnitSpec::KIND {
+            return Ok(());
+        }
+
+        let mut unit: Unit = new.typed().map_err(ApiError::internal)?;
+        if recovery_choice(&unit).unwrap_or(app.trust.keys.current().is_rebuilt) {
+            unit.status.awaits_restore = true;
+            *new = unit.to_document();
+        }
+
+        Ok(())
+    }
+}
+
+/// The controller. Its keys are the ids of applications.
+pub(crate) struct Rebuild(pub(crate) KeyStore);
+
+#[async_trait]
+impl Controller for Rebuild {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        let mut add = |unit: &Unit| {
+            if unit.status.awaits_restore {
+                queue.add(&unit.spec.application);
+            }
+        };
+
+        if event.affects(&[BackupRepositorySpec::PLURAL]) {
+            cluster.cache().units.values().for_each(&mut add);
+        }
+        event.versions::<UnitSpec>().for_each(add);
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let units = lineage::units(&cache, id);
+        let Some(application) = cache
+            .get::<ApplicationSpec>(id)
+            .filter(|application| application.metadata.deleted_at.is_none() && !units.is_empty())
+        else {
+            return Ok(Action::Done);
+        };
+
+        let has_started = |unit: &Unit| !unit.status.awaits_restore || needs_no_restore(unit);
+        if units.iter().any(has_started) {
+            for unit in units {
+                let known = lineage::of(&cache, &unit.spec.application);
+                if needs_no_restore(&unit) || known.serving(&unit.spec.slots, None).is_empty() {
+                    release(cluster, unit).await?;
+                }
+            }
+            return Ok(Action::Done);
+        }
+
+        // In a restored store, the hosts first report whether they have data.
+        if units
+            .iter()
+            .any(|unit| unit.status.phase != Phase::Initializing)
+        {
+            return Ok(Action::Done);
+        }
+
+        let recorded = match self.find(cluster, id, &units).await {
+            Ok(Some(recorded)) => recorded,
+            Ok(None) => {
+                for unit in units {
+                    release(cluster, unit).await?;
+                }
+                return Ok(Action::Done);
+            }
+            Err(error) => {
+                let reason = format!(
+                    "the unit serves nothing, because it may have backups: {}; the label {RECOVER_LABEL}=false starts it empty",
+                    error.0.detail
+                );
+                report(cluster, id, &reason).await?;
+                return Err(error);
+            }
+        };
+
+        if is_being_declared(cluster, &units, &recorded) {
+            return Ok(Action::RequeueAfter(POLL_INTERVAL));
+        }
+        adopt(cluster, application, &units, recorded).await?;
+
+        let reason = format!(
+            "the unit has backups, and serves nothing until `dujiang app restore {}`",
+            application.name()
+        );
+        report(cluster, id, &reason).await.map(|()| Action::Done)
+    }
+}
+
+impl Rebuild {
+    /// The latest lineage that any repository has under an application's id, if that is to be restored.
+    async fn find(
+        &self,
+        cluster: &Cluster,
+        id: &str,
+        units: &[Unit],
+    ) -> ApiResult<Option<Lineage>> {
+        let cache = cluster.cache();
+        let resources: Vec<_> = cache.list::<BackupRepositorySpec>().collect();
+
+        let mut is_empty = true;
+        let mut found = Vec::new();
+        for resource in resources {
+            let objects = LineageObjects::open(resource, &self.0)?;
+            is_empty &= objects.is_empty().await?;
+            found.extend(objects.read_all(id).await?);
+        }
+
+        let requested = units
+            .iter()
+            .find(|unit| recovery_choice(unit) == Some(true));
+        if let Some(unit) = requested {
+            found.retain(|recorded| recorded.units.keys().any(|own| own.as_str() == unit.id()));
+            is_empty = found.is_empty();
+        }
+        if is_empty {
+            return Err(rejected(
+                "no repository has a lineage; apply the BackupRepository that holds the backups",
+            ));
+        }
+
+        let latest = found
+            .into_iter()
+            .max_by_key(|recorded| (recorded.changed_at(), recorded.is_deleted))
+            .filter(|recorded| !recorded.is_deleted || requested.is_some());
+        for unit in latest.iter().flat_map(|recorded| recorded.units.keys()) {
+            let is_taken = match cache.units.get(unit) {
+                Some(existing) => existing.spec.application.as_str() != id,
+                None => deletion::is_reserved(cluster, &UnitSpec::key(unit.as_str())),
+            };
+            if is_taken {
+                return Err(rejected(format!(
+                    "another unit or a tombstone has the name {}; delete that",
+                    name_of(unit.as_str())
+                )));
+            }
+        }
+
+        Ok(latest)
+    }
+}
+
+/// Whether an operator has waived the restore, or the unit has found its data on its hosts.
+fn needs_no_restore(unit: &Unit) -> bool {
+    recovery_choice(unit) == Some(false) || unit.status.phase == Phase::Serving
+}
+
+/// Lets a unit's home create an empty database.
+async fn release(cluster: &Cluster, mut unit: Unit) -> ApiResult<()> {
+    if !unit.status.awaits_restore {
+        return Ok(());
+    }
+
+    unit.status.awaits_restore = false;
+    unit.status
+        .conditions
+        .retain(|condition| condition.kind != RESTORED);
+    cluster.save(unit).await.map(drop)
+}
+
+async fn report(cluster: &Cluster, application: &str, reason: &str) -> ApiResult<()> {
+    for unit in lineage::units(&cluster.cache(), application) {
+        if unit.status.awaits_restore {
+            conditions::set_fault(cluster, &unit, RESTORED, Some(reason)).await?;
+        }
+    }
+
+    Ok(())
+}
+
+fn is_being_declared(cluster: &Cluster, units: &[Unit], recorded: &Lineage) -> bool {
+    let declared: Vec<SlotRange> = units
+        .iter()
+        .flat_map(|unit| unit.spec.slots.clone())
+        .collect();
+    let needed: Vec<SlotRange> = recorded
+        .units
+        .values()
+        .flat_map(|spec| spec.slots.clone())
+        .collect();
+    let recently = Some(cluster.now() - DECLARATION_TIMEOUT);
+
+    expand(&declared).len() < expand(&needed).len()
+        && units.iter().any(|unit| unit.metadata.created_at > recently)
+}
+
+/// A recorded unit that was not declared. If its data centers are gone, it is placed like one that was.
+fn recreate(
+    application: &Application,
+    id: &UnitId,
+    recorded: &UnitSpec,
+    declared: &UnitSpec,
+) -> Unit {
+    let placed = if recorded.replicas.is_subset(&application.spec.data_centers) {
+        recorded
+    } else {
+        declared
+    };
+    let spec = UnitSpec {
+        home: placed.home.clone(),
+        replicas: placed.replicas.clone(),
+        durability: placed.durability,
+        failure_domain: placed.failure_domain,
+        port: None,
+        ..recorded.clone()
+    };
+
+    let mut unit = new_object(name_of(id.as_str()), spec).in_scope(application.scope());
+    unit.status.awaits_restore = true;
+    unit
+}
+
+/// Replaces the declared units, which have no data, by the recorded ones. Without the databases, which come last, no
+/// restore can start.
+async fn adopt(
+    cluster: &Cluster,
+    application: &Application,
+    declared: &[Unit],
+    recorded: Lineage,
+) -> ApiResult<()> {
+    let Some(template) = declared.first() else {
+        return Ok(());
+    };
+
+    for (id, spec) in &recorded.units {
+        let existing = declared.iter().find(|unit| unit.id() == id.as_str());
+        let mut unit = existing
+            .cloned()
+            .unwrap_or_else(|| recreate(application, id, spec, &template.spec));
+        unit.spec.slots.clone_from(&spec.slots);
+        if unit.spec.backup_repository.is_none() {
+            unit.spec
+                .backup_repository
+                .clone_from(&spec.backup_repository);
+        }
+        if let Ok(source) = recorded.source(&spec.slots, None) {
+            unit.status.version = Some(source.version);
+        }
+
+        if existing != Some(&unit) {
+            unit.metadata.generation += 1;
+            cluster.save(unit).await?;
+        }
+    }
+
+    for unit in declared {
+        if recorded.units.keys().all(|id| id.as_str() != unit.id()) {
+            let txn = Txn::new().check(unit.key(), unit.metadata.revision);
+            cluster.commit(txn.delete(unit.key())).await?;
+        }
+    }
+
+    let cache = cluster.cache();
+    let mut databases = recorded.databases;
+    databases.retain(|database| cache.get::<DatabaseSpec>(database.id()).is_none());
+    databases.iter_mut().for_each(lineage::retire);
+
+    lineage::import(cluster, databases).await
+}

@@ -1,0 +1,170 @@
+//! The controller that copies each application's lineage to the repositories of its units. It is their only writer.
+//!
+//! No cutover waits for it, so a full or unreachable repository stops nothing. The units then have the condition
+//! `LineageRecorded`, and a backup does not count as complete.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::unit::{LINEAGE_RECORDED, Unit, UnitSpec};
+use dujiang_api::{AppId, Kind as _};
+use dujiang_apiserver::deletion::PURGE_FINALIZER;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::state::App;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_database::kinds::DatabaseSpec;
+use dujiang_database::lineage::Lineage;
+use dujiang_pki::KeyStore;
+
+use crate::agents::rejected;
+use crate::lineage_objects::LineageObjects;
+use crate::{catalog, conditions, lineage};
+
+pub(crate) const NAME: &str = "lineage-recorder";
+/// How soon an object is replaced that is lost, damaged or under an earlier key.
+const INTERVAL: Duration = Duration::from_secs(600);
+
+/// Its keys are the ids of applications.
+pub(crate) struct Recorder(pub(crate) KeyStore);
+
+#[async_trait]
+impl Controller for Recorder {
+    fn watch(&self, cluster: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.affects(&[BackupRepositorySpec::PLURAL]) {
+            queue.add_all(cluster.cache().applications.keys());
+        }
+
+        if let Some(database) = event.written::<DatabaseSpec>() {
+            queue.add(&database.spec.application);
+        }
+        if let Some(unit) = event.written::<UnitSpec>()
+            && event
+                .previous::<UnitSpec>()
+                .is_some_and(|before| before.spec != unit.spec)
+        {
+            queue.add(&unit.spec.application);
+        }
+        for application in event.versions::<ApplicationSpec>() {
+            if application.metadata.deleted_at.is_some() {
+                queue.add(application.id());
+            }
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, id: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+
+        // A purge removes the databases one by one, but their backups remain.
+        let Some(application) = cache
+            .get::<ApplicationSpec>(id)
+            .filter(|application| !application.metadata.finalizers.contains(PURGE_FINALIZER))
+        else {
+            return Ok(Action::Done);
+        };
+
+        let key = application.key();
+        let own = lineage::of(&cache, &AppId::new(id).map_err(ApiError::internal)?);
+        let has_series = own
+            .databases
+            .iter()
+            .any(|database| database.status.series.is_some());
+        let awaits_restore = cache
+            .referring::<UnitSpec>(&key)
+            .all(|unit| unit.status.awaits_restore);
+        if !has_series || awaits_restore {
+            return Ok(Action::Done);
+        }
+
+        let names: BTreeSet<&str> = own.units.values().map(UnitSpec::repository).collect();
+        let mut result = Ok(());
+        for name in names {
+            let outcome = self.record(cluster, name, application, &own).await;
+            result = result.and(outcome);
+        }
+
+        let reason = result.as_ref().err().map(|error| {
+            format!(
+                "the repository lacks the current lineage, which a rebuild needs: {}",
+                error.0.detail
+            )
+        });
+        for unit in lineage::units(&cluster.cache(), id) {
+            conditions::set_fault(cluster, &unit, LINEAGE_RECORDED, reason.as_deref()).await?;
+        }
+
+        result.map(|()| Action::RequeueAfter(INTERVAL))
+    }
+}
+
+impl Recorder {
+    async fn record(
+        &self,
+        cluster: &Cluster,
+        repository: &str,
+        application: &Application,
+        own: &Lineage,
+    ) -> ApiResult<()> {
+        let cache = cluster.cache();
+        let Some(resource) = cache.get::<BackupRepositorySpec>(repository) else {
+            return Ok(());
+        };
+
+        let objects = LineageObjects::open(resource, &self.0)?;
+        match objects.read(application).await? {
+            Some(recorded) if recorded.lineage == *own && recorded.has_active_key => Ok(()),
+            Some(recorded) if own.is_behind(&recorded.lineage) => {
+                catch_up(cluster, own, recorded.lineage).await
+            }
+            _ => objects.write(application, own).await,
+        }
+    }
+}
+
+/// Takes back what a restored control store has forgotten, instead of erasing it from the repository too.
+async fn catch_up(cluster: &Cluster, own: &Lineage, recorded: Lineage) -> ApiResult<()> {
+    let has_same_units = recorded.units.iter().all(|(id, spec)| {
+        own.units
+            .get(id)
+            .is_some_and(|known| known.slots == spec.slots)
+    });
+    if !has_same_units || own.changed_at() > recorded.changed_at() {
+        return Err(rejected(
+            "it has units or databases that the control store has lost; restore a later backup of the store, or rebuild the platform",
+        ));
+    }
+
+    lineage::import(cluster, recorded.databases).await
+}
+
+/// Why a platform that is rebuilt now would not find the backups of the unit's current database; `None` if it would.
+///
+/// It also wakes the controllers that remove the cause, so a step can wait for `None`.
+pub(crate) async fn pending(app: &App, unit: &Unit) -> Option<String> {
+    let cache = app.cache();
+    let id = &unit.spec.application;
+    let application = cache.applications.get(id)?;
+    let resource = cache.get::<BackupRepositorySpec>(unit.spec.repository())?;
+
+    if lineage::current(&cache, unit).status.series.is_none() {
+        app.events.trigger(catalog::NAME, id);
+        return Some(format!("{} has not reported its backups yet", unit.name()));
+    }
+
+    let recorded = match LineageObjects::open(resource, &app.trust.keys) {
+        Ok(objects) => objects.read(application).await,
+        Err(error) => Err(error),
+    };
+    match recorded {
+        Ok(Some(recorded)) if recorded.lineage == lineage::of(&cache, id) => None,
+        Ok(_) => {
+            app.events.trigger(NAME, id);
+            let cause = conditions::fault(unit, LINEAGE_RECORDED);
+            Some(cause.unwrap_or("the lineage is being recorded").to_owned())
+        }
+        Err(error) => Some(error.0.detail),
+    }
+}

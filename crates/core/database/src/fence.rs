@@ -1,0 +1,58 @@
+//! The slots according to a database's own fence, and how they can differ from the unit's record.
+
+use dujiang_api::SlotRange;
+use dujiang_api::ownership::expand;
+use dujiang_api::unit::Unit;
+use dujiang_api::validation::join;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The row of `dujiang.slots`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FenceState {
+    /// That of the last record which it has applied; 0 in a restored copy.
+    pub generation: u64,
+    /// The slots that the application may use now.
+    pub admitted: Vec<SlotRange>,
+    /// The slots whose data it holds.
+    pub owned: Vec<SlotRange>,
+    /// Whether rows of other slots remain from a split.
+    pub needs_cleanup: bool,
+}
+
+/// A difference that applying the record does not remove.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum FenceMismatch {
+    #[error(
+        "the database admits the slots [{admitted}], but the unit's record has [{recorded}]; restore a later backup of the control store, or run `dujiang app restore`"
+    )]
+    Slots { admitted: String, recorded: String },
+    #[error(
+        "the fence is at generation {generation}, ahead of the unit's record; try again when the control plane has adopted it"
+    )]
+    Generation { generation: u64 },
+}
+
+impl FenceState {
+    /// Compares it with a record. A fence that has yet to apply the record does not differ.
+    pub fn mismatch(&self, unit: &Unit) -> Option<FenceMismatch> {
+        let (generation, slots) = unit
+            .fenced_slots()
+            .unwrap_or((0, unit.spec.slots.as_slice()));
+        if self.generation < generation {
+            return None;
+        }
+
+        if self.admitted != slots && expand(&self.admitted) != expand(slots) {
+            return Some(FenceMismatch::Slots {
+                admitted: join(&self.admitted),
+                recorded: join(slots),
+            });
+        }
+
+        (self.generation > generation).then_some(FenceMismatch::Generation {
+            generation: self.generation,
+        })
+    }
+}

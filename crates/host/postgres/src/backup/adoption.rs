@@ -1,0 +1,70 @@
+//! Makes restored data that of the unit beside which it was restored, before any server accepts a connection to it.
+//!
+//! The backup may be of another unit or application, and has the passwords and the fence of its time.
+
+use std::path::Path;
+
+use dujiang_api::ownership::multirange;
+use dujiang_database::lineage::BackupSource;
+
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::settings::ROLE_DBA;
+use crate::sql::{identifier, literal};
+
+/// The application owns the schema `public`, and an error must not quote a password.
+const SESSION: &str = "SET search_path = pg_catalog; SET log_min_error_statement = panic;\n\n";
+
+/// SQL that fails unless the database was serving `slots`, a quoted multirange.
+///
+/// The lineage has the times of the control plane's clock, and the repository may have missed its last change.
+fn check_sql(slots: &str) -> String {
+    format!(
+        "DO $$ BEGIN
+            IF EXISTS (SELECT FROM pg_subscription WHERE subenabled)
+                OR EXISTS (SELECT FROM dujiang.slots WHERE released && {slots}::int4multirange) THEN
+                RAISE EXCEPTION 'another database served some of the slots % at that time', {slots}
+                    USING HINT = 'Choose a time before or after the split, upgrade or import.';
+            END IF;
+         END $$;"
+    )
+}
+
+impl Replica {
+    /// Gives the stopped data directory `data` this replica's names and passwords, and a fence that any record supersedes.
+    pub(super) async fn adopt_restored(
+        &self,
+        data: &Path,
+        source: &BackupSource,
+    ) -> Result<(), PostgresError> {
+        let application = self.settings.application.as_str();
+        if source.application.as_str() != application {
+            let old = identifier(source.application.as_str());
+            let new = identifier(application);
+            let rename = format!(
+                "{SESSION}ALTER DATABASE {old} RENAME TO {new}; ALTER ROLE {old} RENAME TO {new};
+                 ALTER ROLE {ROLE_DBA} SET role = {new};\n\n"
+            );
+            self.single_user(data, "postgres", rename).await?;
+        }
+
+        let mut statements = vec![SESSION.to_owned()];
+        if !source.slots.is_empty() {
+            // Just after a cutover, `owned` is still empty in its target, and has all former slots in its source.
+            let slots = literal(&multirange(&source.slots));
+            statements.push(check_sql(&slots));
+            statements.push(format!(
+                "INSERT INTO dujiang.slots AS fence (generation, admitted, owned) VALUES (0, {slots}, {slots})
+                 ON CONFLICT (only_row) DO UPDATE SET owned = fence.owned + excluded.owned;"
+            ));
+        }
+        statements.push(format!(
+            "UPDATE dujiang.slots SET generation = 0, admitted = owned;
+             UPDATE pg_subscription SET subenabled = false; {}\n\n",
+            self.all_roles_sql(self.due_secret_version())
+        ));
+
+        self.single_user(data, application, statements.concat())
+            .await
+    }
+}

@@ -1,0 +1,194 @@
+//! The fence follows the data and not a counter, and any unit can restore and expire the backups of another.
+
+use std::sync::Arc;
+
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::hooks::SplitHooks;
+use dujiang_api::ownership::Ownership;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::{Kind as _, SlotRange};
+use dujiang_database::fence::FenceMismatch;
+use dujiang_database::lineage::{BackupSource, SourceAccess};
+use dujiang_database::series::{BackupType, RecoveryTarget};
+use dujiang_postgres::backup::{Archiver, CopyServer, Repository, restore};
+use dujiang_postgres::{Replica, Settings};
+use jiff::Timestamp;
+use serde_json::{from_value, json};
+
+use crate::fixtures::primary;
+use crate::support::{set, settings, temp_dir};
+
+const HOOKS: &str = "CREATE TABLE calls (id serial, hook text);
+    CREATE FUNCTION prepare_split(kept int4multirange, lost int4multirange, is_new boolean) RETURNS void LANGUAGE sql
+        AS $$ INSERT INTO calls (hook) VALUES (concat_ws(' ', kept, lost, is_new)) $$;
+    CREATE FUNCTION clean_up_split() RETURNS boolean LANGUAGE sql
+        AS $$ INSERT INTO calls (hook) VALUES ('cleanup') RETURNING false $$";
+
+fn hooks() -> SplitHooks {
+    from_value(json!({"prepare": "prepare_split", "cleanup": "clean_up_split"})).unwrap()
+}
+
+fn record(generation: u64, slots: &str) -> Unit {
+    let spec = json!({"application": "app", "home": "a", "replicas": ["a"], "slots": [slots], "durability": "asynchronous"});
+    let spec: UnitSpec = from_value(spec).unwrap();
+    let mut status = spec.initial_status(Timestamp::UNIX_EPOCH);
+    status.ownership = Some(Ownership {
+        generation,
+        ..Ownership::default()
+    });
+
+    Unit::new("unit-1", spec, status)
+}
+
+/// A series of a replica with all slots, as the control plane sends it.
+pub(crate) async fn source_of(
+    replica: &Replica,
+    repository: &BackupRepositorySpec,
+    series: &str,
+) -> BackupSource {
+    let settings = replica.settings();
+
+    BackupSource {
+        database: "first".to_owned(),
+        application: settings.application.clone(),
+        unit: settings.unit.clone(),
+        slots: vec![SlotRange::ALL],
+        repository: "default".to_owned(),
+        series: series.to_owned(),
+        version: settings.installation.version().await.unwrap(),
+        access: Some(SourceAccess {
+            repository: repository.clone(),
+            passphrases: settings.keyring().backup_passphrases(&settings.unit),
+        }),
+    }
+}
+
+#[tokio::test]
+async fn each_loss_of_slots_runs_the_hooks_once() {
+    let dir = temp_dir();
+    let (node, _renewal) = primary(dir.path(), "a", &set(0, &[])).await;
+    let replica = &node.replica;
+    replica.open_admission().await.unwrap();
+    let client = node.connect().await.unwrap();
+    client.batch_execute(HOOKS).await.unwrap();
+    let hooks = hooks();
+
+    // The last record has forgotten the split.
+    let outdated = record(9, "0-99");
+    for unit in [&record(7, "0-99"), &record(8, "0-49"), &outdated] {
+        replica.apply_slots(unit, Some(&hooks)).await.unwrap();
+    }
+    let fence = replica.fence_state().await.unwrap().unwrap();
+    assert!(fence.needs_cleanup);
+    assert!(matches!(
+        fence.mismatch(&outdated),
+        Some(FenceMismatch::Slots { .. })
+    ));
+    assert!(matches!(
+        fence.mismatch(&record(1, "0-49")),
+        Some(FenceMismatch::Generation { .. })
+    ));
+    let widened = Box::pin(replica.narrow_slots(&outdated.spec.slots, Some(&hooks), false)).await;
+    assert!(widened.is_err());
+
+    // A restore on a rebuilt platform, whose generations start over, and then another split.
+    let restored = record(1, "20-49");
+    for _ in 0..2 {
+        Box::pin(replica.narrow_slots(&restored.spec.slots, Some(&hooks), true))
+            .await
+            .unwrap();
+    }
+    replica
+        .apply_slots(&record(2, "20-29"), Some(&hooks))
+        .await
+        .unwrap();
+
+    let calls = client
+        .query_one("SELECT array_agg(hook ORDER BY id) FROM calls", &[])
+        .await
+        .unwrap();
+    assert_eq!(
+        calls.get::<_, Vec<String>>(0),
+        [
+            "{[0,50)} {[50,100)} f",
+            "cleanup",
+            "{[20,50)} {[0,20)} t",
+            "cleanup",
+            "{[20,30)} {[30,50)} f"
+        ]
+    );
+}
+
+#[tokio::test]
+#[ignore = "full: a backup and two restores"]
+async fn unit_of_another_application_restores_and_expires_a_series() {
+    let dir = temp_dir();
+    let (node, _renewal) = primary(dir.path(), "a", &set(0, &[])).await;
+    node.replica.open_admission().await.unwrap();
+    node.connect()
+        .await
+        .unwrap()
+        .batch_execute(HOOKS)
+        .await
+        .unwrap();
+
+    let spec: BackupRepositorySpec = from_value(json!({"path": dir.path()})).unwrap();
+    let replica = Arc::new(
+        Replica::open(node.replica.settings().clone())
+            .await
+            .unwrap(),
+    );
+    let archiver = Archiver::new(Repository::new(Arc::clone(&replica), spec.clone()));
+    let backup = Box::pin(archiver.back_up(BackupType::Full)).await.unwrap();
+    let source = source_of(&replica, &spec, &archiver.status().series.unwrap().name).await;
+
+    let before_split = RecoveryTarget::Time(Timestamp::now());
+    for unit in [record(1, "0-16383"), record(2, "0-99")] {
+        replica.apply_slots(&unit, Some(&hooks())).await.unwrap();
+    }
+    archiver.archive(true).await.unwrap();
+
+    // It has no database of its own, as on a rebuilt platform.
+    let other = Settings {
+        unit: "web--test".parse().unwrap(),
+        application: "web--test".parse().unwrap(),
+        ..settings(dir.path(), "b")
+    };
+    let other = Arc::new(Replica::open(other).await.unwrap());
+    let refusal = Box::pin(restore(
+        &other,
+        "copy",
+        "test",
+        &source,
+        &RecoveryTarget::Latest,
+    ))
+    .await
+    .unwrap_err()
+    .chain();
+    assert!(refusal.contains("another database served"), "{refusal}");
+    assert!(!refusal.contains("PASSWORD"));
+
+    Box::pin(restore(&other, "copy", "test", &source, &before_split))
+        .await
+        .unwrap();
+    let copy = CopyServer::start(other.settings(), "copy").await.unwrap();
+    let fence = copy.replica().fence_state().await;
+    copy.stop().await.unwrap();
+    assert_eq!(fence.unwrap().unwrap().owned, [SlotRange::ALL]);
+
+    let repository = Repository::of_source(other, &source).unwrap();
+    for (before, is_gone) in [
+        (backup.finished_at, false),
+        (Timestamp::MAX, true),
+        (Timestamp::MAX, true),
+    ] {
+        assert_eq!(
+            repository
+                .delete_series(&source.series, before)
+                .await
+                .unwrap(),
+            is_gone
+        );
+        assert_eq!(repository.list_series().await.unwrap().is_empty(), is_gone);
+    }
+}
