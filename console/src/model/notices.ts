@@ -10,6 +10,7 @@ export interface Notice {
     | { name: 'degraded' | 'manual'; units: string[] }
     | { name: 'failovers'; unit: string; count: number }
     | { name: 'unverified'; unit: string; dc: string; epoch: number; since: string | null }
+    | { name: 'databaseFault'; unit: string; type: string }
     | { name: 'replicaError'; unit: string; dc: string }
     | { name: 'drift'; unit: string; dc: string; setting: string }
     | { name: 'agent' | 'gateway'; dc: string; ageMs: number | null }
@@ -25,6 +26,8 @@ export interface Notice {
 
 /** How long an unverified interval is listed after its end, as in `dujiang status`. */
 const INTERVAL_SHOWN_MS = 24 * 3_600_000;
+/** The conditions that a unit has only while something is wrong with its database. */
+const DATABASE_FAULTS = ['FenceMatches', 'LineageRecorded', 'Restored'];
 
 export function collectNotices(status: Status, operations: Operation[]): Notice[] {
   const notices: Notice[] = [];
@@ -58,6 +61,9 @@ export function collectNotices(status: Status, operations: Operation[]): Notice[
     for (const { dc, epoch, since = null, until = null, reason } of view.unit.status.unverified ?? []) {
       const shown = until === null || Date.parse(status.at) - Date.parse(until) < INTERVAL_SHOWN_MS;
       if (shown) add('critical', { name: 'unverified', unit, dc, epoch, since }, `epoch ${epoch}: ${reason}`);
+    }
+    for (const { type, reason } of view.unit.status.conditions ?? []) {
+      if (DATABASE_FAULTS.includes(type)) add('critical', { name: 'databaseFault', unit, type }, reason);
     }
     for (const [dc, { report }] of Object.entries(view.replicas)) {
       if (report?.error) add('critical', { name: 'replicaError', unit, dc }, report.error);

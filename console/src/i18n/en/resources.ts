@@ -27,6 +27,8 @@ function notice(subject: Notice['subject']): string {
   switch (subject.name) {
     case 'unverified':
       return `Replication of some commits of ${subject.unit} in ${subject.dc} is unverified`;
+    case 'databaseFault':
+      return `The database of ${subject.unit} needs attention`;
     case 'replicaError':
       return `The database of ${subject.unit} in ${subject.dc} reports an error`;
     case 'drift':

@@ -27,6 +27,8 @@ function notice(subject: Notice['subject']): string {
   switch (subject.name) {
     case 'unverified':
       return `无法确认 ${subject.unit} 在 ${subject.dc} 的提交是否已全部复制`;
+    case 'databaseFault':
+      return `${subject.unit} 的数据库需要处理`;
     case 'replicaError':
       return `${subject.unit} 在 ${subject.dc} 的数据库报错`;
     case 'drift':
