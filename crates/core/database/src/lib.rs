@@ -11,6 +11,7 @@ pub mod lineage;
 pub mod operation;
 mod publisher;
 pub mod reconciliation;
+pub mod replication;
 pub mod report;
 pub mod schema;
 pub mod series;

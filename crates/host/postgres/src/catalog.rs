@@ -145,7 +145,7 @@ impl Replica {
     /// SQL that sets a role's attributes and password.
     fn role_sql(&self, role: &str, secret_version: u32) -> String {
         let password = literal(&self.settings.password(role, Some(secret_version)).0);
-        let row_security = if [ROLE_REPLICATION, ROLE_MAINTENANCE].contains(&role) {
+        let row_security = if [ROLE_REPLICATION, ROLE_MAINTENANCE, ROLE_READ_ONLY].contains(&role) {
             "BYPASSRLS"
         } else {
             "NOBYPASSRLS"

@@ -32,7 +32,8 @@ GRANT UPDATE (owned, released, needs_cleanup) ON dujiang.slots TO dujiang_mainte
 
 -- Positions in logical replication: a subscriber that has a marker has every earlier commit of its publisher.
 CREATE TABLE dujiang.markers (token text PRIMARY KEY);
-GRANT ALL ON dujiang.markers TO dujiang_maintenance;
+-- Not TRIGGER: the application's code runs as this role, and a superuser writes the table too.
+GRANT SELECT, INSERT, DELETE ON dujiang.markers TO dujiang_maintenance;
 
 -- The sync sets that commits may wait for: one current row, and several while the set changes. A replaced set
 -- stays valid for statements that began before the change. `names` is the value of synchronous_standby_names.

@@ -27,17 +27,13 @@ const MIGRATIONS_TABLE: &str = "SELECT pg_advisory_xact_lock(1684826985, 1);
 pub(crate) const IS_APPLICATION_SCHEMA: &str =
     "nspname !~ '^(pg_|information_schema$|dujiang$|dujiang_altered_)'";
 
-/// The application's objects. A definition omits whatever PostgreSQL versions print differently, such as expressions.
-pub(crate) async fn objects(
-    session: &Session,
-    with_partitions: bool,
-) -> Result<SchemaObjects, PostgresError> {
+/// The application's objects, without partitions. A definition omits whatever PostgreSQL versions print differently, such as expressions.
+async fn objects(session: &Session) -> Result<SchemaObjects, PostgresError> {
     let sql = format!(
         "WITH schemas AS (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}),
-        own AS (SELECT oid, oid::regclass AS name, relkind, relispartition FROM pg_class
-            WHERE relnamespace IN (TABLE schemas) AND relkind NOT IN ('i', 'I')),
-        tables AS (SELECT * FROM own WHERE NOT relispartition)
-        SELECT 'relation ' || name, relkind::text FROM own WHERE {with_partitions} OR NOT relispartition
+        tables AS (SELECT oid, oid::regclass AS name, relkind FROM pg_class
+            WHERE relnamespace IN (TABLE schemas) AND relkind NOT IN ('i', 'I') AND NOT relispartition)
+        SELECT 'relation ' || name, relkind::text FROM tables
         UNION ALL SELECT concat('column ', name, '.', attname), concat_ws(' ', format_type(atttypid, atttypmod), attnotnull, atthasdef)
             FROM tables JOIN pg_attribute ON attrelid = tables.oid AND attnum > 0 AND NOT attisdropped
         UNION ALL SELECT 'index ' || indexrelid::regclass, concat_ws(' ', name, indisunique, indnatts)
@@ -73,7 +69,7 @@ impl Replica {
     pub async fn schema_state(&self) -> Result<SchemaState, PostgresError> {
         let session = self.maintenance_session().await?;
         let mut state = SchemaState {
-            objects: objects(&session, false).await?,
+            objects: objects(&session).await?,
             ..SchemaState::default()
         };
         if state

@@ -5,23 +5,21 @@
 //! or wrong makes its bucket differ in all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use dujiang_api::validation::join;
 use dujiang_database::command::Publisher;
-use dujiang_database::schema::differences;
 
-use super::privileges::privileges;
-use super::stream::{NAME, marker_sql, tables, write_marker};
+use super::inventory::{Privileges, compare_schemas};
+use super::publisher::check_published;
+use super::stream::{SCAN_TIMEOUT, Table, marker_sql, tables, write_marker};
+use super::views::refresh_materialized_views;
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::schema::objects;
 use crate::sql::{Session, field};
 
 const BUCKETS: u32 = 4096;
 /// A row that changes in half of all rounds fails the comparison once in a million.
 const ROUNDS_MAX: u32 = 20;
-const SCAN_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const SESSION_SETTINGS: &str = "SET idle_in_transaction_session_timeout = 0; SET extra_float_digits = 3; \
     SET IntervalStyle = postgres; SET bytea_output = hex";
 const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1";
@@ -29,48 +27,32 @@ const APPLY_IS_BLOCKED: &str = "SELECT FROM pg_locks JOIN pg_stat_subscription U
     WHERE relation = 'dujiang.markers'::regclass AND NOT granted";
 
 /// Row count and sum of the row hashes, by bucket.
-type Checksums = BTreeMap<u32, (u64, String)>;
+pub(crate) type Checksums = BTreeMap<u32, (u64, String)>;
 
-/// Fails unless both databases have the same objects and privileges, and the publisher publishes all of its tables.
-pub(super) async fn compare_schemas(
+/// Brings the subscriber's materialized views up to date. Fails unless the schemas are equal, and all tables are published.
+pub(crate) async fn refresh_and_compare(
     publisher: &Session,
     subscriber: &Session,
+    privileges: Privileges,
 ) -> Result<(), PostgresError> {
-    let (expected, actual) = tokio::try_join!(objects(publisher, true), objects(subscriber, true))?;
-    let mut found = differences(&expected, &actual);
-
-    let (expected, actual) = tokio::try_join!(
-        Box::pin(privileges(publisher)),
-        Box::pin(privileges(subscriber))
-    )?;
-    found.extend(differences(&expected, &actual));
-
-    let sql = format!(
-        "SELECT prrelid::regclass::text FROM pg_publication_rel JOIN pg_publication AS p ON p.oid = prpubid WHERE pubname = '{NAME}'"
-    );
-    let published: Vec<String> = publisher.column("list the published tables", &sql).await?;
-    let omitted = tables(publisher)
-        .await?
-        .into_iter()
-        .filter(|table| !published.contains(table));
-    found.extend(omitted.map(|table| format!("{table} is not published")));
-    if found.is_empty() {
-        return Ok(());
-    }
-
-    Err(PostgresError::State(format!(
-        "the schemas differ: {}",
-        join(found.iter().take(10))
-    )))
+    // A refresh changes the catalogs, which would void the record of an earlier comparison.
+    Box::pin(refresh_materialized_views(publisher, subscriber)).await?;
+    Box::pin(compare_schemas(publisher, subscriber, privileges)).await?;
+    check_published(publisher).await
 }
 
-async fn checksums(session: &Session, table: &str) -> Result<Checksums, PostgresError> {
+pub(crate) async fn checksums(
+    session: &Session,
+    table: &Table,
+) -> Result<Checksums, PostgresError> {
     // PostgreSQL keeps this hash function stable across versions, because hash partitioning depends on it.
     let sql = format!(
         "SELECT hash & {}, count(*), sum(hash) FROM (
-            SELECT hashtextextended(textin(record_out(t.*)) COLLATE \"C\", 0) FROM {table} AS t OFFSET 0
+            SELECT hashtextextended(textin(record_out(ROW({}))) COLLATE \"C\", 0) FROM {} OFFSET 0
          ) AS hashes (hash) GROUP BY 1",
-        BUCKETS - 1
+        BUCKETS - 1,
+        table.columns,
+        table.own_rows()
     );
     let rows = session
         .rows_within(SCAN_TIMEOUT, "compute a table's checksums", &sql)
@@ -88,28 +70,56 @@ impl Replica {
     /// # Errors
     /// Names the objects or tables that differ.
     pub async fn compare_with(&self, publisher: &Publisher) -> Result<u64, PostgresError> {
+        let remote = self.connect_publisher(publisher).await?;
+        let marking = self.connect_publisher(publisher).await?;
+        let rows = Box::pin(self.compare_rows(&remote, &marking)).await?;
+
+        Box::pin(self.catch_up_with(publisher)).await?;
+        Ok(rows)
+    }
+
+    /// Applies everything that the publisher has committed so far, including refreshes of materialized views. That leaves
+    /// little for a cutover.
+    ///
+    /// # Errors
+    /// If replication has stopped, or the schemas differ.
+    pub async fn catch_up_with(&self, publisher: &Publisher) -> Result<(), PostgresError> {
         let (admin, local, remote) = tokio::try_join!(
             self.new_session(),
             self.maintenance_session(),
             self.connect_publisher(publisher)
         )?;
-        let marking = self.connect_publisher(publisher).await?;
 
-        for session in [&admin, &local, &remote] {
+        self.wait_for_apply(&admin, &marker_sql(&write_marker(&remote).await?))
+            .await?;
+        refresh_and_compare(&remote, &local, Privileges::Compared).await?;
+        self.wait_for_apply(&admin, &marker_sql(&write_marker(&remote).await?))
+            .await
+    }
+
+    /// Compares the rows of this database's tables through two sessions on the publisher, then gathers planner statistics.
+    /// Returns the number of rows. It changes the output formats of `remote`.
+    pub(crate) async fn compare_rows(
+        &self,
+        remote: &Session,
+        marking: &Session,
+    ) -> Result<u64, PostgresError> {
+        let (admin, local) = tokio::try_join!(self.new_session(), self.maintenance_session())?;
+        for session in [&admin, &local, remote] {
             session
                 .rows("configure the session", SESSION_SETTINGS)
                 .await?;
         }
 
-        let all = tables(&remote).await?;
+        let all = tables(&local).await?;
         let mut rows = 0;
-        let mut unproven: BTreeMap<&str, BTreeSet<u32>> = all
+        let mut unproven: BTreeMap<&Table, BTreeSet<u32>> = all
             .iter()
-            .map(|table| (table.as_str(), (0..BUCKETS).collect()))
+            .map(|table| (table, (0..BUCKETS).collect()))
             .collect();
 
         for round in 0..ROUNDS_MAX {
-            self.wait_for_apply(&admin, &marker_sql(&write_marker(&marking).await?))
+            self.wait_for_apply(&admin, &marker_sql(&write_marker(marking).await?))
                 .await?;
 
             // The lock stops the apply worker at the next marker.
@@ -120,7 +130,7 @@ impl Replica {
                 )
                 .await?;
             tokio::try_join!(
-                write_marker(&marking),
+                write_marker(marking),
                 remote.rows("take a snapshot", SNAPSHOT)
             )?;
             self.wait_for_apply(&self.new_session().await?, APPLY_IS_BLOCKED)
@@ -130,7 +140,7 @@ impl Replica {
 
             for (table, buckets) in &mut unproven {
                 let (expected, actual) =
-                    tokio::try_join!(checksums(&remote, table), checksums(&local, table))?;
+                    tokio::try_join!(checksums(remote, table), checksums(&local, table))?;
                 buckets.retain(|bucket| expected.get(bucket) != actual.get(bucket));
                 rows += expected
                     .values()
@@ -145,10 +155,9 @@ impl Replica {
             )?;
             unproven.retain(|_, buckets| !buckets.is_empty());
             if unproven.is_empty() {
-                compare_schemas(&remote, &local).await?;
                 let analyze: String = all
                     .iter()
-                    .map(|table| ["ANALYZE ", table, ";"].concat())
+                    .map(|table| ["ANALYZE ", table.name.as_str(), ";"].concat())
                     .collect();
                 return local
                     .rows_within(SCAN_TIMEOUT, "gather statistics", &analyze)
@@ -159,7 +168,7 @@ impl Replica {
 
         Err(PostgresError::State(format!(
             "the rows of {} differ between the units",
-            join(unproven.keys())
+            join(unproven.keys().map(|table| &table.name))
         )))
     }
 }

@@ -4,7 +4,7 @@ CREATE OR REPLACE FUNCTION dujiang.reject_ddl() RETURNS event_trigger LANGUAGE p
 DECLARE
     is_permanent boolean;
 BEGIN
-    IF pg_trigger_depth() > 0 OR session_user IN ('dujiang', 'dujiang_maintenance') THEN
+    IF TG_TAG = 'REFRESH MATERIALIZED VIEW' OR pg_trigger_depth() > 0 OR session_user IN ('dujiang', 'dujiang_maintenance') THEN
         RETURN;
     ELSIF TG_EVENT = 'sql_drop' THEN
         is_permanent := EXISTS (SELECT FROM pg_event_trigger_dropped_objects() WHERE original AND NOT is_temporary);
@@ -19,3 +19,14 @@ END
 $$;
 CREATE EVENT TRIGGER dujiang_reject_ddl ON ddl_command_end EXECUTE FUNCTION dujiang.reject_ddl();
 CREATE EVENT TRIGGER dujiang_reject_drop ON sql_drop EXECUTE FUNCTION dujiang.reject_ddl();
+
+-- Tells the subscriber to refresh the same materialized view (views.rs).
+CREATE OR REPLACE FUNCTION dujiang.mark_refresh() RETURNS event_trigger
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    INSERT INTO dujiang.markers SELECT concat_ws(' ', 'refresh', gen_random_uuid(), schema_name, relname)
+    FROM pg_event_trigger_ddl_commands() JOIN pg_class ON oid = objid WHERE session_user <> 'dujiang_maintenance';
+END
+$$;
+CREATE EVENT TRIGGER dujiang_mark_refresh ON ddl_command_end WHEN TAG IN ('REFRESH MATERIALIZED VIEW')
+    EXECUTE FUNCTION dujiang.mark_refresh();

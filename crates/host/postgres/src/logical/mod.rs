@@ -2,8 +2,12 @@
 //!
 //! The subscriber's agent does the work, through a maintenance session on each side. The publisher only publishes.
 
-mod comparison;
+pub(crate) mod comparison;
+pub(crate) mod dump;
+pub(crate) mod inventory;
+pub(crate) mod preflight;
 mod privileges;
-mod publisher;
-mod stream;
-mod subscriber;
+pub(crate) mod publisher;
+pub(crate) mod stream;
+pub(crate) mod subscriber;
+pub(crate) mod views;

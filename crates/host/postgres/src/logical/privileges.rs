@@ -1,5 +1,4 @@
-//! Copies and compares who may do what. A dump of single schemas omits role settings and most default privileges, and
-//! assumes that schema `public` has its initial privileges.
+//! Copies who may do what. A dump omits role settings, and assumes that schema `public` has its initial privileges.
 
 use dujiang_database::schema::SchemaObjects;
 use tokio_postgres::SimpleQueryRow;
@@ -29,19 +28,6 @@ fn statements(rows: &[SimpleQueryRow], column: usize) -> SchemaObjects {
     rows.iter()
         .filter_map(|row| Some((field(row, DESCRIPTION)?, field(row, column)?)))
         .collect()
-}
-
-/// The privileges, the role settings and the objects of declared roles, for a comparison.
-pub(super) async fn privileges(session: &Session) -> Result<SchemaObjects, PostgresError> {
-    let (rows, owners) = tokio::try_join!(list(session), owner_statements(session))?;
-
-    let mut found = statements(&rows, ESTABLISH);
-    found.extend(
-        owners
-            .into_iter()
-            .map(|statement| (statement, String::new())),
-    );
-    Ok(found)
 }
 
 /// Gives the subscriber's objects the owners and privileges of the publisher's. Its session must be a superuser's.

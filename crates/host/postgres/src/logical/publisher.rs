@@ -3,7 +3,8 @@
 use dujiang_api::validation::join;
 use tokio::time::{Instant, sleep};
 
-use super::stream::{NAME, SETUP_TIMEOUT, relations_sql, tables};
+use super::preflight::{check_replicable, set_full_identity, tables_without_identity};
+use super::stream::{NAME, SETUP_TIMEOUT, Table, relations_sql, tables};
 use crate::error::PostgresError;
 use crate::lifecycle::POLL;
 use crate::replica::Replica;
@@ -11,35 +12,9 @@ use crate::sql::{STATEMENT_TIMEOUT, Session};
 
 const DROP_PUBLICATION: &str =
     "DROP EVENT TRIGGER IF EXISTS dujiang_reject_ddl; DROP EVENT TRIGGER IF EXISTS dujiang_reject_drop;
-    DROP PUBLICATION IF EXISTS _transfer";
+    DROP EVENT TRIGGER IF EXISTS dujiang_mark_refresh; DROP PUBLICATION IF EXISTS _transfer";
 /// Only the platform has the privilege to create these.
 const LOGICAL_SLOTS: &str = "FROM pg_replication_slots WHERE slot_type = 'logical'";
-
-/// The objects that logical replication would omit, or whose publication would break `UPDATE` and `DELETE` (PostgreSQL
-/// manual, "Logical Replication", "Publication" and "Restrictions").
-fn obstacles_sql() -> String {
-    format!(
-        "SELECT c.oid::regclass || CASE WHEN relkind = 'm' THEN ' is a materialized view' WHEN relkind = 'f' THEN ' is a foreign table'
-            WHEN relpersistence = 'u' THEN ' is unlogged' WHEN relhassubclass THEN ' has child tables'
-            ELSE ' has no primary key or other replica identity' END
-         FROM {} WHERE relkind IN ('m', 'f') OR relkind = 'r' AND (relpersistence = 'u' OR relhassubclass
-            OR relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL)
-         UNION ALL (SELECT 'the database has large objects' FROM pg_largeobject_metadata LIMIT 1) LIMIT 20",
-        relations_sql()
-    )
-}
-
-async fn check_replicable(session: &Session) -> Result<(), PostgresError> {
-    let obstacles: Vec<String> = session.column("check the tables", &obstacles_sql()).await?;
-    if obstacles.is_empty() {
-        return Ok(());
-    }
-
-    Err(PostgresError::State(format!(
-        "logical replication is not possible: {}; change that in a migration",
-        join(obstacles)
-    )))
-}
 
 /// Disconnects the subscriber, and releases the WAL that is retained for it.
 pub(super) async fn drop_slots(session: &Session) -> Result<(), PostgresError> {
@@ -59,45 +34,80 @@ pub(super) async fn drop_slots(session: &Session) -> Result<(), PostgresError> {
     }
 }
 
-/// Removes the publication with its slots, and permits schema changes again.
-pub(super) async fn unpublish(session: &Session) -> Result<(), PostgresError> {
+/// Removes the publication, and permits schema changes again.
+pub(crate) async fn unpublish(session: &Session) -> Result<(), PostgresError> {
     session
         .rows_within(SETUP_TIMEOUT, "drop the publication", DROP_PUBLICATION)
+        .await
+        .map(drop)
+}
+
+/// Forbids schema changes and publishes every table, in place of any earlier publication. After an error the session, which is a
+/// superuser's, must be dropped.
+pub(crate) async fn publish(session: &Session) -> Result<(), PostgresError> {
+    for table in tables_without_identity(session).await? {
+        set_full_identity(session, &table).await?;
+    }
+
+    let lock = format!(
+        "BEGIN; SET LOCAL lock_timeout = '30s'; {DROP_PUBLICATION}; {}",
+        include_str!("ddl_lock.sql")
+    );
+    session
+        .rows_within(SETUP_TIMEOUT, "forbid schema changes", &lock)
         .await?;
-    drop_slots(session).await
+
+    let mut members: Vec<String> = tables(session).await?.iter().map(Table::own_rows).collect();
+    members.push("dujiang.markers".to_owned());
+    let create = format!(
+        "CREATE PUBLICATION {NAME} FOR TABLE {} WITH (publish_via_partition_root = true)",
+        join(members)
+    );
+    session
+        .rows_within(SETUP_TIMEOUT, "publish the tables", &create)
+        .await?;
+
+    // The schema could change until the publication had locked its tables.
+    check_replicable(session).await?;
+    if let Some(table) = tables_without_identity(session).await?.first() {
+        return Err(PostgresError::State(format!(
+            "{table} has just been created or changed; try again"
+        )));
+    }
+
+    session.rows("publish the tables", "COMMIT").await.map(drop)
+}
+
+/// Fails if a table was created after the publication.
+pub(crate) async fn check_published(session: &Session) -> Result<(), PostgresError> {
+    let sql = format!(
+        "SELECT c.oid::regclass FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition AND c.oid NOT IN (
+            SELECT prrelid FROM pg_publication_rel JOIN pg_publication AS p ON p.oid = prpubid WHERE pubname = '{NAME}')",
+        relations_sql()
+    );
+    let omitted: Vec<String> = session.column("list the published tables", &sql).await?;
+
+    match omitted.first() {
+        None => Ok(()),
+        Some(table) => Err(PostgresError::State(format!(
+            "{table} is not published; run the operation again"
+        ))),
+    }
 }
 
 impl Replica {
-    /// Fails with the objects that logical replication cannot copy. Changes nothing.
-    pub async fn check_replicable(&self) -> Result<(), PostgresError> {
+    /// Returns notes on the objects that logical replication does not leave as they are. Changes nothing.
+    ///
+    /// # Errors
+    /// Names the objects that it cannot copy.
+    pub async fn check_replicable(&self) -> Result<Vec<String>, PostgresError> {
         check_replicable(&self.new_session().await?).await
     }
 
-    /// Forbids schema changes and publishes every table, in place of any earlier publication.
+    /// Forbids schema changes and publishes every table, in place of any earlier publication and its slots.
     pub async fn publish(&self) -> Result<(), PostgresError> {
         let session = self.new_session().await?;
-        let lock = format!(
-            "BEGIN; SET LOCAL lock_timeout = '30s'; {DROP_PUBLICATION}; {}",
-            include_str!("ddl_lock.sql")
-        );
-        session
-            .rows_within(SETUP_TIMEOUT, "forbid schema changes", &lock)
-            .await?;
-        check_replicable(&session).await?;
-
-        let tables = join(
-            tables(&session)
-                .await?
-                .into_iter()
-                .chain(["dujiang.markers".to_owned()]),
-        );
-        let publish = format!(
-            "CREATE PUBLICATION {NAME} FOR TABLE {tables} WITH (publish_via_partition_root = true); COMMIT"
-        );
-        session
-            .rows_within(SETUP_TIMEOUT, "publish the tables", &publish)
-            .await?;
-
+        Box::pin(publish(&session)).await?;
         drop_slots(&session).await
     }
 }

@@ -1,8 +1,9 @@
-//! What both ends of a logical replication share: its names, its tables, and markers that prove its progress.
+//! What both ends of a logical replication share: its names, its tables, its state, and markers that prove its progress.
 
 use std::time::Duration;
 
 use dujiang_database::command::Publisher;
+use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_pki::postgres::Tls;
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
@@ -11,43 +12,118 @@ use crate::error::PostgresError;
 use crate::replica::Replica;
 use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::ROLE_MAINTENANCE;
-use crate::sql::{Session, literal};
+use crate::sql::{Session, field, flag, literal};
 
 /// The name of the publication, the subscription and the replication slot. No host's slot starts with an underscore.
-pub(super) const NAME: &str = "_transfer";
+pub(crate) const NAME: &str = "_transfer";
 /// For statements that wait for locks or for the publisher's running transactions.
-pub(super) const SETUP_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(120);
+/// For statements that read whole tables.
+pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The first polls are frequent, because a cutover waits for them.
 const POLL_MIN: Duration = Duration::from_millis(1);
 const POLL_MAX: Duration = Duration::from_millis(200);
 /// A worker restarts after an error, so only repeated ones end the replication.
 const ERRORS_MAX: u32 = 20;
+/// PostgreSQL counts neither a failed connection nor a lost slot as an error, and retries forever.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// SQL: the application's rows of `pg_class`.
-pub(super) fn relations_sql() -> String {
+pub(crate) fn relations_sql() -> String {
     format!(
         "pg_class AS c JOIN pg_namespace ON pg_namespace.oid = relnamespace AND {IS_APPLICATION_SCHEMA}"
     )
 }
 
-/// The quoted names of the application's tables. A partitioned table stands for its partitions.
-pub(super) async fn tables(session: &Session) -> Result<Vec<String>, PostgresError> {
+/// One of the application's tables. A partitioned table stands for its partitions.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Table {
+    /// Quoted, with its schema.
+    pub(crate) name: String,
+    /// Quoted, separated by commas, and sorted by name, because a dump can reorder inherited columns.
+    pub(crate) columns: String,
+    is_partitioned: bool,
+}
+
+impl Table {
+    /// SQL: the table without those that inherit from it.
+    pub(crate) fn own_rows(&self) -> String {
+        let only = if self.is_partitioned { "" } else { "ONLY " };
+        format!("{only}{}", self.name)
+    }
+}
+
+/// The application's tables, by name.
+pub(crate) async fn tables(session: &Session) -> Result<Vec<Table>, PostgresError> {
     let sql = format!(
-        "SELECT c.oid::regclass::text FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition ORDER BY 1",
+        "SELECT c.oid::regclass::text, relkind = 'p', (SELECT string_agg(format('\"%s\"', replace(attname, '\"', '\"\"')), ', ' ORDER BY attname)
+            FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)
+         FROM {} WHERE relkind IN ('r', 'p') AND NOT relispartition ORDER BY 1",
         relations_sql()
     );
-    session.column("list the tables", &sql).await
+    let rows = session.rows("list the tables", &sql).await?;
+
+    let tables = rows.iter().map(|row| Table {
+        name: field(row, 0).unwrap_or_default(),
+        is_partitioned: flag(row, 1),
+        columns: field(row, 2).unwrap_or_default(),
+    });
+    Ok(tables.collect())
+}
+
+/// The state of the database's subscription, if it has one.
+async fn subscription_state(session: &Session) -> Result<Option<ReplicationState>, PostgresError> {
+    let sql = format!(
+        "SELECT apply_error_count + sync_error_count >= {ERRORS_MAX},
+            EXISTS (SELECT FROM pg_stat_subscription WHERE relid IS NULL AND received_lsn IS NOT NULL),
+            EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')
+         FROM pg_stat_subscription_stats WHERE subname = '{NAME}'"
+    );
+    let rows = session.rows("read the subscription's state", &sql).await?;
+
+    Ok(rows
+        .first()
+        .map(|row| match (flag(row, 0), flag(row, 1), flag(row, 2)) {
+            (true, _, _) => ReplicationState::Failed,
+            (false, false, _) => ReplicationState::Disconnected,
+            (false, true, true) => ReplicationState::Copying,
+            (false, true, false) => ReplicationState::Streaming,
+        }))
+}
+
+/// The state of a primary's replication slot, if it exists.
+pub(crate) async fn slot_status(
+    session: &Session,
+    slot: &str,
+) -> Result<Option<LinkStatus>, PostgresError> {
+    let sql = format!(
+        "SELECT wal_status = 'lost', active, pg_current_wal_lsn() - confirmed_flush_lsn
+         FROM pg_replication_slots WHERE slot_name = {}",
+        literal(slot)
+    );
+    let rows = session
+        .rows("read the replication slot's state", &sql)
+        .await?;
+
+    Ok(rows.first().map(|row| LinkStatus {
+        state: match (flag(row, 0), flag(row, 1)) {
+            (true, _) => ReplicationState::Failed,
+            (false, false) => ReplicationState::Disconnected,
+            (false, true) => ReplicationState::Streaming,
+        },
+        lag_bytes: field(row, 2),
+    }))
 }
 
 /// Commits a new marker on the publisher, and returns it.
-pub(super) async fn write_marker(publisher: &Session) -> Result<String, PostgresError> {
+pub(crate) async fn write_marker(publisher: &Session) -> Result<String, PostgresError> {
     let token = Timestamp::now().as_nanosecond().to_string();
     let sql = format!("INSERT INTO dujiang.markers VALUES ({})", literal(&token));
     publisher.rows("write a marker", &sql).await.map(|_| token)
 }
 
 /// A query that returns a row if the database has the marker.
-pub(super) fn marker_sql(token: &str) -> String {
+pub(crate) fn marker_sql(token: &str) -> String {
     format!(
         "SELECT FROM dujiang.markers WHERE token = {}",
         literal(token)
@@ -74,17 +150,26 @@ impl Replica {
         .await
     }
 
-    /// Fails if the subscription is missing, disabled or keeps failing.
-    pub(super) async fn check_subscription(&self, session: &Session) -> Result<(), PostgresError> {
-        let sql = format!(
-            "SELECT FROM pg_subscription JOIN pg_stat_subscription_stats ON subid = oid
-             WHERE pg_subscription.subname = '{NAME}' AND subenabled AND apply_error_count + sync_error_count < {ERRORS_MAX}"
-        );
-        if session
-            .exists("read the subscription's state", &sql)
-            .await?
-        {
-            return Ok(());
+    /// The state of a primary's subscription and of the slot from which it publishes.
+    pub async fn replication_report(&self) -> Result<ReplicationReport, PostgresError> {
+        let session = self.session().await?;
+        Ok(ReplicationReport {
+            subscription: subscription_state(&session).await?,
+            slot: slot_status(&session, NAME).await?,
+        })
+    }
+
+    /// Fails if the subscription is missing, keeps failing, or stays disconnected.
+    pub(crate) async fn check_subscription(&self, session: &Session) -> Result<(), PostgresError> {
+        let deadline = Instant::now() + RECONNECT_TIMEOUT;
+        loop {
+            match subscription_state(session).await? {
+                Some(state) if state.is_working() => return Ok(()),
+                Some(ReplicationState::Disconnected) if Instant::now() < deadline => {
+                    sleep(POLL_MAX).await
+                }
+                _ => break,
+            }
         }
 
         let unit = &self.settings.unit;
@@ -94,7 +179,7 @@ impl Replica {
     }
 
     /// Waits on the subscriber until `query` returns a row, for as long as replication works.
-    pub(super) async fn wait_for_apply(
+    pub(crate) async fn wait_for_apply(
         &self,
         session: &Session,
         query: &str,
@@ -109,12 +194,5 @@ impl Replica {
         }
 
         Ok(())
-    }
-
-    /// Waits until everything that the publisher has committed so far is applied here.
-    pub async fn catch_up_with(&self, publisher: &Publisher) -> Result<(), PostgresError> {
-        let token = write_marker(&self.connect_publisher(publisher).await?).await?;
-        self.wait_for_apply(&self.new_session().await?, &marker_sql(&token))
-            .await
     }
 }

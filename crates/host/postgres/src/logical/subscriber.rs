@@ -12,7 +12,9 @@ use dujiang_database::command::{CopyProgress, Publisher};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
 
-use super::comparison::compare_schemas;
+use super::comparison::refresh_and_compare;
+use super::dump::{DUMP_ARGS, executable_sql};
+use super::inventory::Privileges;
 use super::privileges::copy_privileges;
 use super::publisher::{drop_slots, unpublish};
 use super::stream::{NAME, SETUP_TIMEOUT, marker_sql, relations_sql, write_marker};
@@ -21,9 +23,8 @@ use crate::error::{PostgresError, file_error};
 use crate::installation::Invocation;
 use crate::options::compare_locales;
 use crate::replica::Replica;
-use crate::schema::IS_APPLICATION_SCHEMA;
 use crate::settings::{ROLE_AGENT, ROLE_MAINTENANCE, ROLE_REPLICATION};
-use crate::sql::{Session, field, identifier, literal};
+use crate::sql::{Session, field, flag, identifier, literal};
 use crate::state::Upstream;
 
 /// Not a valid host name, so the subscriber never counts for the publisher's sync set.
@@ -41,16 +42,37 @@ async fn major_version(session: &Session) -> Result<u32, PostgresError> {
     Ok(field(&row, 0).unwrap_or_default())
 }
 
-/// Removes from a dump the commands of psql, and a setting that older servers lack.
-fn executable_sql(dump: &str) -> String {
-    let is_psql_command = |line: &&str| {
-        ["\\restrict ", "\\unrestrict "]
-            .iter()
-            .any(|prefix| line.starts_with(prefix))
+/// Creates a disabled subscription and its slot, in a superuser's session.
+pub(crate) async fn subscribe(
+    session: &Session,
+    connection: &str,
+    slot: &str,
+    copy_data: bool,
+) -> Result<(), PostgresError> {
+    // The password is in a file, and the owner has the tables' privileges without being their owner.
+    let options = if major_version(session).await? >= 16 {
+        ", password_required = false, run_as_owner = true"
+    } else {
+        ""
     };
-    dump.split_inclusive('\n')
-        .filter(|line| !is_psql_command(line) && *line != "SET transaction_timeout = 0;\n")
-        .collect()
+    let create = format!(
+        "CREATE SUBSCRIPTION {NAME} CONNECTION {} PUBLICATION {NAME} WITH (enabled = false, slot_name = {}, copy_data = {copy_data}{options})",
+        literal(connection),
+        literal(slot)
+    );
+    session
+        .rows_within(SETUP_TIMEOUT, "subscribe to the other database", &create)
+        .await?;
+
+    // PostgreSQL 15 assigns a subscription only to a superuser. No other session sees the attribute.
+    let assign = format!(
+            "ALTER ROLE {ROLE_MAINTENANCE} SUPERUSER; ALTER SUBSCRIPTION {NAME} OWNER TO {ROLE_MAINTENANCE};
+             ALTER ROLE {ROLE_MAINTENANCE} NOSUPERUSER;\n{}", include_str!("subscription_lock.sql")
+        );
+    session
+        .rows("assign the subscription", &assign)
+        .await
+        .map(drop)
 }
 
 impl Replica {
@@ -87,14 +109,22 @@ impl Replica {
             .rows_within(SCHEMA_TIMEOUT, "drop the old schema", &clear)
             .await?;
 
-        let create = format!("SET ROLE {app}; {schema}");
+        // A dump assumes that this schema exists.
+        let has_public = "SELECT FROM pg_namespace WHERE nspname = 'public'";
+        let public = if remote.exists("find schema public", has_public).await? {
+            "CREATE SCHEMA IF NOT EXISTS public;"
+        } else {
+            ""
+        };
+        let create = format!("SET ROLE {app}; {public} {schema}");
         self.maintenance_session()
             .await?
             .rows_within(SCHEMA_TIMEOUT, "create the schema", &create)
             .await?;
         copy_privileges(&remote, &local).await?;
 
-        self.subscribe(&local, publisher, true).await?;
+        let connection = self.publisher_conninfo(publisher)?;
+        subscribe(&local, &connection, NAME, true).await?;
         local
             .rows(
                 "start the subscription",
@@ -111,13 +141,10 @@ impl Replica {
         local: &Session,
         remote: &Session,
     ) -> Result<String, PostgresError> {
-        let own = format!(
-            "JOIN pg_namespace ON pg_namespace.oid = extnamespace AND {IS_APPLICATION_SCHEMA}"
-        );
         let extensions: Vec<String> = remote
             .column(
                 "list the extensions",
-                &format!("SELECT extname FROM pg_extension {own}"),
+                "SELECT extname FROM pg_extension WHERE extname <> 'pg_stat_statements'",
             )
             .await?;
 
@@ -137,34 +164,15 @@ impl Replica {
 
         let major = major_version(remote).await?;
         let mut installation = self.settings.installation.clone();
-        if major > major_version(local).await? {
+        let local_major = major_version(local).await?;
+        if major > local_major {
             let version = major.to_string();
             let alternatives = installation.alternatives().await;
             installation = installation.select(&alternatives, Some(&version), self.files.dir())?;
         }
 
-        let schemas = format!("SELECT nspname FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}");
-        let schemas: Vec<String> = remote.column("list the schemas", &schemas).await?;
-        let mut args = [
-            "--schema-only",
-            "--no-owner",
-            "--no-publications",
-            "--no-subscriptions",
-            "--no-password",
-        ]
-        .map(str::to_owned)
-        .to_vec();
+        let mut args = DUMP_ARGS.map(str::to_owned).to_vec();
         args.push(format!("--dbname={}", self.publisher_conninfo(publisher)?));
-        args.extend(
-            schemas
-                .iter()
-                .map(|name| format!("--schema={}", identifier(name))),
-        );
-        args.extend(
-            extensions
-                .iter()
-                .map(|name| format!("--extension={}", identifier(name))),
-        );
 
         let env = BTreeMap::new();
         let input = String::new();
@@ -179,7 +187,7 @@ impl Replica {
             priority: Priority::Rebuild,
         };
 
-        Ok(executable_sql(&installation.run(dump).await?))
+        Ok(executable_sql(&installation.run(dump).await?, local_major))
     }
 
     /// Writes the password file, and returns the connection string that refers to it.
@@ -208,40 +216,8 @@ impl Replica {
         ))
     }
 
-    /// Creates a disabled subscription and its slot.
-    async fn subscribe(
-        &self,
-        session: &Session,
-        publisher: &Publisher,
-        copy_data: bool,
-    ) -> Result<(), PostgresError> {
-        // The password is in a file, and the owner has the tables' privileges without being their owner.
-        let options = if major_version(session).await? >= 16 {
-            ", password_required = false, run_as_owner = true"
-        } else {
-            ""
-        };
-        let create = format!(
-            "CREATE SUBSCRIPTION {NAME} CONNECTION {} PUBLICATION {NAME} WITH (enabled = false, copy_data = {copy_data}{options})",
-            literal(&self.publisher_conninfo(publisher)?)
-        );
-        session
-            .rows_within(SETUP_TIMEOUT, "subscribe to the other unit", &create)
-            .await?;
-
-        // PostgreSQL 15 assigns a subscription only to a superuser. No other session sees the attribute.
-        let assign = format!(
-            "ALTER ROLE {ROLE_MAINTENANCE} SUPERUSER; ALTER SUBSCRIPTION {NAME} OWNER TO {ROLE_MAINTENANCE};
-             ALTER ROLE {ROLE_MAINTENANCE} NOSUPERUSER"
-        );
-        session
-            .rows("assign the subscription", &assign)
-            .await
-            .map(drop)
-    }
-
     /// Drops the subscription without contacting the publisher, and gives the partitions that it created to the application.
-    async fn unsubscribe(&self, session: &Session) -> Result<(), PostgresError> {
+    pub(crate) async fn unsubscribe(&self, session: &Session) -> Result<(), PostgresError> {
         if !session
             .exists(
                 "find the subscription",
@@ -257,6 +233,7 @@ impl Replica {
             "ALTER SUBSCRIPTION {NAME} DISABLE; ALTER SUBSCRIPTION {NAME} SET (slot_name = NONE);
              DELETE FROM pg_subscription_rel WHERE srsubstate <> 'r'; ALTER SUBSCRIPTION {NAME} OWNER TO {ROLE_AGENT};
              DROP SUBSCRIPTION {NAME}; REASSIGN OWNED BY {ROLE_MAINTENANCE} TO {};
+             DROP EVENT TRIGGER IF EXISTS dujiang_protect_subscription;
              SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin",
             identifier(self.settings.application.as_str())
         );
@@ -272,7 +249,8 @@ impl Replica {
     pub async fn end_replication(&self) -> Result<(), PostgresError> {
         let session = self.new_session().await?;
         self.unsubscribe(&session).await?;
-        unpublish(&session).await
+        unpublish(&session).await?;
+        drop_slots(&session).await
     }
 
     /// The state of the initial copy. Fails if replication has stopped.
@@ -293,7 +271,7 @@ impl Replica {
     pub async fn prepare_reverse(&self, publisher: &Publisher) -> Result<(), PostgresError> {
         let session = self.new_session().await?;
         self.unsubscribe(&session).await?;
-        self.subscribe(&session, publisher, false).await
+        subscribe(&session, &self.publisher_conninfo(publisher)?, NAME, false).await
     }
 
     /// Starts the replication that [`Self::prepare_reverse`] has prepared, and releases the WAL of the opposite one.
@@ -335,13 +313,11 @@ impl Replica {
         {
             self.wait_for_apply(&admin, &marker_sql(&write_marker(&remote).await?))
                 .await?;
-            tokio::try_join!(compare_schemas(&remote, &local), self.unsubscribe(&admin))?;
-            local
-                .rows(
-                    "set the sequences",
-                    &format!("BEGIN; {}", sequences_sql(&remote).await?),
-                )
-                .await?;
+            refresh_and_compare(&remote, &local, Privileges::Compared).await?;
+            self.unsubscribe(&admin).await?;
+
+            local.rows("begin the cutover", "BEGIN").await?;
+            copy_sequences(&remote, &local).await?;
             if let Some((slots, hooks)) = split {
                 self.prepare_new_unit(&local, hooks, slots).await?;
             }
@@ -371,25 +347,28 @@ impl Replica {
     }
 }
 
-/// Statements that give another database the state of this one's sequences.
-async fn sequences_sql(session: &Session) -> Result<String, PostgresError> {
+/// Gives the sequences of one database the state that they have in another. Neither server runs SQL that the other has written.
+pub(crate) async fn copy_sequences(from: &Session, to: &Session) -> Result<(), PostgresError> {
     let list = format!(
-        "SELECT c.oid::regclass::text FROM {} WHERE relkind = 'S'",
+        "SELECT format('SELECT %L, last_value, is_called FROM %1$s;', c.oid::regclass) FROM {} WHERE relkind = 'S'",
         relations_sql()
     );
-    let names: Vec<String> = session.column("list the sequences", &list).await?;
-    let read = |name: &String| {
-        format!(
-            "SELECT format('SELECT setval(%L, %s, %L);', {}, last_value, is_called) FROM {name};",
-            literal(name)
-        )
-    };
+    let queries: Vec<String> = from.column("list the sequences", &list).await?;
+    let rows = from.rows("read the sequences", &queries.concat()).await?;
 
-    Ok(session
-        .column::<String>(
-            "read the sequences",
-            &names.iter().map(read).collect::<String>(),
-        )
-        .await?
-        .concat())
+    let mut statements = Vec::new();
+    for row in &rows {
+        let (name, value) = field::<String>(row, 0)
+            .zip(field::<i64>(row, 1))
+            .ok_or_else(|| PostgresError::State("a sequence has no value".to_owned()))?;
+        statements.push(format!(
+            "SELECT setval({}, {value}, {});",
+            literal(&name),
+            flag(row, 2)
+        ));
+    }
+
+    to.rows("set the sequences", &statements.concat())
+        .await
+        .map(drop)
 }

@@ -1,0 +1,82 @@
+//! Turns the output of `pg_dump` into SQL that the application's role can run, also on an earlier version.
+
+/// Dumps all but the platform's schemas. Naming the application's instead would omit the objects that have no schema, such as casts.
+pub(crate) const DUMP_ARGS: [&str; 7] = [
+    "--schema-only",
+    "--no-owner",
+    "--no-publications",
+    "--no-subscriptions",
+    "--no-password",
+    "--exclude-schema=dujiang",
+    "--exclude-schema=dujiang_altered_*",
+];
+
+/// Starts the comment that precedes each object.
+const ENTRY_START: &str = "\n--\n-- Name: ";
+/// Parts of that comment for the objects that only a superuser can create. Default privileges are copied separately.
+const OMITTED_ENTRIES: [&str; 5] = [
+    "; Type: EVENT TRIGGER;",
+    "; Type: DEFAULT ACL;",
+    "; Type: ACL; Schema: pg_catalog;",
+    "pg_stat_statements; Type: EXTENSION;",
+    "EXTENSION pg_stat_statements; Type: COMMENT;",
+];
+/// The commands of psql, and a setting that earlier versions lack.
+const OMITTED_LINES: [&str; 3] = [
+    "\\restrict ",
+    "\\unrestrict ",
+    "SET transaction_timeout = 0;",
+];
+/// The major version that introduced the privilege `MAINTAIN`.
+const MAINTAIN_SINCE: u32 = 17;
+
+/// The statements of a dump for a server of this major version. Text in a function that resembles the dump's own lines is
+/// removed too, which the comparison of the schemas then reports.
+pub(crate) fn executable_sql(dump: &str, major_version: u32) -> String {
+    let mut entries = Vec::new();
+    for entry in dump.split(ENTRY_START) {
+        let header = entry.lines().next().unwrap_or_default();
+        if OMITTED_ENTRIES.iter().any(|part| header.contains(part)) {
+            continue;
+        }
+
+        let mut sql: String = entry
+            .split_inclusive('\n')
+            .filter(|line| !OMITTED_LINES.iter().any(|start| line.starts_with(start)))
+            .collect();
+        if major_version < MAINTAIN_SINCE && header.contains("; Type: ACL;") {
+            sql = sql.replace(",MAINTAIN", "").replace("MAINTAIN,", "");
+        }
+        entries.push(sql);
+    }
+
+    entries.join(ENTRY_START)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omits_what_the_server_or_the_role_cannot_run() {
+        let dump = [
+            "\\restrict key\nSET transaction_timeout = 0;",
+            "TABLE t; Type: ACL; Schema: public; Owner: -\nGRANT SELECT,MAINTAIN ON TABLE public.t TO clerk;",
+            "dujiang_reject_ddl; Type: EVENT TRIGGER; Schema: -; Owner: -\nCREATE EVENT TRIGGER dujiang_reject_ddl;",
+        ]
+        .join(ENTRY_START);
+
+        for (version, privileges) in [(15, "SELECT"), (18, "SELECT,MAINTAIN")] {
+            let sql = executable_sql(&dump, version);
+            let statements: Vec<&str> = sql
+                .trim()
+                .lines()
+                .filter(|line| !line.starts_with("--"))
+                .collect();
+            assert_eq!(
+                statements,
+                [format!("GRANT {privileges} ON TABLE public.t TO clerk;")]
+            );
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Compares two schemas by walking PostgreSQL's system catalogs (ADR 0099).
+//!
+//! The copy relies on `pg_dump` and on a list of privileges. This comparison uses neither, so it finds what they omit.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::validation::join;
+
+use super::stream::{SETUP_TIMEOUT, marker_sql};
+use crate::error::PostgresError;
+use crate::sql::{Session, field, flag, literal};
+
+const DIFFERENCES_SHOWN: usize = 10;
+
+/// Writes a query whose result changes with every new version of a row in a catalog of definitions.
+const CATALOG_VERSION: &str = "
+    SELECT format('SELECT sum(hashtidextended(ctid, hashtext(xmin::text))) FROM (%s) AS versions',
+        string_agg(format('SELECT ctid, xmin FROM %I', relname), ' UNION ALL '))
+    FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND has_table_privilege(oid, 'SELECT')
+        AND relname NOT IN ('pg_statistic', 'pg_statistic_ext_data', 'pg_largeobject')
+        AND (NOT relisshared OR relname IN ('pg_db_role_setting', 'pg_auth_members', 'pg_database'))";
+
+/// Whether a comparison includes owners, privileges, memberships and the settings of roles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Privileges {
+    Compared,
+    /// For servers that have different roles.
+    Ignored,
+}
+
+/// The value of each catalog column by its name, for each object by its type and name.
+type Inventory = BTreeMap<String, BTreeMap<String, Option<String>>>;
+
+/// The queries that a server has written for its own catalogs. No other server may run them.
+pub(super) struct CatalogQueries {
+    /// The start of a `WITH` clause that defines `objects`.
+    pub(super) with_objects: String,
+    definitions: String,
+}
+
+impl CatalogQueries {
+    pub(super) async fn of(session: &Session) -> Result<Self, PostgresError> {
+        let row = session
+            .row("list the system catalogs", include_str!("catalogs.sql"))
+            .await?;
+        let created: String = field(&row, 0).unwrap_or_default();
+
+        Ok(Self {
+            with_objects: format!(
+                "WITH RECURSIVE created (class, oid) AS ({created}),\n{}",
+                include_str!("objects.sql")
+            ),
+            definitions: field(&row, 1).unwrap_or_default(),
+        })
+    }
+}
+
+async fn inventory(session: &Session, privileges: Privileges) -> Result<Inventory, PostgresError> {
+    let queries = CatalogQueries::of(session).await?;
+    let sql = format!(
+        "{}, definitions (class, oid, part, names, kinds, contents) AS ({}),\n{}",
+        queries.with_objects,
+        queries.definitions,
+        include_str!("inventory.sql")
+    );
+    let rows = session
+        .rows_within(SETUP_TIMEOUT, "read the system catalogs", &sql)
+        .await?;
+
+    let mut objects = Inventory::new();
+    for row in &rows {
+        if privileges == Privileges::Ignored && flag(row, 3) {
+            continue;
+        }
+
+        let attributes = objects
+            .entry(field(row, 0).unwrap_or_default())
+            .or_default();
+        attributes.insert(field(row, 1).unwrap_or_default(), field(row, 2));
+    }
+
+    Ok(objects)
+}
+
+/// Describes each object that differs. A catalog column that only one version has is skipped.
+fn differences(expected: &Inventory, actual: &Inventory) -> Vec<String> {
+    let mut found = Vec::new();
+    for (object, attributes) in expected {
+        let Some(others) = actual.get(object) else {
+            found.push(format!("{object} is missing"));
+            continue;
+        };
+
+        for (name, value) in attributes {
+            if others.get(name).is_some_and(|other| other != value) {
+                found.push(format!("{object} has another {name}"));
+            }
+        }
+    }
+
+    let unexpected = actual
+        .keys()
+        .filter(|object| !expected.contains_key(*object));
+    found.extend(unexpected.map(|object| format!("{object} is unexpected")));
+    found
+}
+
+async fn catalog_version(session: &Session) -> Result<i128, PostgresError> {
+    let query: Vec<String> = session
+        .column("list the system catalogs", CATALOG_VERSION)
+        .await?;
+    let row = session
+        .row("look for schema changes", &query.concat())
+        .await?;
+
+    field(&row, 0).ok_or_else(|| PostgresError::State("the system catalogs are empty".to_owned()))
+}
+
+/// Fails with the objects in which two databases differ.
+///
+/// The subscriber records a success as a marker. A repetition, such as that in a cutover, is therefore quick unless a catalog
+/// has changed on either side.
+pub(crate) async fn compare_schemas(
+    publisher: &Session,
+    subscriber: &Session,
+    privileges: Privileges,
+) -> Result<(), PostgresError> {
+    let versions = tokio::try_join!(catalog_version(publisher), catalog_version(subscriber))?;
+    let token = format!("schemas {versions:?} {privileges:?}");
+    if subscriber
+        .exists("find the last comparison", &marker_sql(&token))
+        .await?
+    {
+        return Ok(());
+    }
+
+    let (expected, actual) = tokio::try_join!(
+        Box::pin(inventory(publisher, privileges)),
+        Box::pin(inventory(subscriber, privileges))
+    )?;
+    let found = differences(&expected, &actual);
+    if !found.is_empty() {
+        return Err(PostgresError::State(format!(
+            "the schemas differ: {}",
+            join(found.iter().take(DIFFERENCES_SHOWN))
+        )));
+    }
+
+    let record = format!(
+        "INSERT INTO dujiang.markers VALUES ({}) ON CONFLICT DO NOTHING",
+        literal(&token)
+    );
+    subscriber
+        .rows("record the comparison", &record)
+        .await
+        .map(drop)
+}

@@ -1,0 +1,99 @@
+//! Finds what logical replication cannot copy, and gives the tables without a key a replica identity.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tokio_postgres::error::SqlState;
+
+use super::inventory::CatalogQueries;
+use super::stream::SETUP_TIMEOUT;
+use crate::error::PostgresError;
+use crate::sql::{Session, field, flag};
+
+const FINDINGS_SHOWN: usize = 20;
+/// The application's statements queue behind a request for an exclusive lock, so it is withdrawn after this time.
+const LOCK_TIMEOUT_MS: u32 = 200;
+const LOCK_RETRY: Duration = Duration::from_secs(1);
+const LOCK_ATTEMPTS: u32 = 30;
+
+/// The start of a `WITH` clause that defines `objects` and `identities`.
+async fn with_identities(session: &Session) -> Result<String, PostgresError> {
+    let queries = CatalogQueries::of(session).await?;
+    Ok(format!(
+        "{},\n{}",
+        queries.with_objects,
+        include_str!("identities.sql")
+    ))
+}
+
+fn abridge(mut findings: Vec<String>) -> Vec<String> {
+    let omitted = findings.len().saturating_sub(FINDINGS_SHOWN);
+    if omitted > 0 {
+        findings.truncate(FINDINGS_SHOWN);
+        findings.push(format!("and {omitted} more"));
+    }
+    findings
+}
+
+/// Returns notes on the objects that a copy will not leave as they are. Changes nothing.
+///
+/// # Errors
+/// Names the objects that cannot be copied, each with a remedy.
+pub(crate) async fn check_replicable(session: &Session) -> Result<Vec<String>, PostgresError> {
+    let prefix = with_identities(session).await?;
+    let sql = format!("{prefix},\n{}", include_str!("preflight.sql"));
+    let rows = session
+        .rows_within(SETUP_TIMEOUT, "check the schema", &sql)
+        .await?;
+
+    let mut obstacles = Vec::new();
+    let mut notes = Vec::new();
+    for row in &rows {
+        // The application chooses the names, and they are shown in terminals.
+        let description: String = field(row, 1).unwrap_or_default();
+        let description = description.replace(char::is_control, " ");
+        if flag(row, 0) {
+            obstacles.push(description);
+        } else {
+            notes.push(description);
+        }
+    }
+
+    if obstacles.is_empty() {
+        return Ok(abridge(notes));
+    }
+
+    Err(PostgresError::State(format!(
+        "logical replication is not possible: {}",
+        abridge(obstacles).join("; ")
+    )))
+}
+
+/// The quoted names of the tables on which a publication would make `UPDATE` and `DELETE` fail.
+pub(super) async fn tables_without_identity(
+    session: &Session,
+) -> Result<Vec<String>, PostgresError> {
+    let prefix = with_identities(session).await?;
+    let sql =
+        format!("{prefix} SELECT oid::regclass FROM identities WHERE needs_full AND NOT is_full");
+    session.column("list the tables without a key", &sql).await
+}
+
+/// Makes a table log whole rows. The session must not be in a transaction.
+pub(super) async fn set_full_identity(session: &Session, table: &str) -> Result<(), PostgresError> {
+    let alter = format!(
+        "SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; ALTER TABLE ONLY {table} REPLICA IDENTITY FULL"
+    );
+    for _ in 0..LOCK_ATTEMPTS {
+        match session.rows("set a replica identity", &alter).await {
+            Err(error) if error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                sleep(LOCK_RETRY).await;
+            }
+            result => return result.map(drop),
+        }
+    }
+
+    Err(PostgresError::State(format!(
+        "cannot lock {table} to set its replica identity; try again when no long transaction or vacuum uses it"
+    )))
+}
