@@ -6,6 +6,7 @@ use dujiang_assignment::Assignment;
 use dujiang_database::command::{Command, CopyEndpoint, CopyProgress, TransferCommand};
 use dujiang_database::discard::Activity;
 use dujiang_database::reconciliation::ReconciliationReport;
+use dujiang_database::replication::{LinkStatus, ReplicationReport, ReplicationState};
 use dujiang_database::report::{
     BackupStatus, DatabaseCopy, DatabaseReport, REPLACED_COPY_PREFIX, VERIFICATION_COPY,
 };
@@ -99,6 +100,13 @@ impl Replica<'_> {
             unresolved: None,
             secret_version: SECRET_VERSION,
             fence: None,
+            replication: self.unit.status.link().map(|_| ReplicationReport {
+                subscription: Some(ReplicationState::Streaming),
+                slot: Some(LinkStatus {
+                    state: ReplicationState::Streaming,
+                    lag_bytes: Some(0),
+                }),
+            }),
             backups: self.backup_status().ok(),
             copies,
         }
@@ -111,6 +119,7 @@ impl Replica<'_> {
             Command::Backup { .. } => return Ok(json!(self.back_up()?)),
             Command::ReadSeries { .. } => return Ok(json!(self.series())),
             Command::DeleteSeries { .. } => return Ok(json!(true)),
+            Command::CheckReplicable => return Ok(json!([])),
             Command::ListSeries => return Ok(json!([self.series()])),
             Command::Verify { .. } => {
                 return Ok(json!(self.recover(
@@ -208,10 +217,7 @@ impl Replica<'_> {
                     .applied
                     .insert(migration.version, checksum(migration));
             }
-            Command::DeleteCopy { .. }
-            | Command::Restart
-            | Command::CheckReplicable
-            | Command::PrepareExchange => {}
+            Command::DeleteCopy { .. } | Command::Restart | Command::PrepareExchange => {}
         }
 
         Ok(Value::Null)

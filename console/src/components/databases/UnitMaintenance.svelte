@@ -11,6 +11,7 @@
   import FormDialog from '../ui/FormDialog.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
+  import ReplicationStatus from './ReplicationStatus.svelte';
 
   let { unit }: { unit: Unit } = $props();
 
@@ -45,5 +46,6 @@
   <p>{text.slots}: {unit.spec.slots.join(', ') || text.noSlots}</p>
   {#if link}
     <p><StatusLabel tone="warning">{link.is_upgrade ? text.awaitsFinalization : text.copying}</StatusLabel> <a href={pathTo('units', link.peer)}>{link.peer}</a></p>
+    <ReplicationStatus unit={name} />
   {/if}
 </Section>

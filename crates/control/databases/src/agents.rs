@@ -5,13 +5,14 @@ use std::fmt::Display;
 
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::operation::Operation;
-use dujiang_api::unit::Unit;
+use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{Code, DcId, HostId, UnitId};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::state::App;
 use dujiang_assignment::{TaskState, Work};
 use dujiang_cluster::Cluster;
 use dujiang_database::command::Command;
+use dujiang_database::replication::{LinkStatus, ReplicationReport};
 use dujiang_database::report::{DatabaseReport, DatabaseView};
 use dujiang_database::schema::SchemaState;
 use dujiang_hosts::{tasks, work_report};
@@ -122,9 +123,37 @@ pub(crate) fn view(cluster: &Cluster, unit: &Unit) -> DatabaseView {
         home: unit.status.home.clone(),
         slots: unit.spec.slots.clone(),
         peer: unit.status.link().map(|link| link.peer.clone()),
+        replication: link_status(cluster, unit),
         repository: has_repository.then(|| repository.to_owned()),
         replicas: replicas.collect(),
     }
+}
+
+/// What the unit's primary observes of logical replication.
+fn replication_report(cluster: &Cluster, unit: &Unit) -> Option<ReplicationReport> {
+    let id = UnitId::new(unit.id()).ok()?;
+    let report = work_report(cluster, unit.status.host_in(&unit.status.home)?)?;
+    report.databases.get(&id)?.replication
+}
+
+/// The logical replication between a unit and its peer, if it has one. The one with slots publishes.
+pub(crate) fn link_status(cluster: &Cluster, unit: &Unit) -> Option<LinkStatus> {
+    let link = unit.status.link()?;
+    let cache = cluster.cache();
+    let peer = cache.get::<UnitSpec>(link.peer.as_str());
+    let is_current =
+        |end: &Unit| end.status.link().and_then(|link| link.epoch) == Some(end.status.epoch);
+    let Some(peer) = peer.filter(|peer| is_current(unit) && is_current(peer)) else {
+        return Some(LinkStatus::FAILED);
+    };
+
+    let own = replication_report(cluster, unit).unwrap_or_default();
+    let other = replication_report(cluster, peer).unwrap_or_default();
+    Some(if unit.spec.slots.is_empty() {
+        LinkStatus::between(other, own)
+    } else {
+        LinkStatus::between(own, other)
+    })
 }
 
 /// The primary's report under the unit's current record. An earlier one may describe a database that has been replaced.

@@ -16,6 +16,7 @@ mod lineage;
 mod lineage_objects;
 mod rebuild;
 mod recorder;
+mod replication;
 mod scheduler;
 mod secret_rotation;
 mod sources;
@@ -54,6 +55,9 @@ pub fn register(extensions: &mut Extensions) {
     });
     extensions.controller(Settings::new("test-restores"), |_| {
         scheduler::TestRestores::default()
+    });
+    extensions.controller(Settings::new("logical-replication"), |_| {
+        replication::ReplicationMonitor::default()
     });
     extensions.controller(Settings::new("final-backups"), |_| {
         final_backup::FinalBackups

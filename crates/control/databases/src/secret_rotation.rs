@@ -119,6 +119,7 @@ mod tests {
                 home: "a".parse().unwrap(),
                 slots: Vec::new(),
                 peer: None,
+                replication: None,
                 repository: Some("default".to_owned()),
                 replicas: [("a".parse().unwrap(), report)].into(),
             };

@@ -21,6 +21,9 @@ use crate::rpo::PotentialDataLoss;
 use crate::scope::ScopeLevel;
 use crate::unit::UnitSpec;
 
+/// The name of an event in which a preflight says what the requester should know.
+pub const NOTE_EVENT: &str = "note";
+
 /// One run of a workflow.
 pub type Operation = Resource<OperationSpec, OperationStatus>;
 

@@ -28,6 +28,8 @@ pub const RESTORED: &str = "Restored";
 pub const LINEAGE_RECORDED: &str = "LineageRecorded";
 /// Likewise, while the primary's fence admits other slots than the record has.
 pub const FENCE_MATCHES: &str = "FenceMatches";
+/// Likewise, while the unit's logical replication is not known to work.
+pub const LOGICAL_REPLICATION: &str = "LogicalReplication";
 
 /// Replication mode of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -105,7 +105,7 @@ pub enum Command {
         /// How long one attempt may wait for a lock, in milliseconds.
         lock_timeout_ms: u32,
     },
-    /// Checks that logical replication can copy everything in the primary.
+    /// Checks that logical replication can copy everything in the primary. Returns notes on what it would change.
     CheckReplicable,
     /// Checks that the replica's directory can be exchanged, and runs a checkpoint so that it restarts quickly.
     PrepareExchange,
@@ -148,7 +148,7 @@ pub enum TransferCommand {
     Compare(Publisher),
     /// On the source: subscribes to the target, without starting to replicate.
     PrepareReverse(Publisher),
-    /// On the target: waits until everything that the source has committed is applied.
+    /// On the target: waits until everything that the source has committed is applied. Fails if the schemas differ.
     CatchUp(Publisher),
     /// On the fenced source: ends the application's sessions.
     Seal,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::fence::FenceState;
+use crate::replication::{LinkStatus, ReplicationReport};
 use crate::series::{RecoveryWindow, Series};
 
 /// The name of the temporary copy of a test restore.
@@ -26,6 +27,8 @@ pub struct DatabaseView {
     pub slots: Vec<SlotRange>,
     /// The unit with which it replicates during an upgrade or a split.
     pub peer: Option<UnitId>,
+    /// The state of that logical replication.
+    pub replication: Option<LinkStatus>,
     /// The backup repository in use, if any.
     pub repository: Option<String>,
     /// The reports by data center. A replica whose agent is not reporting is missing.
@@ -70,6 +73,8 @@ pub struct DatabaseReport {
     pub secret_version: Option<u32>,
     /// Set by a primary whose fence has slots.
     pub fence: Option<FenceState>,
+    /// Set by a primary that takes part in logical replication.
+    pub replication: Option<ReplicationReport>,
     /// Set by a primary that has a repository.
     pub backups: Option<BackupStatus>,
     /// The copies on the replica's host.

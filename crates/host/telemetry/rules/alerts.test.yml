@@ -257,6 +257,29 @@ tests:
               summary: "Messages from unit u to other units have been waiting for more than a minute"
               runbook_url: docs/runbooks/MessageBacklogOld.md
 
+  - name: the reverse replication of an upgrade stops
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_logical_replication_working{unit="u"}', values: "1x10 0x20" }
+      - { series: 'dujiang_control_logical_replication_lag_bytes{unit="u"}', values: "0x10 0+100000000x20" }
+    alert_rule_test:
+      - { eval_time: 13m, alertname: LogicalReplicationStopped }
+      - eval_time: 20m
+        alertname: LogicalReplicationStopped
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "The logical replication of unit u has stopped"
+              runbook_url: docs/runbooks/LogicalReplicationStopped.md
+      - { eval_time: 13m, alertname: LogicalReplicationLagging }
+      - eval_time: 20m
+        alertname: LogicalReplicationLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "The logical replication of unit u is more than 512 MiB behind"
+              runbook_url: docs/runbooks/LogicalReplicationLagging.md
+
   - name: the archive of one unit stops
     interval: 1m
     input_series:

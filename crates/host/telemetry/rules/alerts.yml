@@ -144,6 +144,20 @@ groups:
         annotations:
           summary: "Messages from unit {{ $labels.unit }} to other units have been waiting for more than a minute"
           runbook_url: docs/runbooks/MessageBacklogOld.md
+      - alert: LogicalReplicationStopped
+        expr: min by (unit) (dujiang_control_logical_replication_working) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The logical replication of unit {{ $labels.unit }} has stopped"
+          runbook_url: docs/runbooks/LogicalReplicationStopped.md
+      - alert: LogicalReplicationLagging
+        expr: max by (unit) (dujiang_control_logical_replication_lag_bytes) > 512 * 1024 * 1024
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The logical replication of unit {{ $labels.unit }} is more than 512 MiB behind"
+          runbook_url: docs/runbooks/LogicalReplicationLagging.md
       - alert: BackupFailing
         expr: max by (unit) (dujiang_agent_backup_failing) == 1
         for: 5m

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
+use dujiang_api::operation::{
+    NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, Params,
+};
 use dujiang_api::upgrade::UpgradeProgress;
 use dujiang_client::{Client, Method};
 use dujiang_install::Failure;
@@ -18,6 +20,8 @@ use crate::progress::Progress;
 /// The steps of a move are tens of milliseconds apart; longer operations are polled less often.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// A preflight waits for hosts.
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StartOptions {
@@ -78,14 +82,13 @@ pub(crate) fn start_with(
     context: &Context,
 ) -> Result<(), Failure> {
     let format = options.follow.output;
-    let path = if options.dry_run {
-        "/v1/operations?dry_run=true"
-    } else {
-        "/v1/operations"
-    };
+    let mut request = client.request(Method::POST, "/v1/operations").body(spec);
+    if options.dry_run {
+        request = request.query("dry_run", "true").timeout(DRY_RUN_TIMEOUT);
+    }
 
     context.block_on(async {
-        let response: OperationResponse = client.post(path, spec).await?;
+        let response: OperationResponse = request.json().await?;
         let needs_approval = response.operation.status.state == OperationState::Awaiting;
         if options.dry_run && format == Format::Table {
             let outcome = if needs_approval {
@@ -105,6 +108,11 @@ pub(crate) fn start_with(
                 .iter()
                 .flat_map(|(_, summary)| summary.split("; "))
                 .try_for_each(|part| output::line(format_args!("  {part}")))?;
+
+            let events = &response.operation.status.events;
+            for note in events.iter().filter(|event| event.name == NOTE_EVENT) {
+                output::line(format_args!("  note: {}", note.reason))?;
+            }
             print_changes(&response.operation)
         } else if options.dry_run || options.no_wait || needs_approval {
             print(&response, format)

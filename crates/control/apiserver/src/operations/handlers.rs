@@ -6,7 +6,8 @@ use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
 use dujiang_api::Code;
 use dujiang_api::operation::{
-    Operation, OperationResponse, OperationSpec, OperationState, OperationStatus, WorkflowInfo,
+    NOTE_EVENT, Operation, OperationResponse, OperationSpec, OperationState, OperationStatus,
+    WorkflowInfo,
 };
 use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
 use dujiang_cache::transaction;
@@ -77,6 +78,10 @@ async fn create_operation(
     }
 
     let key = idempotency_key(&headers)?;
+    if query.dry_run {
+        return Box::pin(dry_run(&app, &caller, &spec)).await;
+    }
+
     transaction(|| async {
         let reader = app.cache.read().await?;
         if let Some(key) = &key
@@ -97,14 +102,27 @@ async fn create_operation(
                 .map(|key| (HEADER_IDEMPOTENCY_KEY.to_owned(), key)),
         );
 
-        let response = if query.dry_run {
-            submitted.response
-        } else {
-            submitted.commit(&app).await?
-        };
+        let response = submitted.commit(&app).await?;
         Ok(created(&response.operation))
     })
     .await
+}
+
+/// Admits a request and runs its preflight, without storing an operation.
+async fn dry_run(app: &App, caller: &Caller, spec: &OperationSpec) -> ApiResult<Response> {
+    let mut operation = transaction(|| async {
+        app.cache.read().await?;
+        let submitted = submission::admit(app, caller, spec.clone()).await?;
+        ApiResult::Ok(submitted.response.operation)
+    })
+    .await?;
+
+    let workflow = &lookup(app, &spec.kind)?.workflow;
+    for note in workflow.dry_run(app, &spec.params).await? {
+        operation.status.log(NOTE_EVENT, note, app.now());
+    }
+
+    Ok(created(&operation))
 }
 
 fn created(operation: &Operation) -> Response {

@@ -51,6 +51,15 @@ pub trait Workflow: Send + Sync + 'static {
         params: &Self::Params,
     ) -> impl Future<Output = ApiResult<Admission>> + Send;
 
+    /// Runs the workflow's preflight for a dry run that was admitted, and returns notes for the requester. Unlike
+    /// [`Self::admit`], it runs outside a transaction and may ask hosts. It changes nothing.
+    fn dry_run(
+        _app: &App,
+        _params: &Self::Params,
+    ) -> impl Future<Output = ApiResult<Vec<String>>> + Send {
+        async { Ok(Vec::new()) }
+    }
+
     /// Makes one short, idempotent attempt at a step. A 5xx error is retried; any other error fails the step.
     fn run(
         ctx: &mut Context,
@@ -208,6 +217,7 @@ pub(super) trait DynWorkflow: Send + Sync {
         caller: &Caller,
         params: &Value,
     ) -> ApiResult<Admission>;
+    async fn dry_run(&self, app: &App, params: &Value) -> ApiResult<Vec<String>>;
     async fn run(
         &self,
         ctx: &mut Context,
@@ -239,6 +249,10 @@ impl<W: Workflow> DynWorkflow for PhantomData<W> {
         params: &Value,
     ) -> ApiResult<Admission> {
         W::admit(ctx, caller, &decode::<W>(params)?).await
+    }
+
+    async fn dry_run(&self, app: &App, params: &Value) -> ApiResult<Vec<String>> {
+        W::dry_run(app, &decode::<W>(params)?).await
     }
 
     async fn run(

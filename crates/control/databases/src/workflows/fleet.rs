@@ -18,6 +18,7 @@ use dujiang_database::operation::{
     FleetJob, FleetOperation, FleetProgress, RollBackUpgrade, UpgradeDatabase, WaveMember,
 };
 use dujiang_workflow::{Progress, Step};
+use futures_util::future::try_join_all;
 use serde_json::json;
 
 use super::steps::{change_approval, require_repository, stored};
@@ -87,6 +88,22 @@ impl Workflow for FleetWorkflow {
         Ok(admission.approval(change_approval(&ctx.app)))
     }
 
+    async fn dry_run(app: &App, params: &FleetOperation) -> ApiResult<Vec<String>> {
+        let mut notes = Vec::new();
+        for wave in select(app, params)?.chunks(WAVE_SIZE_MAX.into()) {
+            let checks: Vec<_> = wave
+                .iter()
+                .map(|unit| check(app, &params.job, unit))
+                .collect();
+            notes.extend(try_join_all(checks).await?.concat());
+        }
+
+        // The units of an application have the same schema.
+        notes.sort();
+        notes.dedup();
+        Ok(notes)
+    }
+
     async fn run(
         ctx: &mut Context,
         params: &FleetOperation,
@@ -150,6 +167,13 @@ async fn check_next(
         return Ok(Progress::Done);
     };
 
+    check(app, job, unit).await?;
+    progress.checked += 1;
+    Ok(Progress::Waiting)
+}
+
+/// Runs the preflight of one unit, and returns its notes.
+async fn check(app: &App, job: &FleetJob, unit: &UnitId) -> ApiResult<Vec<String>> {
     let database = unit.clone();
     let record = app.require::<UnitSpec>(unit.as_str()).await?;
     match resolve(app, job, unit).await? {
@@ -158,15 +182,18 @@ async fn check_next(
         }
         FleetJob::Update(change) => update::preflight(app, &record, &change).await?,
         FleetJob::Upgrade(version) => {
-            drop(preflight(app, &UpgradeDatabase { database, version }).await?);
+            return Ok(preflight(app, &UpgradeDatabase { database, version })
+                .await?
+                .notes);
         }
-        FleetJob::RollBack => drop(preflight(app, &RollBackUpgrade { database }).await?),
+        FleetJob::RollBack => {
+            return Ok(preflight(app, &RollBackUpgrade { database }).await?.notes);
+        }
         FleetJob::Migrate(plan) => drop(migrate::pending(app, &record, &plan).await?),
         FleetJob::Finalize | FleetJob::Rotate => {}
     }
 
-    progress.checked += 1;
-    Ok(Progress::Waiting)
+    Ok(Vec::new())
 }
 
 /// The job for one unit: an upgrade within its major version is an update.

@@ -57,6 +57,12 @@ impl Workflow for MigrateWorkflow {
         Ok(Admission::new(summary).approval(change_approval(&ctx.app)))
     }
 
+    async fn dry_run(app: &App, params: &MigrateDatabase) -> ApiResult<Vec<String>> {
+        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
+        pending(app, &unit, &params.plan).await?;
+        Ok(Vec::new())
+    }
+
     async fn run(
         ctx: &mut Context,
         MigrateDatabase { database, plan }: &MigrateDatabase,

@@ -11,14 +11,14 @@ use dujiang_access::Action;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::cutover::{CutoverStage, RequestHold};
 use dujiang_api::host::HostSpec;
-use dujiang_api::operation::Operation;
+use dujiang_api::operation::{NOTE_EVENT, Operation};
 use dujiang_api::ownership::Ownership;
 use dujiang_api::parameters::major_version;
 use dujiang_api::protocol::Secret;
 use dujiang_api::scope::name_of;
 use dujiang_api::unit::{Durability, Phase, Unit, UnitSpec};
 use dujiang_api::validation::join;
-use dujiang_api::{ConditionStatus, Kind as _, UnitId};
+use dujiang_api::{Code, ConditionStatus, Kind as _, UnitId};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
@@ -48,6 +48,7 @@ pub(super) enum TransferStep {
     Preflight,
     Create,
     Link,
+    Probe,
     Publish,
     Subscribe,
     Copy,
@@ -78,6 +79,7 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         Step::new(TransferStep::Preflight, "preflight").timeout_s(60),
         Step::new(TransferStep::Create, "create").timeout_s(60),
         Step::new(TransferStep::Link, "link").timeout_s(300),
+        Step::new(TransferStep::Probe, "probe").timeout_s(COPY_TIMEOUT_S),
         Step::new(TransferStep::Publish, "publish").timeout_s(300),
         Step::new(TransferStep::Subscribe, "subscribe").timeout_s(3600),
         Step::new(TransferStep::Copy, "copy").timeout_s(COPY_TIMEOUT_S),
@@ -115,6 +117,10 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         Ok(Admission::new(transfer.summary()).approval(change_approval(&ctx.app)))
     }
 
+    async fn dry_run(app: &App, params: &R) -> ApiResult<Vec<String>> {
+        Ok(preflight(app, params).await?.notes)
+    }
+
     async fn run(
         ctx: &mut Context,
         params: &R,
@@ -127,7 +133,13 @@ impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
         };
         let progress = match step {
             TransferStep::Preflight => {
-                check_idle(&ctx.app, &transfer, Some(operation)).map(|()| Progress::Done)?
+                check_idle(&ctx.app, &transfer, Some(operation))?;
+                for note in &transfer.notes {
+                    operation
+                        .status
+                        .log(NOTE_EVENT, note.clone(), ctx.app.now());
+                }
+                Progress::Done
             }
             TransferStep::Create => create_target(ctx, &transfer, operation).await?,
             TransferStep::OpenTarget | TransferStep::FinishSource | TransferStep::FinishTarget => {
@@ -375,6 +387,7 @@ impl Attempt<'_> {
             {
                 return Ok(Progress::Done);
             }
+            TransferStep::Probe => return self.probe().await,
             TransferStep::Publish => (Side::Source, TransferCommand::Publish),
             TransferStep::Subscribe => (
                 Side::Target,
@@ -532,19 +545,33 @@ impl Attempt<'_> {
         handover::link(&mut self.target.status, &self.transfer.source);
         self.save_both()?;
 
+        let reason = format!("{} runs PostgreSQL {version}", self.target.name());
+        Ok(self.log("linked", reason))
+    }
+
+    /// Unchanged epochs do not prove that the target has followed, so it must apply a new commit.
+    async fn probe(&mut self) -> ApiResult<Progress> {
+        if !self.transfer.needs_copy {
+            let command = TransferCommand::CatchUp(self.publisher(Side::Source).await?);
+            match self.job::<()>(Side::Target, command).await {
+                Ok(Some(())) => {}
+                Ok(None) => return Ok(Progress::Waiting),
+                Err(error) if error.0.code == Code::Rejected => {
+                    self.transfer.needs_copy = true;
+                    let now = self.ctx.app.now();
+                    self.operation.status.log("warning", error.0.detail, now);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+
         let action = if self.transfer.needs_copy {
             "copies the data of"
         } else {
             "has followed"
         };
-        Ok(self.log(
-            "linked",
-            format!(
-                "{} runs PostgreSQL {version}, and {action} {}",
-                self.target.name(),
-                self.source.name()
-            ),
-        ))
+        let reason = format!("{} {action} {}", self.target.name(), self.source.name());
+        Ok(self.log("replicating", reason))
     }
 
     async fn wait_for_copy(&mut self) -> ApiResult<Progress> {

@@ -39,6 +39,8 @@ pub(super) struct Transfer {
     pub(super) major_versions: [u64; 2],
     /// The number of replicas that are prepared for an exchange.
     pub(super) prepared: usize,
+    /// What the preflight has found that the copy does not leave as it is.
+    pub(super) notes: Vec<String>,
     /// The rows that the comparison has found equal.
     pub(super) rows_compared: Option<u64>,
     #[serde(flatten)]
@@ -57,6 +59,7 @@ impl Transfer {
             needs_copy: true,
             major_versions: [0; 2],
             prepared: 0,
+            notes: Vec::new(),
             rows_compared: None,
             hold: RequestHold::default(),
         })
@@ -123,7 +126,7 @@ pub(super) async fn upgrade_peer(app: &App, unit: &Unit) -> ApiResult<Unit> {
 pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiResult<Transfer> {
     let source = slot_owner(app, request.unit()).await?;
     check_may_link(app, &source)?;
-    let transfer = request.plan(app, &source).await?;
+    let mut transfer = request.plan(app, &source).await?;
     if source.status.phase != Phase::Serving {
         return Err(rejected(format!(
             "{} is {}",
@@ -140,7 +143,8 @@ pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiR
         check_installed(app, &source, version).await?;
     }
 
-    agents::call::<()>(app, &source, &source.status.home, Command::CheckReplicable).await?;
+    transfer.notes =
+        agents::call(app, &source, &source.status.home, Command::CheckReplicable).await?;
     Ok(transfer)
 }
 

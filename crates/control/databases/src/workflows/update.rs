@@ -78,6 +78,12 @@ impl Workflow for UpdateWorkflow {
         Ok(Admission::new(format!("{database}: {change}")).approval(change_approval(&ctx.app)))
     }
 
+    async fn dry_run(app: &App, params: &UpdateDatabase) -> ApiResult<Vec<String>> {
+        let unit = app.require::<UnitSpec>(params.database.as_str()).await?;
+        preflight(app, &unit, &params.change).await?;
+        Ok(Vec::new())
+    }
+
     async fn run(
         ctx: &mut Context,
         UpdateDatabase { database, change }: &UpdateDatabase,

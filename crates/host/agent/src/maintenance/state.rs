@@ -8,6 +8,7 @@ use dujiang_api::unit::Unit;
 use dujiang_api::{HostId, UnitId};
 use dujiang_database::command::Command;
 use dujiang_database::fence::FenceState;
+use dujiang_database::replication::ReplicationReport;
 use dujiang_database::report::{DatabaseCopy, DatabaseReport};
 use dujiang_postgres::Replica;
 use dujiang_postgres::backup::{Archiver, CopyServer};
@@ -25,6 +26,8 @@ pub(crate) struct Maintenance {
     pub(super) resources: watch::Receiver<ResourceCache>,
     /// `None` before the first inspection.
     pub(super) inspection: Mutex<Option<DatabaseReport>>,
+    /// Set while the replica is a serving primary that takes part in logical replication, and responds.
+    pub(super) replication: Mutex<Option<ReplicationReport>>,
     /// Set while the replica is a serving primary with a repository.
     pub(super) archiver: watch::Sender<Option<Arc<Archiver>>>,
     pub(super) copies: Mutex<Vec<DatabaseCopy>>,
@@ -57,6 +60,7 @@ impl Maintenance {
             replica,
             resources,
             inspection: Mutex::default(),
+            replication: Mutex::default(),
             archiver: watch::Sender::default(),
             copies: Mutex::default(),
             servers: Mutex::default(),
@@ -103,6 +107,7 @@ impl Maintenance {
         Some(DatabaseReport {
             secret_version: self.replica.secret_version(),
             fence: lock(&self.fence).clone(),
+            replication: *lock(&self.replication),
             backups,
             copies: lock(&self.copies).clone(),
             ..inspection

@@ -26,6 +26,7 @@ const ARCHIVE_RETRY: Duration = Duration::from_secs(10);
 /// How often the backup schedule is checked, and how long after a promotion at the earliest.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
 const BACKUP_RETRY: Duration = Duration::from_secs(600);
+const REPLICATION_INTERVAL: Duration = Duration::from_secs(2);
 /// A third of a copy's lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -44,6 +45,7 @@ impl Maintenance {
             self.archive_while_primary(),
             self.renew_copies(),
             self.resume_cleanups(),
+            self.observe_replication(),
             self.apply_options_while_primary(),
             self.enforce_while_primary()
         );
@@ -100,6 +102,20 @@ impl Maintenance {
             ) {
                 return;
             }
+        }
+    }
+
+    async fn observe_replication(&self) {
+        loop {
+            let unit = self.serving_unit(&self.resources.borrow());
+            let report = if unit.is_some_and(|unit| unit.status.link().is_some()) {
+                self.replica.replication_report().await.ok()
+            } else {
+                None
+            };
+
+            *lock(&self.replication) = report;
+            sleep(REPLICATION_INTERVAL).await;
         }
     }
 

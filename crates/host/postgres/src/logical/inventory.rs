@@ -10,7 +10,7 @@ use super::stream::{SETUP_TIMEOUT, marker_sql};
 use crate::error::PostgresError;
 use crate::sql::{Session, field, flag, literal};
 
-const DIFFERENCES_SHOWN: usize = 10;
+const DIFFERENCES_SHOWN: usize = 20;
 
 /// Writes a query whose result changes with every new version of a row in a catalog of definitions.
 const CATALOG_VERSION: &str = "

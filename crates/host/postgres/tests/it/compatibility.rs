@@ -2,23 +2,12 @@
 
 use dujiang_api::database_options::DatabaseOptions;
 use dujiang_api::platform::TimingProfile;
-use dujiang_api::protocol::Secret;
-use dujiang_database::command::Publisher;
-use dujiang_pki::MAINTENANCE_DATABASE_ROLE;
-use dujiang_postgres::{ROLE_REPLICATION, Settings};
-use tokio_postgres::Client;
+use dujiang_postgres::Settings;
 
 use crate::drift::{run, sqlstate, wait_until};
 use crate::fixtures::{TTL_LONG_MS, node_with, primary, promote};
+use crate::logical::{assert_holds, replicate};
 use crate::support::{set, settings, temp_dir};
-
-async fn assert_holds(client: &Client, condition: &str) {
-    let row = client
-        .query_one(&format!("SELECT {condition}"), &[])
-        .await
-        .unwrap();
-    assert!(row.get::<_, bool>(0), "{condition}");
-}
 
 #[tokio::test]
 async fn declarations_grant_no_existing_privilege() {
@@ -83,26 +72,9 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
         GRANT CREATE ON SCHEMA public TO clerk; SET ROLE clerk;
         CREATE TABLE notes (id serial PRIMARY KEY, body citext); INSERT INTO notes (body) VALUES ('A')";
     run(&source.connect().await.unwrap(), &[schema]).await;
-    source.replica.publish().await.unwrap();
 
     let admin = target.connect_as("dujiang").await.unwrap();
-    run(
-        &admin,
-        &["INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}')"],
-    )
-    .await;
-
-    let from = source.replica.settings();
-    let publisher = Publisher {
-        unit: from.unit.clone(),
-        dc: from.dc.clone(),
-        address: from.address,
-        replication_password: Secret(from.secret.password(&from.unit, ROLE_REPLICATION)),
-        maintenance_password: Secret(from.secret.password(&from.unit, MAINTENANCE_DATABASE_ROLE)),
-    };
-    Box::pin(target.replica.copy_from_publisher(&publisher))
-        .await
-        .unwrap();
+    let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
 
     wait_until(&admin, "EXISTS (SELECT FROM notes WHERE body = 'a')").await;
     assert_holds(
@@ -124,11 +96,6 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
         assert_holds(&admin, condition).await;
     }
 
-    wait_until(
-        &admin,
-        "NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')",
-    )
-    .await;
     Box::pin(target.replica.compare_with(&publisher))
         .await
         .unwrap();
@@ -139,7 +106,7 @@ async fn logical_copy_has_the_roles_extensions_and_privileges() {
         .unwrap_err()
         .chain();
     assert!(
-        error.contains("ON SCHEMA public TO PUBLIC is missing"),
+        error.contains("schema public has another nspacl"),
         "{error}"
     );
 }

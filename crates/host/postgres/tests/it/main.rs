@@ -13,6 +13,7 @@ mod fixtures;
 mod guard;
 mod host_faults;
 mod lineage;
+mod logical;
 mod metrics;
 mod read_only;
 mod rejoin;

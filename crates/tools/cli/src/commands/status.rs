@@ -11,7 +11,7 @@ use dujiang_api::report::ReplicaState;
 use dujiang_api::scope::ID_SEPARATOR;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
 use dujiang_api::unit::{Durability, Phase};
-use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, PLACED, RESTORED};
+use dujiang_api::unit::{FENCE_MATCHES, LINEAGE_RECORDED, LOGICAL_REPLICATION, PLACED, RESTORED};
 use dujiang_api::{ConditionStatus, DcId};
 use dujiang_install::Failure;
 use jiff::{SignedDuration, Timestamp};
@@ -400,7 +400,7 @@ fn notes(status: &Status) -> Vec<Cell> {
                     Tone::Bad,
                     format!("{unit} has a replica without a host: {reason}"),
                 ),
-                FENCE_MATCHES | LINEAGE_RECORDED | RESTORED => {
+                FENCE_MATCHES | LINEAGE_RECORDED | LOGICAL_REPLICATION | RESTORED => {
                     add(Tone::Bad, format!("{unit}: {reason}"))
                 }
                 _ => {}

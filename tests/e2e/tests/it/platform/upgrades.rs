@@ -124,23 +124,22 @@ async fn upgrades_major_version_and_rolls_back() {
     let dba = superuser(&cluster, 0).await;
     let publications = "SELECT count(*) FROM pg_publication";
 
-    // A table without a replica identity is named before a publication could break its updates.
+    // A table whose rows a subscriber could not find is named, also by a dry run.
     write(
         &cluster,
         "unit-1",
-        "CREATE TABLE notes (id serial, text text); INSERT INTO notes DEFAULT VALUES",
+        "CREATE TABLE notes (id serial, text text, extra json); INSERT INTO notes DEFAULT VALUES",
     )
     .await
     .unwrap();
-    assert!(
-        failure(&cluster, UPGRADE)
-            .await
-            .contains("public.notes has no primary key")
-    );
+    for command in [UPGRADE.to_owned(), format!("{UPGRADE} --dry-run")] {
+        let error = failure(&cluster, &command).await;
+        assert!(error.contains("public.notes has no primary key"), "{error}");
+    }
     write(
         &cluster,
         "unit-1",
-        "UPDATE notes SET text = 'a'; ALTER TABLE notes ADD PRIMARY KEY (id)",
+        "UPDATE notes SET text = 'a'; ALTER TABLE notes DROP extra",
     )
     .await
     .unwrap();
@@ -249,7 +248,10 @@ async fn upgrades_major_version_and_rolls_back() {
         true
     );
 
-    // So does a rollback after a move, which loses the replication slot.
+    Box::pin(rolls_back_after_apply_errors(&cluster)).await;
+    json_of(&cluster, UPGRADE).await;
+
+    // A rollback also copies after a move, which loses the replication slot.
     json_of(&cluster, &format!("move {UNIT} --to chengdu-2")).await;
     cluster.wait_healthy().await.unwrap();
     assert_eq!(
@@ -277,6 +279,25 @@ async fn upgrades_major_version_and_rolls_back() {
     close_day(&cluster).await;
     stop_without_failure(load).await;
     verify_and_audit(&cluster, 200).await;
+}
+
+/// Makes the shadow reject a row. The unit's status shows that, and the first rollback succeeds.
+async fn rolls_back_after_apply_errors(cluster: &Cluster) {
+    let dba = superuser(cluster, 0).await;
+    let poison = "ALTER TABLE notes ALTER id DROP NOT NULL; INSERT INTO notes VALUES (NULL)";
+    dba.batch_execute(poison).await.unwrap();
+
+    let wait = [
+        "wait",
+        "unit",
+        UNIT,
+        "--for",
+        "condition=LogicalReplication=False",
+    ];
+    cluster.dujiang(&wait).await.unwrap();
+
+    let rollback = json_of(cluster, ROLLBACK).await;
+    assert_eq!(rollback["status"]["result"]["needs_copy"], true);
 }
 
 async fn is_upgraded(cluster: &Cluster) -> bool {

@@ -129,6 +129,21 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
     }
 
     table.print()?;
+    for (unit, view) in all.iter().filter(|(_, view)| !view.slots.is_empty()) {
+        if let Some(link) = view.replication {
+            let path = paths
+                .get(unit.as_str())
+                .map_or(unit.as_str(), String::as_str);
+            let lag = link
+                .lag_bytes
+                .map_or_else(|| "unknown".to_owned(), format::bytes);
+            output::line(format_args!(
+                "{path}: logical replication: {}, lag {lag}",
+                link.state
+            ))?;
+        }
+    }
+
     let mut errors = all
         .iter()
         .filter_map(|(unit, view)| Some((unit, view.backups()?.error.as_ref()?)));

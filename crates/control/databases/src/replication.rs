@@ -1,0 +1,107 @@
+//! The controller that turns the state of each logical replication into metrics, and into a condition of the unit that serves.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::unit::{LOGICAL_REPLICATION, UnitSpec};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_cluster::Cluster;
+use dujiang_cluster::controller::{Action, Controller, Event, Queue};
+use dujiang_database::replication::ReplicationState;
+use tokio::sync::Mutex;
+
+use crate::agents;
+use crate::conditions::set_fault;
+
+/// The only key, because the series of a gauge are replaced together.
+const ALL: &str = "all";
+const INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(crate) struct ReplicationMonitor {
+    /// The units whose replication did not work in the last round. Every cutover interrupts it for a moment.
+    suspects: Mutex<BTreeSet<String>>,
+}
+
+#[async_trait]
+impl Controller for ReplicationMonitor {
+    fn watch(&self, _: &Cluster, event: &Event, queue: &mut Queue) {
+        if event.is_resync() {
+            queue.add(ALL);
+        }
+
+        for unit in event.versions::<UnitSpec>() {
+            if unit.status.ownership.is_some() {
+                queue.add_after(ALL, INTERVAL);
+            }
+        }
+    }
+
+    async fn reconcile(&self, cluster: &Cluster, _: &str) -> ApiResult<Action> {
+        let cache = cluster.cache();
+        let mut suspects = self.suspects.lock().await;
+        let earlier = std::mem::take(&mut *suspects);
+        let mut working = Vec::new();
+        let mut lag = Vec::new();
+
+        for unit in cache.list::<UnitSpec>() {
+            let mut fault = None;
+            if !unit.spec.slots.is_empty()
+                && let Some(link) = agents::link_status(cluster, unit)
+            {
+                let labels = vec![("unit", unit.id().to_owned())];
+                lag.extend(link.lag_bytes.map(|bytes| (labels.clone(), sample(bytes))));
+                working.push((labels, f64::from(link.state.is_working())));
+
+                if !link.state.is_working() {
+                    suspects.insert(unit.id().to_owned());
+                    let is_lasting =
+                        link.state == ReplicationState::Failed || earlier.contains(unit.id());
+                    fault = is_lasting.then_some(link.state);
+                }
+            }
+
+            set_fault(
+                cluster,
+                unit,
+                LOGICAL_REPLICATION,
+                fault.map(describe_fault),
+            )
+            .await?;
+        }
+
+        let is_idle = working.is_empty();
+        cluster.metrics.set_gauge(
+            "logical_replication_working",
+            "Whether the logical replication of a unit is copying or streaming",
+            working,
+        );
+        cluster.metrics.set_gauge(
+            "logical_replication_lag_bytes",
+            "WAL that the subscriber of a logical replication has not confirmed",
+            lag,
+        );
+
+        Ok(if is_idle {
+            Action::Done
+        } else {
+            Action::RequeueAfter(INTERVAL)
+        })
+    }
+}
+
+#[allow(clippy::cast_precision_loss, reason = "exact up to 8 PiB")]
+fn sample(bytes: u64) -> f64 {
+    bytes as f64
+}
+
+fn describe_fault(state: ReplicationState) -> &'static str {
+    match state {
+        ReplicationState::Failed => {
+            "logical replication has failed, so the data must be copied again before a cutover"
+        }
+        ReplicationState::Disconnected => "logical replication is disconnected",
+        _ => "the state of logical replication is unknown",
+    }
+}

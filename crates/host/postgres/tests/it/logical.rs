@@ -1,0 +1,251 @@
+//! Logical replication of every kind of object: what it carries over, what its checks find, and what its state shows.
+
+use dujiang_api::protocol::Secret;
+use dujiang_database::command::Publisher;
+use dujiang_database::replication::ReplicationState;
+use dujiang_pki::MAINTENANCE_DATABASE_ROLE;
+use dujiang_postgres::{ROLE_REPLICATION, Replica};
+use tokio_postgres::Client;
+
+use crate::drift::{run, sqlstate, wait_until};
+use crate::fixtures::primary;
+use crate::support::{set, temp_dir};
+
+const EVERY_OBJECT: &str = include_str!("every_object.sql");
+
+/// A statement of the application, and what the preflight says about its result.
+const OBSTACLES: &[(&str, &str)] = &[
+    (
+        "CREATE TABLE a (body json); ALTER TABLE a REPLICA IDENTITY FULL",
+        "public.a has no primary key, and type json",
+    ),
+    (
+        "CREATE TYPE spot AS (at point); CREATE TABLE b (spots spot[])",
+        "public.b has no primary key, and type point",
+    ),
+    (
+        "CREATE TABLE c (id int PRIMARY KEY DEFERRABLE, body json)",
+        "public.c has no primary key",
+    ),
+    (
+        "CREATE TABLE d (n int GENERATED ALWAYS AS (1) STORED)",
+        "public.d includes the generated column n",
+    ),
+    ("CREATE UNLOGGED TABLE e ()", "public.e is unlogged"),
+    (
+        "ALTER TABLE e ADD CONSTRAINT f CHECK (false) NOT VALID",
+        "constraint f on public.e is not valid",
+    ),
+    ("REVOKE INSERT ON e FROM app", "the owner of public.e lacks"),
+    ("CREATE PUBLICATION g", "publication g cannot be copied"),
+    (
+        "CREATE SCHEMA dujiang_altered_h",
+        "schema dujiang_altered_h has a name",
+    ),
+    ("SELECT lo_creat(-1)", "large objects"),
+];
+
+/// A change of the copy, and what the comparison says about it.
+const DIFFERENCES: &[(&str, &str)] = &[
+    (
+        "ALTER ROLE app RESET timezone",
+        "TimeZone of role app is missing",
+    ),
+    (
+        "DROP CAST (place AS numeric)",
+        "cast (public.place AS numeric) is missing",
+    ),
+    (
+        "ALTER TABLE writes ALTER state SET DEFAULT 'n ew'",
+        "writes.state has another adbin",
+    ),
+    (
+        "ALTER TABLE remarks ALTER id SET NOT NULL",
+        "remarks (id) has another attnotnull",
+    ),
+    (
+        "ALTER TABLE private_notes NO FORCE ROW LEVEL SECURITY",
+        "another relforcerowsecurity",
+    ),
+    (
+        "ALTER POLICY own ON private_notes USING (true)",
+        "another polqual",
+    ),
+    (
+        "ALTER SEQUENCE countdown INCREMENT -4",
+        "another seqincrement",
+    ),
+    (
+        "ALTER TYPE level ADD VALUE 'flood'",
+        "level (flood) is unexpected",
+    ),
+    (
+        "ALTER FUNCTION append_history SECURITY INVOKER",
+        "another prosecdef",
+    ),
+    (
+        "ALTER TABLE writes DISABLE TRIGGER finished",
+        "another tgenabled",
+    ),
+    (
+        "ALTER TEXT SEARCH CONFIGURATION reports ALTER MAPPING FOR word WITH simple",
+        "another mapdict",
+    ),
+    (
+        "GRANT UPDATE ON history TO app",
+        "history has another relacl",
+    ),
+    (
+        "COMMENT ON COLUMN writes.id IS NULL",
+        "writes.id is missing",
+    ),
+    (
+        "CREATE OR REPLACE VIEW new_writes AS SELECT id, state FROM writes WHERE state <> 'new'",
+        "new_writes has another ev_action",
+    ),
+    // No query of the comparison mentions this kind.
+    (
+        "CREATE OPERATOR FAMILY other USING btree",
+        "operator family public.other USING btree is unexpected",
+    ),
+];
+
+pub(crate) async fn assert_holds(client: &Client, condition: &str) {
+    let row = client
+        .query_one(&format!("SELECT {condition}"), &[])
+        .await
+        .unwrap();
+    assert!(row.get::<_, bool>(0), "{condition}");
+}
+
+/// Copies one primary into another, on which `admin` is a superuser's session.
+pub(crate) async fn replicate(source: &Replica, target: &Replica, admin: &Client) -> Publisher {
+    source.publish().await.unwrap();
+    run(
+        admin,
+        &["INSERT INTO dujiang.slots VALUES (true, 1, '{}', '{}')"],
+    )
+    .await;
+
+    let from = source.settings();
+    let publisher = Publisher {
+        unit: from.unit.clone(),
+        dc: from.dc.clone(),
+        address: from.address,
+        replication_password: Secret(from.secret.password(&from.unit, ROLE_REPLICATION)),
+        maintenance_password: Secret(from.secret.password(&from.unit, MAINTENANCE_DATABASE_ROLE)),
+    };
+    Box::pin(target.copy_from_publisher(&publisher))
+        .await
+        .unwrap();
+
+    wait_until(
+        admin,
+        "NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')",
+    )
+    .await;
+    publisher
+}
+
+#[tokio::test]
+async fn copy_has_every_kind_of_object() {
+    let dir = temp_dir();
+    let (source, _source_lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
+    let (target, _target_lease) = Box::pin(primary(dir.path(), "b", &set(0, &[]))).await;
+    source.replica.open_admission().await.unwrap();
+    let app = source.connect().await.unwrap();
+    let admin = target.connect_as("dujiang").await.unwrap();
+    run(&app, &[EVERY_OBJECT, "SELECT record_write(1)"]).await;
+
+    let notes = source.replica.check_replicable().await.unwrap().concat();
+    assert!(notes.contains("public.remarks has no key"), "{notes}");
+    assert!(notes.contains("public.atlas is refreshed"), "{notes}");
+
+    let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
+    let refresh = "REFRESH MATERIALIZED VIEW daily_writes";
+    run(&app, &["SELECT record_write(2)", refresh]).await;
+    Box::pin(target.replica.compare_with(&publisher))
+        .await
+        .unwrap();
+
+    // The application's code can obtain this role.
+    run(&admin, &["SET SESSION AUTHORIZATION dujiang_maintenance"]).await;
+    for sql in [
+        "ALTER SUBSCRIPTION _transfer CONNECTION 'host=elsewhere'",
+        "CREATE TRIGGER spy AFTER DELETE ON dujiang.markers EXECUTE FUNCTION public.violations()",
+    ] {
+        assert_eq!(
+            sqlstate(&admin, sql).await,
+            Err("42501".to_owned()),
+            "{sql}"
+        );
+    }
+    run(&admin, &["RESET SESSION AUTHORIZATION"]).await;
+
+    // In the application's time zone, that is the next day.
+    let backdate = "UPDATE writes SET written_at = '2030-01-01 20:00Z'";
+    run(&app, &["SELECT record_write(3)", backdate, refresh]).await;
+    Box::pin(target.replica.take_over(&publisher, "cutover", None))
+        .await
+        .unwrap();
+    assert_holds(&admin, "NOT EXISTS (SELECT public.violations())").await;
+    assert_holds(
+        &admin,
+        "day = '2030-01-02' AND count = 3 FROM public.daily_writes",
+    )
+    .await;
+
+    run(&admin, &["SET ROLE dujiang_readonly"]).await;
+    assert_holds(&admin, "count(*) = 3 FROM public.private_notes").await;
+
+    source.replica.end_replication().await.unwrap();
+    for (statement, _) in OBSTACLES {
+        run(&app, &[*statement]).await;
+    }
+    let error = source.replica.check_replicable().await.unwrap_err().chain();
+    for (_, finding) in OBSTACLES {
+        assert!(error.contains(finding), "{finding}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn changed_copy_and_stopped_replication_are_reported() {
+    let dir = temp_dir();
+    let (source, _source_lease) = Box::pin(primary(dir.path(), "a", &set(0, &[]))).await;
+    let (target, _target_lease) = Box::pin(primary(dir.path(), "b", &set(0, &[]))).await;
+    source.replica.open_admission().await.unwrap();
+    let app = source.connect().await.unwrap();
+    let admin = target.connect_as("dujiang").await.unwrap();
+    run(&app, &[EVERY_OBJECT]).await;
+
+    let publisher = Box::pin(replicate(&source.replica, &target.replica, &admin)).await;
+    let catch_up = || Box::pin(target.replica.catch_up_with(&publisher));
+    catch_up().await.unwrap();
+
+    let slot = source
+        .replica
+        .replication_report()
+        .await
+        .unwrap()
+        .slot
+        .unwrap();
+    assert_eq!(slot.state, ReplicationState::Streaming);
+    assert!(slot.lag_bytes.is_some());
+    let report = target.replica.replication_report().await.unwrap();
+    assert_eq!(report.subscription, Some(ReplicationState::Streaming));
+
+    run(&admin, &["SET search_path = public"]).await;
+    for (statement, _) in DIFFERENCES {
+        run(&admin, &[*statement]).await;
+    }
+    let error = catch_up().await.unwrap_err().chain();
+    for (_, finding) in DIFFERENCES {
+        assert!(error.contains(finding), "{finding}: {error}");
+    }
+
+    run(&app, &["INSERT INTO remarks VALUES (NULL)"]).await;
+    let error = catch_up().await.unwrap_err().chain();
+    assert!(error.contains("logical replication has stopped"), "{error}");
+    let report = target.replica.replication_report().await.unwrap();
+    assert_eq!(report.subscription, Some(ReplicationState::Failed));
+}
