@@ -94,6 +94,11 @@ spec:
 
   # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
   hooks:
+    reconcile:
+      export: public.export_restore_facts
+      apply: public.reconcile_restore
+      check: public.check_restore
+      unresolved: public.open_discrepancies
     import:
       token: { scopes: [imports:read, imports:write], claims: { principal_type: channel, member: "0000" } }
     workload: [dujiang-bank-tools, hook, workload]

@@ -88,6 +88,11 @@ spec:
       LEFT JOIN (SELECT account, sum(amount_minor) FROM public.entries GROUP BY account) AS booked USING (account)
       WHERE balance_minor <> coalesce(sum, 0)
     split: { prepare: public.prepare_split, cleanup: public.clean_up_split }
+    reconcile:
+      export: public.export_restore_facts
+      apply: public.reconcile_restore
+      check: public.check_restore
+      unresolved: public.open_discrepancies
     import:
       token: { scopes: [imports:read, imports:write, cash:write, payments:write], claims: { principal_type: channel, member: "0000" } }
     token:

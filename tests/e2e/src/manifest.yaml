@@ -47,6 +47,11 @@ spec:
     - { prefix: /, key: { in: none }, deduplicates: true }
   hooks:
     split: { prepare: public.prepare_split, cleanup: public.clean_up_split }
+    reconcile:
+      export: public.export_restore_facts
+      apply: public.reconcile_restore
+      check: public.check_restore
+      unresolved: public.open_discrepancies
     import:
       token: { scopes: [imports:read, imports:write, cash:write], claims: { principal_type: channel, member: "0000" } }
     workload: [dujiang-bank-tools, hook, workload]

@@ -50,6 +50,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         version: 9,
         sql: include_str!("../migrations/009_imports.sql"),
     },
+    Migration {
+        component: "bank",
+        version: 10,
+        sql: include_str!("../migrations/010_restores.sql"),
+    },
 ];
 
 /// Appends a migration that sets a new unit's first business day, for conversions from another system and for

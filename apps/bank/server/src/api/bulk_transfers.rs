@@ -215,7 +215,7 @@ pub(super) async fn submit_each(
         .map(|instruction| {
             instruction.map_or_else(Some, |instruction| {
                 submitted.push(PostingInstruction {
-                    posting: ids.next(),
+                    posting: instruction.posting.or_else(|| ids.next()),
                     ..instruction
                 });
                 None

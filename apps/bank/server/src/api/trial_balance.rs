@@ -15,7 +15,7 @@ use super::access::Access;
 use crate::common::chart::{accounting_rules, centre};
 use crate::common::input;
 use crate::ledger::turnover::{
-    Days, aggregated_turnover, chunks, closed_turnover, sum_entries, unaggregated_range,
+    Days, aggregated_turnover, closed_turnover, sum_entries, unaggregated_chunks,
 };
 use crate::operations::year_end::{self, is_year_end};
 
@@ -111,7 +111,7 @@ impl TransactionBody for GetTrialBalance {
             let mut now = TrialBalance::default();
             for day in days.unclosed() {
                 now.merge(&aggregated_turnover(tx, day).await?);
-                for part in chunks(unaggregated_range(tx).await?) {
+                for part in unaggregated_chunks(tx).await? {
                     now.merge(&sum_entries(tx, day, part).await?);
                 }
             }

@@ -176,7 +176,8 @@ fn replay(
             })?;
             Err(problem)
         }
-        _ => return Err(Failure::Rejected(RequestKey::reused())),
+        KeyUse::Recorded(recorded) => return Err(Failure::Rejected(recorded.mismatch())),
+        KeyUse::Posted(_) => return Err(Failure::Rejected(RequestKey::reused())),
     };
     Ok(InstructionResult {
         outcome,
@@ -217,6 +218,7 @@ impl Decisions {
                 text: instruction.text.clone(),
                 details: PaymentDetails {
                     debtor,
+                    request_key: draft.key.clone(),
                     ..instruction.details.as_deref().cloned().unwrap_or_default()
                 },
             };

@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::payee::Payee;
+use crate::clearing::iso20022::deterministic_id;
 use crate::ledger::details::PaymentDetails;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::writer::NewPosting;
@@ -80,8 +81,14 @@ impl PostingInstruction {
         };
 
         let minor = amount.minor.to_string();
-        let parts = [name, &account, &to, &minor, amount.currency.code(), text].map(str::as_bytes);
-        let key = RequestKey::new(key, &parts);
+        let parts = [name, &account, &to, &minor, amount.currency.code(), text];
+        let may_leave_bank = matches!(
+            kind,
+            InstructionKind::Payment { .. } | InstructionKind::LegacyTransfer { .. }
+        );
+        let posting = may_leave_bank.then(|| outgoing_id(key, &parts));
+
+        let key = RequestKey::new(key, &parts.map(str::as_bytes));
         let trace = Trace::current();
         Self {
             key,
@@ -90,7 +97,7 @@ impl PostingInstruction {
             text: text.to_owned(),
             details: None,
             trace,
-            posting: None,
+            posting,
         }
     }
 
@@ -120,6 +127,15 @@ impl PostingInstruction {
         };
         std::iter::once(first).chain(second)
     }
+}
+
+/// The ID of a posting by which another bank or the legacy system deduplicates. It derives from the request, so a retry
+/// does not pay again even if the unit has lost every record of the first attempt.
+///
+/// It is marked as a name-based UUID (version 5), because version 8 of the same bytes is the ID of its fee.
+fn outgoing_id(key: &str, content: &[&str]) -> Uuid {
+    let parts = [&[key][..], content].concat();
+    uuid::Builder::from_sha1_bytes(deterministic_id(&parts).into_bytes()).into_uuid()
 }
 
 /// Confirmation of a posting.

@@ -27,7 +27,9 @@ const UPSERT: &str = "
     INSERT INTO imported_balances (import_id, gl, currency, balance_minor) SELECT $1::text, * FROM unnest($2::text[], $3::text[], $4::bigint[])
     ON CONFLICT (import_id, gl, currency) DO UPDATE SET balance_minor = excluded.balance_minor";
 /// The caller has locked the import, so all of the import's entries up to the sequence's value are visible.
-const RANGE: &str = "SELECT totaled_through, (SELECT last_value FROM entry_number) FROM imports WHERE import_id = $1";
+const RANGE: &str = "
+    SELECT totaled_through, (SELECT last_value FROM entry_number), (SELECT min(entry) FROM entries WHERE entry > totaled_through)
+    FROM imports WHERE import_id = $1";
 const ADD_TOTALS: &str = "
     WITH advanced AS (UPDATE imports SET totaled_through = $3 WHERE import_id = $1)
     INSERT INTO import_totals (import_id, gl, currency, balance_minor)
@@ -172,7 +174,10 @@ pub(crate) async fn totals(tx: &Transaction, import: &str) -> Result<ImportTotal
     let range = tx.query_one(RANGE, &[&import]).await?;
     let after: i64 = range.try_get(0)?;
     let last: i64 = range.try_get(1)?;
-    let through = last.min(after + TOTALS_PAGE);
+
+    // A page starts at an entry, because a restore can skip billions of numbers.
+    let next: Option<i64> = range.try_get(2)?;
+    let through = next.map_or(last, |next| last.min(next - 1 + TOTALS_PAGE));
     tx.query(ADD_TOTALS, &[&import, &after, &through]).await?;
     if through < last {
         return Ok(ImportTotals::default());

@@ -19,6 +19,9 @@ const POLL: Duration = Duration::from_secs(2);
 /// Sleep per unit of work time. A tenth of a CPU keeps up with the busiest unit.
 const THROTTLE_FACTOR: u32 = 9;
 
+/// A chunk extends over the unused numbers that follow it, of which a restore can leave billions.
+const EXTEND: &str =
+    "SELECT coalesce(min(entry) - 1, $1::bigint) FROM entries WHERE entry > $1::bigint";
 const ADVANCE_WATERMARK: &str = "UPDATE business_day SET aggregated_through = $2 WHERE aggregated_through = $1 RETURNING aggregated_through";
 const ADD: &str = "
     INSERT INTO gl_aggregates (day, gl, currency, debits_minor, credits_minor)
@@ -68,7 +71,12 @@ impl TransactionBody for NextChunk {
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
         let (first, last) = unaggregated_range(tx).await?.into_inner();
         let end = first.saturating_add(self.0 - 1);
-        Ok((end <= last).then_some(first..=end))
+        if end > last {
+            return Ok(None);
+        }
+
+        let end: i64 = tx.query_one(EXTEND, &[&end]).await?.try_get(0)?;
+        Ok(Some(first..=end))
     }
 }
 

@@ -4,6 +4,7 @@ use dujiang_bank_domain::messages::common::Remittance;
 use dujiang_sdk::Failure;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
+use uuid::Uuid;
 
 use crate::common::errors::internal_error;
 
@@ -29,6 +30,12 @@ pub(crate) struct PaymentDetails {
     /// The complete remittance information, of which the narrative is the beginning.
     #[serde(skip_serializing_if = "Remittance::is_empty")]
     pub(crate) remittance: Remittance,
+    /// The payer's idempotency key. The payee's unit keeps it, in case the payer's is restored without its database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) request_key: Option<String>,
+    /// The hold that a transfer to another unit has captured, for the same case.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) hold: Option<Uuid>,
 }
 
 impl PaymentDetails {

@@ -25,6 +25,14 @@ const NUMBERS: &str = "
     SELECT aggregated_through + 1 AS first,
         (SELECT coalesce(max(entry), 0) FROM entries) AS last
     FROM business_day";
+/// Every chunk but the first starts at an entry, because a restore can skip billions of numbers.
+const CHUNK_STARTS: &str = "
+    WITH RECURSIVE starts (number) AS (
+        SELECT $1::bigint
+        UNION ALL
+        SELECT (SELECT min(entry) FROM entries WHERE entry >= number + $3::bigint) FROM starts WHERE number <= $2::bigint
+    )
+    SELECT ARRAY(SELECT number FROM starts WHERE number <= $2::bigint ORDER BY number)";
 
 const BY_GL_KEY: &str = "
     SELECT coalesce(gl, default_gl) AS gl, currency,
@@ -67,16 +75,27 @@ pub(crate) async fn unaggregated_range(tx: &Transaction) -> Result<RangeInclusiv
     Ok(row.try_get("first")?..=row.try_get("last")?)
 }
 
-/// Splits a range of entry numbers into chunks.
-pub(crate) fn chunks(numbers: RangeInclusive<i64>) -> impl Iterator<Item = RangeInclusive<i64>> {
-    let (first, last) = numbers.into_inner();
-    let mut next = (first <= last).then_some(first);
-    std::iter::from_fn(move || {
-        let from = next?;
-        let to = last.min(from.saturating_add(CHUNK_SIZE - 1));
-        next = (to < last).then_some(to + 1);
-        Some(from..=to)
-    })
+/// Splits [`unaggregated_range`] into chunks of at most [`CHUNK_SIZE`] entries.
+pub(crate) async fn unaggregated_chunks(
+    tx: &Transaction,
+) -> Result<Vec<RangeInclusive<i64>>, Failure> {
+    let (first, last) = unaggregated_range(tx).await?.into_inner();
+    let row = tx
+        .query_one(CHUNK_STARTS, &[&first, &last, &CHUNK_SIZE])
+        .await?;
+    let starts: Vec<i64> = row.try_get(0)?;
+
+    Ok(chunks(&starts, last))
+}
+
+/// Each chunk reaches from its start to the next one.
+fn chunks(starts: &[i64], last: i64) -> Vec<RangeInclusive<i64>> {
+    let ends = starts.iter().skip(1).map(|next| next - 1).chain([last]);
+    starts
+        .iter()
+        .zip(ends)
+        .map(|(start, end)| *start..=end)
+        .collect()
 }
 
 /// Sums a day's entries in a number range, without interbranch and intermember balances.
@@ -245,14 +264,15 @@ mod tests {
 
     #[test]
     fn chunks_cover_range_once() {
-        assert_eq!(chunks(RangeInclusive::new(1, 0)).count(), 0);
-        assert_eq!(chunks(7..=7).collect::<Vec<_>>(), [7..=7]);
+        assert!(chunks(&[], 0).is_empty());
+        assert_eq!(chunks(&[7], 7), [7..=7]);
 
         let wanted = [
             5..=CHUNK_SIZE + 4,
             CHUNK_SIZE + 5..=2 * CHUNK_SIZE + 4,
             2 * CHUNK_SIZE + 5..=2 * CHUNK_SIZE + 5,
         ];
-        assert_eq!(chunks(5..=2 * CHUNK_SIZE + 5).collect::<Vec<_>>(), wanted);
+        let starts = [5, CHUNK_SIZE + 5, 2 * CHUNK_SIZE + 5];
+        assert_eq!(chunks(&starts, 2 * CHUNK_SIZE + 5), wanted);
     }
 }

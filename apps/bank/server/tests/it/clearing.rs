@@ -9,7 +9,7 @@ use crate::support::{World, amount, fresh_key, invariants, wait_for};
 
 const OTHER: &str = "102651000015";
 
-async fn pay(
+pub(crate) async fn pay(
     world: &World,
     key: &str,
     from: &str,

@@ -25,6 +25,7 @@ mod openapi;
 mod parties;
 mod payment_details;
 mod random_workload;
+mod restores;
 mod seed;
 mod states;
 mod support;

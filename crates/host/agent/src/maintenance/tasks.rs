@@ -18,6 +18,8 @@ use super::state::Maintenance;
 use crate::cache::ResourceCache;
 
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval while discrepancies are open, so that status soon shows their correction.
+const UNRESOLVED_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while PostgreSQL does not respond.
 const INSPECTION_RETRY: Duration = Duration::from_secs(1);
 /// How often complete segments are archived. The first round waits as long, so that it does not compete with a cutover.
@@ -66,6 +68,21 @@ impl Maintenance {
         .await;
     }
 
+    /// Calls the application's `unresolved` hook. Standbys do too, so that the count is known right after a promotion.
+    async fn count_unresolved(&self) -> Option<u64> {
+        let application = self
+            .resources
+            .borrow()
+            .applications
+            .get(&self.replica.settings().application)
+            .cloned()?;
+        let hooks = application.spec.hooks.as_ref()?.reconcile.as_ref()?;
+
+        // A failed call must not clear the status.
+        let counted = self.replica.unresolved(hooks).await;
+        counted.or_else(|| lock(&self.inspection).as_ref()?.unresolved)
+    }
+
     async fn inspect_periodically(&self) {
         let mut resources = self.resources.clone();
         self.refresh_copies().await;
@@ -74,12 +91,15 @@ impl Maintenance {
             let mut pause = INSPECTION_RETRY;
             if let Some(unit) = &unit {
                 match self.replica.apply_parameters(unit).await {
-                    Ok(report) => {
-                        pause = if report.version.is_some() {
-                            INSPECTION_INTERVAL
-                        } else {
-                            pause
-                        };
+                    Ok(mut report) => {
+                        if report.version.is_some() {
+                            report.unresolved = self.count_unresolved().await;
+                            pause = match report.unresolved {
+                                Some(1..) => UNRESOLVED_INTERVAL,
+                                _ => INSPECTION_INTERVAL,
+                            };
+                        }
+
                         *lock(&self.inspection) = Some(report);
                     }
                     Err(error) => {

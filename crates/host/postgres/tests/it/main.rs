@@ -16,6 +16,7 @@ mod lineage;
 mod logical;
 mod metrics;
 mod read_only;
+mod reconciliation;
 mod rejoin;
 mod replica;
 mod rotation;

@@ -12,7 +12,7 @@ use crate::common::business_day;
 use crate::common::chart::{accounting_rules, centre};
 use crate::common::errors::{concurrent_update, internal_error};
 use crate::ledger::turnover::{
-    aggregated_turnover, chunks, sum_entries, unaggregated_range, write_turnovers,
+    aggregated_turnover, sum_entries, unaggregated_chunks, write_turnovers,
 };
 use crate::operations::year_end::{self, TurnoverBefore, is_year_end};
 
@@ -41,7 +41,7 @@ pub(crate) async fn close(unit: &UnitContext, day: &UnitDay) -> Result<Date, Fai
     let (mut trial, remaining) = unit.read(&ReadAggregates(closing)).await?;
 
     // The day is immutable now, so the chunks need no common snapshot.
-    for part in chunks(remaining) {
+    for part in remaining {
         trial.merge(&unit.read(&SumChunk { day: closing, part }).await?);
     }
 
@@ -61,15 +61,15 @@ pub(crate) async fn close(unit: &UnitContext, day: &UnitDay) -> Result<Date, Fai
     Ok(closing)
 }
 
-/// Reads a day's aggregates and the range of entry numbers that they do not cover.
+/// Reads a day's aggregates and the chunks of entry numbers that they do not cover.
 struct ReadAggregates(Date);
 
 impl TransactionBody for ReadAggregates {
-    type Output = (TrialBalance, RangeInclusive<i64>);
+    type Output = (TrialBalance, Vec<RangeInclusive<i64>>);
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
         Ok((
             aggregated_turnover(tx, self.0).await?,
-            unaggregated_range(tx).await?,
+            unaggregated_chunks(tx).await?,
         ))
     }
 }

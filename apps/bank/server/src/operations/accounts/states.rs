@@ -21,8 +21,7 @@ use crate::ledger::locking::LockedAccounts;
 use crate::ledger::restrictions::block_from_row;
 use crate::ledger::writer::PostingWriter;
 
-const NEXT: &str =
-    "SELECT coalesce(max(block), 0) + 1 AS block FROM account_blocks WHERE account = $1";
+const NEXT: &str = "SELECT next_number(max(block)) AS block FROM account_blocks WHERE account = $1";
 const INSERT_BLOCK: &str = "
     INSERT INTO account_blocks (account, block, scope, reason, note, amount_minor, from_day, until_day, placed_by)
     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";

@@ -31,7 +31,7 @@ const UPDATE_PARTY: &str = "
     UPDATE customers SET name = $2, kind = $3, birth_date = $4, incapable = $5, state = coalesce(state, 'pending') WHERE customer = $1";
 const INSERT_RELATION: &str = "
     INSERT INTO relations (customer, relation, kind, share_bp, holder, person, from_day, until_day, holder_customer)
-    SELECT $1::text, count(*) + 1, $2::text, $3::smallint, $4::text, $5::jsonb, $6::date, $7::date, $8::text FROM relations
+    SELECT $1::text, next_number(max(relation)), $2::text, $3::smallint, $4::text, $5::jsonb, $6::date, $7::date, $8::text FROM relations
     WHERE customer = $1";
 const END: &str = "
     UPDATE relations SET until_day = $3::date

@@ -18,6 +18,7 @@ use crate::common::errors::internal_error;
 use crate::engine::batch::Writes;
 use crate::engine::decide::Decisions;
 use crate::engine::instruction::{InstructionKind, PostingInstruction};
+use crate::ledger::details::PaymentDetails;
 use crate::ledger::locking::{LOCK_ACCOUNTS, LockedAccounts, TRY_LOCK_ACCOUNTS};
 use crate::ledger::usage::read_conditions;
 use crate::ledger::writer::{ALLOCATE, PostingWriter};
@@ -424,7 +425,14 @@ impl BatchState<'_> {
 
         let kind = InstructionKind::transfer(self.unit, from, to);
         let text = if text.is_empty() { &hold.text } else { text };
-        let instruction = PostingInstruction::new(key.as_str(), kind, amount, text);
+        let mut instruction = PostingInstruction::new(key.as_str(), kind, amount, text);
+        if !self.unit.owns(to.slot()) {
+            instruction.details = Some(Box::new(PaymentDetails {
+                hold: Some(hold.hold),
+                ..PaymentDetails::default()
+            }));
+        }
+
         self.change_held(from, -held.minor)?;
         match self.decisions.execute(
             &mut self.accounts,

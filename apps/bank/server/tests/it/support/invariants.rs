@@ -19,6 +19,8 @@ pub(crate) struct Audit {
     pub(crate) clearing: i128,
     /// Sum of all entries of `nostro`, over all units.
     pub(crate) nostro: i128,
+    /// Sum of all entries of `unreconciled`, over all units.
+    pub(crate) unreconciled: i128,
     /// Sum of all customers' balances, over all units.
     pub(crate) customers: i128,
     /// Pending recalls.
@@ -87,7 +89,12 @@ pub(crate) async fn audit(world: &World) -> Audit {
         "in_transit equals the in-flight transfers"
     );
 
-    let houses = audit.cash + audit.in_transit + audit.suspense + audit.clearing + audit.nostro;
+    let houses = audit.cash
+        + audit.in_transit
+        + audit.suspense
+        + audit.clearing
+        + audit.nostro
+        + audit.unreconciled;
     assert_eq!(houses + audit.customers, 0, "money is conserved");
 
     audit
@@ -129,6 +136,7 @@ async fn audit_unit(
     audit.cash += by_account.remove("cash").unwrap_or(0);
     audit.in_transit += by_account.remove("in_transit").unwrap_or(0);
     audit.suspense += by_account.remove("suspense").unwrap_or(0);
+    audit.unreconciled += by_account.remove("unreconciled").unwrap_or(0);
 
     let clearing = by_account.remove("clearing").unwrap_or(0);
     audit.clearing += clearing;

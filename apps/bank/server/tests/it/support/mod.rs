@@ -3,6 +3,7 @@
 pub(crate) mod bank;
 pub(crate) mod gateway;
 pub(crate) mod invariants;
+pub(crate) mod restore;
 pub(crate) mod tokens;
 
 use serde_json::Value;

@@ -1,0 +1,704 @@
+-- The hooks with which the platform reconciles a restored unit, and the correction of what they cannot resolve.
+--
+-- What another unit, another bank or the legacy system has acted on is booked again. Cash becomes a discrepancy, because only
+-- the till can tell whether it moved. Everything else stays discarded, and is listed. See docs/concepts/banking/restores.md.
+
+CREATE TABLE restores (
+    -- The platform's operation.
+    restore text COLLATE "C" PRIMARY KEY,
+    at timestamptz NOT NULL DEFAULT now(),
+    restored_to timestamptz NOT NULL,
+    -- Whether the replaced database was read.
+    is_complete boolean NOT NULL,
+    -- The number of replayed postings by kind.
+    replayed jsonb NOT NULL DEFAULT '{}'
+);
+
+CREATE TABLE discarded_records (
+    restore text COLLATE "C" NOT NULL REFERENCES restores,
+    -- An action is a record of the business journal. The record is kept, but its effect is not.
+    kind text COLLATE "C" NOT NULL CHECK (kind IN ('posting', 'hold', 'account', 'customer', 'payment_file', 'closed_day', 'action')),
+    key text COLLATE "C" NOT NULL,
+    -- The row in the replaced database.
+    record jsonb NOT NULL,
+    PRIMARY KEY (restore, kind, key)
+);
+
+CREATE TABLE discrepancies (
+    -- The ID of the posting, if there is one.
+    discrepancy uuid PRIMARY KEY,
+    restore text COLLATE "C" NOT NULL REFERENCES restores,
+    -- unreconciled: a replayed posting whose account could not take its entry, which is on that internal account instead.
+    -- cash: a discarded posting that moved cash. Nothing is booked.
+    -- gap: the replaced database was lost, so tills and the clearing statement may show more. It has no account or amount.
+    kind text COLLATE "C" NOT NULL CHECK (kind IN ('unreconciled', 'cash', 'gap')),
+    -- The restore may have discarded the account.
+    account text COLLATE "C",
+    -- Positive if it is owed to the customer.
+    amount_minor bigint CHECK (amount_minor <> 0),
+    currency text COLLATE "C",
+    -- The general ledger key that a correction is booked against.
+    gl text COLLATE "C",
+    -- The block of the amount that the customer owes.
+    block integer,
+    -- The row of the posting.
+    posting jsonb,
+    created_at timestamptz NOT NULL DEFAULT now(),
+    resolution text COLLATE "C" CHECK (resolution IN ('book', 'dismiss')),
+    -- The posting that resolved it, if one was needed.
+    correction uuid UNIQUE,
+    resolved_by text COLLATE "C",
+    resolved_at timestamptz,
+    CHECK (num_nulls(account, amount_minor, currency, gl, posting) = CASE kind WHEN 'gap' THEN 5 ELSE 0 END)
+);
+CREATE INDEX discrepancies_open ON discrepancies (discrepancy) WHERE resolution IS NULL;
+CREATE TRIGGER discrepancies_resolve_once BEFORE UPDATE ON discrepancies
+    FOR EACH ROW WHEN (OLD.resolution IS NOT NULL) EXECUTE FUNCTION reject_change('the discrepancy is already resolved');
+CREATE TRIGGER discrepancies_no_delete BEFORE DELETE OR TRUNCATE ON discrepancies
+    FOR EACH STATEMENT EXECUTE FUNCTION reject_change('resolve the discrepancy');
+
+ALTER TABLE payment_claims ADD created_at timestamptz NOT NULL DEFAULT now();
+
+CREATE FUNCTION open_discrepancies() RETURNS bigint LANGUAGE sql STABLE AS $$
+    SELECT count(*) FROM public.discrepancies WHERE resolution IS NULL
+$$;
+
+-- A discrepancy follows its account. The lists of discarded records stay in the old unit.
+CREATE FUNCTION split_discrepancies() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    DELETE FROM discrepancies WHERE coalesce(account_slot(account) <@ NEW.lost, NEW.inherited_through IS NOT NULL);
+    IF NEW.inherited_through IS NOT NULL THEN
+        TRUNCATE discarded_records;
+    END IF;
+    RETURN NULL;
+END
+$$;
+CREATE TRIGGER splits_move_discrepancies AFTER INSERT ON splits FOR EACH ROW EXECUTE FUNCTION split_discrepancies();
+
+-- The number that follows the last block of an account, or the last relation of a customer. After a restore, numbers continue
+-- from its time in seconds, so that a request with a discarded number cannot lift another block or end another relation.
+CREATE FUNCTION next_number(last integer) RETURNS integer LANGUAGE sql STABLE AS $$
+    SELECT greatest(last, extract(epoch FROM max(at) - '2025-01-01Z')::integer, 0) + 1 FROM public.restores
+$$;
+
+-- The slot of any routing key: zlib's CRC-32 of its UTF-8 bytes modulo 16384, as in the gateway.
+CREATE FUNCTION key_slot(key text) RETURNS integer LANGUAGE sql STABLE AS $$
+    SELECT public.customer_slot(convert_from(convert_to(key, 'UTF8'), 'LATIN1'))
+$$;
+
+-- The slot of a transfer's payee; null for a legacy number.
+CREATE FUNCTION payee_slot(number text) RETURNS integer LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN number ~ '^[0-9]{18}$' THEN left(number, 5)::integer END
+$$;
+
+-- The legacy numbers at which this bank has received transfers.
+CREATE VIEW migrated_numbers AS SELECT number, account FROM legacy_numbers
+    WHERE import_id NOT IN (SELECT import_id FROM imports WHERE state IN ('loading', 'held', 'discarded'));
+
+-- Postings
+
+-- The general ledger key of an internal account or a current account, as in the chart of accounts.
+CREATE FUNCTION default_gl(of_account text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT coalesce(
+        '0000/0000/' || CASE of_account
+            WHEN 'nostro' THEN '100302' WHEN 'in_transit' THEN '300101' WHEN 'clearing' THEN '300104' WHEN 'unreconciled' THEN '300107' END,
+        (SELECT member || '/' || branch || CASE split_part(product, '.', 1)
+            WHEN 'personal-current' THEN '/201101' WHEN 'company-current' THEN '/201103' END
+        FROM public.accounts WHERE account = of_account))
+$$;
+
+-- Why an account cannot take an entry, as an error code; null if it can. Blocks and holds do not count: the money has moved.
+CREATE FUNCTION entry_obstacle(of_account text, minor bigint, in_currency text) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT CASE
+        WHEN account IS NULL THEN 'account.not_found'
+        WHEN currency <> in_currency THEN 'money.currency_mismatch'
+        WHEN state = 'closed' OR public.default_gl(account) IS NULL OR import_id IN (SELECT import_id FROM public.fenced_imports)
+            THEN 'account.blocked'
+        WHEN balance_minor + minor < limit_minor THEN 'account.insufficient_funds'
+    END FROM (SELECT) AS one LEFT JOIN public.accounts ON account = of_account
+$$;
+
+-- Books a posting of two entries on the open day. `counter_gl` is the key of an entry on `bank` or `cash`.
+CREATE FUNCTION post_pair(draft postings, debit text, credit text, counter_gl text) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    draft.booking_day := booking_day();
+    draft.value_day := least(coalesce(draft.value_day, draft.booking_day), draft.booking_day + 31);
+    draft.first_entry := nextval('entry_number');
+    draft.last_entry := nextval('entry_number');
+    draft.created_at := clock_timestamp();
+    INSERT INTO postings SELECT draft.*;
+
+    INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
+    SELECT entry, draft.posting, draft.booking_day, name, minor, draft.currency,
+        (SELECT balance_minor + minor FROM accounts WHERE account = name), draft.value_day,
+        CASE WHEN name IN ('bank', 'cash') THEN counter_gl WHEN name = 'unreconciled' THEN default_gl(name) END,
+        CASE WHEN name <> 'unreconciled' THEN default_gl(name) END
+    FROM (VALUES (draft.first_entry, debit, -draft.amount_minor), (draft.last_entry, credit, draft.amount_minor)) AS leg (entry, name, minor);
+END
+$$;
+
+-- Resolves a discrepancy and lifts its block. Returns null, or an error code without having changed anything.
+--
+-- `book` posts the amount to `to_account`, by default the discrepancy's own. `dismiss` leaves the customer's balance alone, and
+-- moves an unreconciled amount to the centre's account 122101, from where a voucher disposes of it.
+CREATE FUNCTION resolve_discrepancy(id uuid, chosen text, to_account text, officer text) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    item discrepancies;
+    draft postings;
+    obstacle text;
+BEGIN
+    SELECT * INTO item FROM discrepancies WHERE discrepancy = id AND resolution IS NULL FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN 'posting.not_found';
+    END IF;
+    PERFORM FROM accounts WHERE account IN (item.account, to_account) ORDER BY account FOR NO KEY UPDATE;
+
+    IF chosen = 'book' THEN
+        draft.account := coalesce(to_account, item.account);
+        obstacle := CASE item.kind WHEN 'gap' THEN 'money.amount_invalid' ELSE entry_obstacle(draft.account, item.amount_minor, item.currency) END;
+        IF obstacle IS NOT NULL THEN
+            RETURN obstacle;
+        END IF;
+    ELSIF item.kind = 'unreconciled' THEN
+        draft.account := 'bank';
+        item.gl := '0000/0000/122101';
+    END IF;
+
+    IF draft.account IS NOT NULL THEN
+        draft := jsonb_populate_record(draft, jsonb_build_object('posting', gen_random_uuid(), 'kind', 'correction', 'state', 'completed',
+            'amount_minor', abs(item.amount_minor), 'currency', item.currency, 'text', 'correction of ' || id));
+        -- The kinds are named after the internal accounts.
+        IF item.amount_minor > 0 THEN
+            PERFORM post_pair(draft, item.kind, draft.account, item.gl);
+        ELSE
+            PERFORM post_pair(draft, draft.account, item.kind, item.gl);
+        END IF;
+    END IF;
+
+    UPDATE account_blocks SET lifted_at = now(), lifted_by = officer WHERE account = item.account AND block = item.block AND lifted_at IS NULL;
+    UPDATE discrepancies SET resolution = chosen, correction = draft.posting, resolved_by = officer, resolved_at = now() WHERE discrepancy = id;
+    RETURN NULL;
+END
+$$;
+
+-- The export hook
+
+-- From a unit that serves after the restore: its side of transfers and recalls, as the postings of the other side.
+CREATE FUNCTION export_transfers(since timestamptz, slots int4multirange, own_slots int4multirange)
+    RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE sql STABLE AS $$
+    -- The old unit of a split keeps outdated postings of the other's accounts.
+    WITH own AS NOT MATERIALIZED (SELECT * FROM postings WHERE account_slot(account) <@ own_slots)
+    SELECT 'transfer_out', peer_posting::text, to_jsonb(own) || jsonb_build_object('posting', peer_posting, 'peer_posting', NULL,
+        'account', details -> 'debtor_account', 'to_account', account,
+        'idempotency_key', details -> 'request_key', 'details', details - '{debtor,debtor_account,request_key}'::text[])
+    FROM own WHERE kind = 'transfer_in' AND created_at >= since AND payee_slot(details ->> 'debtor_account') <@ slots
+    UNION ALL
+    -- A transfer can arrive long after it was sent. Those that are pending are delivered again, and rejected ones had no effect.
+    SELECT 'transfer_in', posting::text, to_jsonb(own) || jsonb_build_object('posting', NULL, 'peer_posting', posting,
+        'account', to_account, 'to_account', NULL, 'idempotency_key', NULL,
+        'details', (coalesce(payload -> 'details', details, '{}') - 'creditor') || jsonb_build_object('debtor_account', account, 'request_key', idempotency_key))
+    FROM own LEFT JOIN dujiang_outbox ON message = posting
+    WHERE own.kind = 'transfer_out' AND own.state <> 'in_transit' AND reason IS NULL AND outcome ->> 'outcome' IS DISTINCT FROM 'external'
+        AND greatest(own.created_at, next_attempt) >= since AND coalesce(payee_slot(to_account) <@ slots, true)
+        AND NOT EXISTS (SELECT FROM postings WHERE peer_posting = own.posting AND coalesce(account_slot(account) <@ own_slots, true))
+    UNION ALL
+    -- The original is a local transfer if a split has separated its parties.
+    SELECT CASE WHEN original.kind = 'transfer_in' OR original.account <> own.account THEN 'recall_refund' ELSE 'recall_debit' END,
+        coalesce(original.peer_posting, original.posting)::text, jsonb_build_object('text', own.text, 'created_at', own.created_at)
+    FROM own JOIN postings AS original ON original.posting = own.reverses
+    WHERE own.kind = 'reversal' AND own.created_at >= since AND EXISTS (
+        SELECT FROM entries_between(own.first_entry, own.last_entry) AS leg WHERE leg.posting = own.posting AND leg.account = 'in_transit')
+    UNION ALL
+    SELECT 'legacy_number', number, to_jsonb(account) FROM migrated_numbers WHERE account_slot(account) <@ slots
+$$;
+
+-- From a unit that serves after the restore: the reference data, and the documents that its customers have claimed.
+CREATE FUNCTION export_shared_data(since timestamptz, slots int4multirange)
+    RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE sql STABLE AS $$
+    SELECT 'product_launches', code || '/' || launch, to_jsonb(product_launches) FROM product_launches
+    UNION ALL SELECT 'announced_rates', name || '/' || first_day, to_jsonb(announced_rates) FROM announced_rates
+    UNION ALL SELECT 'announced_tables', name || '/' || first_day, to_jsonb(announced_tables) FROM announced_tables
+    UNION ALL SELECT 'exchange_rates', currency || '/' || exchange_rates.since, to_jsonb(exchange_rates) FROM exchange_rates
+    UNION ALL SELECT 'members', member || '/' || revision, to_jsonb(members) FROM members
+    UNION ALL SELECT 'officers', member || '/' || officer || '/' || revision, to_jsonb(officers) FROM officers
+    UNION ALL SELECT 'officer_limits', member || '/' || revision, to_jsonb(officer_limits) FROM officer_limits
+    UNION ALL (SELECT 'broadcast', NULL, NULL FROM dujiang_outbox WHERE state = 'pending' AND kind NOT IN ('credit', 'recall') LIMIT 1)
+    UNION ALL
+    SELECT 'identity_claims', digest, to_jsonb(claim) FROM (
+        SELECT encode(sha256(convert_to(identity, 'UTF8')), 'hex') AS digest, customer FROM identities
+        WHERE customer IN (SELECT customer FROM identity_documents WHERE added_at >= $1) OFFSET 0
+    ) AS claim WHERE NOT isempty(slots) AND customer_slot(digest) <@ slots
+$$;
+
+-- From the replaced database: what it has written since the restored time.
+CREATE FUNCTION export_replaced(since timestamptz, slots int4multirange)
+    RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE sql STABLE AS $$
+    -- End of day computes its postings again, and a correction is repeated from its discrepancy.
+    WITH recent AS MATERIALIZED (
+        SELECT * FROM postings WHERE created_at >= since AND coalesce(account_slot(account) <@ slots, true) AND kind NOT IN (
+            'deposit_accrual', 'interest', 'interest_tax', 'shortfall', 'fee_due', 'collection', 'loan_accrual', 'penalty_accrual',
+            'provision', 'member_settlement', 'correction')
+    )
+    SELECT 'posting', posting::text, to_jsonb(recent) || jsonb_build_object(
+        'counter', counter.account, 'counter_minor', counter.amount_minor, 'counter_gl', counter.gl,
+        'return_reason', CASE WHEN kind = 'payment_return' THEN (SELECT reason FROM postings WHERE posting = recent.reverses) END)
+    FROM recent LEFT JOIN LATERAL (
+        SELECT account, amount_minor, coalesce(gl, default_gl,
+            (SELECT member || '/' || branch || '/100101' FROM accounts WHERE account = recent.account)) AS gl
+        FROM entries_between(first_entry, last_entry) AS leg
+        WHERE recent.kind NOT IN ('transfer', 'transfer_out') AND leg.posting = recent.posting AND account IN ('cash', 'bank') LIMIT 1
+    ) AS counter ON true
+    UNION ALL SELECT 'payments_out', posting::text, to_jsonb(payments_out) FROM payments_out JOIN recent USING (posting)
+    UNION ALL SELECT 'payments_in', posting::text, to_jsonb(payments_in) FROM payments_in JOIN recent USING (posting)
+    UNION ALL SELECT 'payment_outcomes', NULL, to_jsonb(payment_outcomes) FROM payment_outcomes WHERE received_at >= since
+    UNION ALL SELECT 'payment_claims', NULL, to_jsonb(payment_claims) FROM payment_claims WHERE created_at >= since
+    UNION ALL SELECT 'recall', posting::text, to_jsonb(recalls) FROM recalls WHERE created_at >= since AND state <> 'rejected'
+    UNION ALL SELECT 'hold', hold::text, to_jsonb(holds) FROM holds WHERE created_at >= since
+    UNION ALL SELECT 'account', account, to_jsonb(accounts) FROM accounts WHERE created_at >= since
+    UNION ALL SELECT 'customer', customer, to_jsonb(customers) FROM customers WHERE created_at >= since
+    UNION ALL SELECT 'payment_file', account || '/' || message_id, to_jsonb(payment_files) FROM payment_files WHERE received_at >= since
+    UNION ALL SELECT 'closed_day', day::text, to_jsonb(closed_days) FROM closed_days WHERE closed_at >= since
+    UNION ALL SELECT 'action', number::text, to_jsonb(journal) FROM journal WHERE number >= (SELECT min(number) FROM journal WHERE at >= since)
+    UNION ALL SELECT 'block', account, to_jsonb(account_blocks) FROM account_blocks WHERE placed_at >= since AND lifted_at IS NULL
+    UNION ALL SELECT 'discrepancy', discrepancy::text, to_jsonb(discrepancies) FROM discrepancies
+        WHERE created_at >= since AND kind <> 'unreconciled' AND resolution IS DISTINCT FROM 'dismiss'
+$$;
+
+CREATE FUNCTION export_restore_facts(request jsonb) RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    since CONSTANT timestamptz := request ->> 'since';
+    slots CONSTANT int4multirange := request ->> 'slots';
+    own_slots CONSTANT int4multirange := request ->> 'own_slots';
+BEGIN
+    IF request ->> 'stage' = 'check' THEN
+        RETURN QUERY SELECT * FROM export_check_facts(request);
+        RETURN;
+    END IF;
+
+    IF request ->> 'role' IN ('live', 'restored') THEN
+        RETURN QUERY SELECT * FROM export_transfers(since, slots, own_slots);
+        RETURN QUERY SELECT * FROM export_shared_data(since, slots);
+    ELSE
+        IF own_slots = slots THEN
+            RETURN QUERY SELECT * FROM export_replaced(since, slots);
+        END IF;
+        -- Its broadcasts reach the units that are not restored.
+        IF request ->> 'live_slots' <> '{}' THEN
+            RETURN QUERY SELECT * FROM export_shared_data(since, '{}');
+        END IF;
+    END IF;
+
+    -- A product version has no effect before its launch. Keeping it keeps its number from being issued again.
+    RETURN QUERY SELECT 'product_versions', code || '/' || version, to_jsonb(product_versions) FROM product_versions;
+    RETURN QUERY SELECT 'products_with_conditions', code, to_jsonb(products_with_conditions) FROM products_with_conditions;
+    RETURN QUERY SELECT 'import', import_id, to_jsonb(state) FROM imports;
+
+    -- The references that incoming payments have claimed in the restored unit; see `reference_claims::claim`.
+    RETURN QUERY SELECT 'payment_claims', NULL, to_jsonb(claim) FROM (
+        SELECT reference, namespace, key_slot(reference) AS slot, content, received_at AS created_at
+        FROM payment_outcomes, LATERAL (VALUES
+            (identity ->> 'uetr', 'uetr'),
+            (identity ->> 'transaction_id', coalesce(identity ->> 'member', identity ->> 'bic', identity ->> 'lei', '')),
+            (identity ->> 'transaction_id', identity ->> 'bic'),
+            (identity ->> 'transaction_id', identity ->> 'lei')
+        ) AS claimed (reference, namespace)
+        WHERE received_at >= since AND reference IS NOT NULL AND namespace IS NOT NULL OFFSET 0
+    ) AS claim WHERE slot <@ slots;
+END
+$$;
+
+-- The apply hook. Its steps read the platform's temporary table `restore_facts`.
+
+CREATE FUNCTION require_reconcilable(request jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    changed text;
+BEGIN
+    IF EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN
+        RAISE EXCEPTION 'the cleanup of a split has not finished';
+    END IF;
+
+    -- Both systems would serve the accounts, or neither.
+    SELECT key INTO changed FROM restore_facts LEFT JOIN imports ON import_id = key
+    WHERE kind = 'import' AND (is_own OR role = 'live' AND NOT (request ->> 'is_complete')::boolean)
+        AND coalesce(state, 'loading') <> body #>> '{}' AND (state IS NOT NULL OR body #>> '{}' <> 'discarded');
+    IF FOUND THEN
+        RAISE EXCEPTION 'the import % has changed its state since then; restore to a later time, or into another environment', changed;
+    END IF;
+
+    IF NOT (request ->> 'is_complete')::boolean AND NOT EXISTS (SELECT FROM restore_facts WHERE kind = 'broadcast') AND EXISTS (
+        SELECT kind, key FROM restore_facts WHERE role = 'live' AND kind IN ('product_versions', 'product_launches', 'announced_rates',
+            'announced_tables', 'exchange_rates', 'members', 'officers', 'officer_limits')
+        GROUP BY kind, key HAVING count(*) < (SELECT count(DISTINCT unit) FROM restore_facts WHERE role = 'live')
+        EXCEPT SELECT kind, key FROM export_shared_data('infinity', '{}')
+        EXCEPT SELECT 'product_versions', code || '/' || version FROM product_versions
+    ) THEN
+        RAISE EXCEPTION 'a lost broadcast of reference data has reached only some units; restore all of them';
+    END IF;
+END
+$$;
+
+CREATE FUNCTION merge_shared_data() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    relation text;
+BEGIN
+    -- As with a late broadcast, the terms of past days never change.
+    UPDATE restore_facts SET body = jsonb_set(body, ARRAY[field], to_jsonb(greatest((body ->> field)::date, day)))
+    FROM business_day, (VALUES ('product_launches', 'first_day'), ('announced_rates', 'received_on'), ('announced_tables', 'received_on')) AS dated (of_kind, field)
+    WHERE kind = of_kind;
+
+    FOREACH relation IN ARRAY ARRAY['product_versions', 'product_launches', 'products_with_conditions', 'announced_rates',
+        'announced_tables', 'exchange_rates', 'identity_claims', 'payment_claims', 'payment_outcomes']
+    LOOP
+        EXECUTE format('INSERT INTO %1$I SELECT merged.* FROM restore_facts, jsonb_populate_record(NULL::%1$I, body) AS merged
+            WHERE kind = %1$L ORDER BY is_own DESC ON CONFLICT DO NOTHING', relation);
+    END LOOP;
+
+    INSERT INTO members SELECT DISTINCT ON (member) merged.* FROM restore_facts, jsonb_populate_record(NULL::members, body) AS merged
+    WHERE kind = 'members' ORDER BY member, revision DESC
+    ON CONFLICT (member) DO UPDATE SET name = excluded.name, revision = excluded.revision WHERE members.revision < excluded.revision;
+
+    INSERT INTO officers SELECT DISTINCT ON (member, officer) merged.* FROM restore_facts, jsonb_populate_record(NULL::officers, body) AS merged
+    WHERE kind = 'officers' ORDER BY member, officer, revision DESC
+    ON CONFLICT (member, officer) DO UPDATE SET name = excluded.name, role = excluded.role, branch = excluded.branch,
+        active = excluded.active, revision = excluded.revision WHERE officers.revision < excluded.revision;
+
+    INSERT INTO officer_limits SELECT DISTINCT ON (member) merged.* FROM restore_facts, jsonb_populate_record(NULL::officer_limits, body) AS merged
+    WHERE kind = 'officer_limits' ORDER BY member, revision DESC
+    ON CONFLICT (member) DO UPDATE SET rules = excluded.rules, revision = excluded.revision WHERE officer_limits.revision < excluded.revision;
+END
+$$;
+
+-- Lists the postings that the unit must have, in the temporary table `replays`. Some of them it has already.
+CREATE FUNCTION plan_replays(slots int4multirange, live_slots int4multirange) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    CREATE TEMPORARY TABLE replays (kind text, key uuid, body jsonb) ON COMMIT DROP;
+
+    -- The replaced database knows the IDs that customers have seen.
+    CREATE TEMPORARY TABLE discarded_postings ON COMMIT DROP AS
+    SELECT posted.*, body FROM (
+        SELECT body FROM restore_facts
+        WHERE kind = 'posting' AND NOT EXISTS (SELECT FROM postings WHERE posting = (CASE restore_facts.kind WHEN 'posting' THEN key END)::uuid) OFFSET 0
+    ) AS missing, jsonb_populate_record(NULL::postings, body) AS posted;
+    CREATE INDEX ON discarded_postings (reverses);
+    ANALYZE discarded_postings;
+
+    INSERT INTO replays
+    SELECT fact.kind, key::uuid, coalesce(own.body, fact.body)
+    FROM restore_facts AS fact LEFT JOIN discarded_postings AS own ON own.posting::text = key AND fact.kind = 'transfer_out'
+    WHERE fact.kind IN ('transfer_out', 'recall_refund', 'recall_debit');
+
+    INSERT INTO replays
+    SELECT fact.kind, fact.key::uuid, coalesce(own.body, fact.body || jsonb_build_object('posting', gen_random_uuid(), 'account', payee))
+    FROM restore_facts AS fact LEFT JOIN discarded_postings AS own ON own.peer_posting::text = fact.key,
+        coalesce(own.account,
+            CASE WHEN payee_slot(fact.body ->> 'account') IS NOT NULL THEN fact.body ->> 'account' END,
+            (SELECT account FROM migrated_numbers WHERE number = fact.body ->> 'account'),
+            (SELECT min(body #>> '{}') FROM restore_facts WHERE kind = 'legacy_number' AND key = fact.body ->> 'account')) AS payee
+    WHERE fact.kind = 'transfer_in' AND account_slot(payee) <@ slots;
+
+    -- Other banks and the legacy system are not restored. A fee has the ID of its posting, as version 8.
+    INSERT INTO replays
+    SELECT kind, posting, body FROM discarded_postings WHERE kind IN ('payment_out', 'payment_settled', 'payment_return', 'payment_in', 'legacy_credit')
+    UNION ALL
+    SELECT refund.kind, refund.posting, refund.body FROM discarded_postings AS returned
+        JOIN discarded_postings AS refund ON refund.reverses = overlay(returned.reverses::text PLACING '8' FROM 15)::uuid AND refund.kind = 'fee'
+        JOIN postings AS fee ON fee.posting = refund.reverses
+    WHERE returned.kind = 'payment_return'
+    UNION ALL
+    SELECT leg.* FROM discarded_postings AS arrived
+        LEFT JOIN discarded_postings AS sent ON sent.posting = arrived.peer_posting
+        LEFT JOIN postings AS kept ON kept.posting = arrived.peer_posting,
+        LATERAL (VALUES ('transfer_out', arrived.peer_posting, coalesce(sent.body, to_jsonb(kept))), ('transfer_in', arrived.peer_posting, arrived.body)) AS leg
+    WHERE arrived.kind = 'transfer_in' AND arrived.account = 'bank' AND account_slot(coalesce(sent.account, kept.account)) <@ slots;
+
+    -- A pending message to a receiver that is not restored may have arrived, or still arrive. It is delivered again.
+    CREATE TEMPORARY TABLE resent ON COMMIT DROP AS
+    SELECT pending.*, is_own FROM restore_facts AS fact, jsonb_populate_record(NULL::dujiang_outbox, body) AS pending
+    WHERE fact.kind = 'dujiang.pending' AND role <> 'restored' AND coalesce(payee_slot(destination) <@ live_slots, true);
+
+    INSERT INTO replays
+    SELECT 'pending_transfer', posting, body FROM discarded_postings JOIN resent ON message = posting
+    WHERE NOT EXISTS (SELECT FROM replays WHERE replays.kind = 'transfer_out' AND key = posting);
+END
+$$;
+
+-- A payment in transit needs its account, to be sent and returned. It is opened again, empty and awaiting release.
+CREATE FUNCTION reopen_account(number text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    opened accounts := (SELECT jsonb_populate_record(NULL::accounts, body) FROM restore_facts WHERE kind = 'account' AND key = number);
+BEGIN
+    INSERT INTO customers (customer, name, registered_by)
+    SELECT key, body ->> 'name', body ->> 'registered_by' FROM restore_facts WHERE kind = 'customer' AND key = opened.customer
+    ON CONFLICT DO NOTHING;
+
+    -- The launch of its product may be discarded, so it gets the built-in one.
+    INSERT INTO accounts (account, customer, currency, limit_minor, member, branch, product, state)
+    SELECT number, opened.customer, opened.currency, 0, opened.member, opened.branch,
+        concat_ws('.', split_part(opened.product, '.', 1), nullif(lower(opened.currency), 'cny')), 'pending'
+    WHERE opened.account IS NOT NULL
+    ON CONFLICT DO NOTHING;
+END
+$$;
+
+-- Books a posting between its account and an internal one. `sign` is 1 if that credits the account, and otherwise -1.
+CREATE FUNCTION replay_posting(operation text, draft postings, sign integer, counter text, counter_gl text DEFAULT NULL)
+    RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    own text := CASE draft.kind WHEN 'payment_settled' THEN 'nostro' ELSE draft.account END;
+BEGIN
+    draft.details := coalesce(draft.details, '{}') || jsonb_build_object('replayed_by', operation);
+    -- A reversal has the value date of its original. Other postings keep theirs, while the unit catches up on business days.
+    IF draft.kind <> 'reversal' THEN
+        draft.value_day := greatest(draft.value_day, (SELECT day FROM business_day));
+    END IF;
+    -- After an earlier restore without the replaced database, a retry may have taken the key.
+    IF EXISTS (SELECT FROM postings WHERE idempotency_key = draft.idempotency_key) THEN
+        draft.idempotency_key := 'replayed/' || draft.posting;
+    END IF;
+
+    IF account_slot(own) IS NOT NULL AND entry_obstacle(own, sign * draft.amount_minor, draft.currency) IS NOT NULL THEN
+        own := 'unreconciled';
+        INSERT INTO discrepancies (discrepancy, restore, kind, account, amount_minor, currency, gl, posting)
+        VALUES (draft.posting, operation, own, draft.account, sign * draft.amount_minor, draft.currency, default_gl(own), to_jsonb(draft));
+    END IF;
+
+    IF sign > 0 THEN
+        PERFORM post_pair(draft, counter, own, counter_gl);
+    ELSE
+        PERFORM post_pair(draft, own, counter, counter_gl);
+    END IF;
+    UPDATE postings SET state = 'reversed' WHERE posting = draft.reverses;
+END
+$$;
+
+-- Records that a message was applied. The receiver's inbox may not know it any more, so it must not be delivered again.
+CREATE FUNCTION settle_message(id uuid, receiver text, of_kind text) RETURNS void LANGUAGE sql AS $$
+    INSERT INTO dujiang_outbox (message, destination, kind, payload, state, outcome)
+    VALUES (id, receiver, of_kind, '{}', 'done', '{"outcome": "applied"}')
+    ON CONFLICT (message) DO UPDATE SET state = 'done', outcome = excluded.outcome, next_attempt = now() WHERE dujiang_outbox.state = 'pending'
+$$;
+
+-- Books this unit's side of a recall whose other side is booked.
+CREATE FUNCTION replay_recall(operation text, slots int4multirange, transfer uuid, is_refund boolean, narrative text)
+    RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    original postings;
+    draft postings;
+BEGIN
+    SELECT * INTO original FROM postings WHERE state = 'completed'
+        AND (posting = transfer AND (is_refund OR kind = 'transfer') OR peer_posting = transfer AND NOT is_refund);
+    draft.account := CASE WHEN original.kind = 'transfer' AND NOT is_refund THEN original.to_account ELSE original.account END;
+    IF (account_slot(draft.account) <@ slots) IS NOT TRUE THEN
+        RETURN;
+    END IF;
+
+    draft := jsonb_populate_record(draft, jsonb_build_object('kind', 'reversal', 'state', 'completed', 'text', narrative,
+        'amount_minor', original.amount_minor, 'currency', original.currency, 'reverses', original.posting, 'value_day', original.value_day));
+    draft.posting := coalesce((SELECT posting FROM discarded_postings WHERE reverses = original.posting), gen_random_uuid());
+    IF NOT is_refund THEN
+        PERFORM replay_posting(operation, draft, -1, 'in_transit');
+        RETURN;
+    END IF;
+
+    INSERT INTO recalls SELECT requested.* FROM restore_facts, jsonb_populate_record(NULL::recalls, body) AS requested
+    WHERE kind = 'recall' AND key = transfer::text ON CONFLICT DO NOTHING;
+    INSERT INTO recalls (recall, posting, idempotency_key) VALUES (draft.posting, transfer, 'replayed/' || draft.posting) ON CONFLICT DO NOTHING;
+    UPDATE recalls SET state = 'done' WHERE posting = transfer AND state <> 'rejected'
+    RETURNING recall, idempotency_key INTO draft.posting, draft.idempotency_key;
+
+    PERFORM replay_posting(operation, draft, 1, 'in_transit'), settle_message(draft.posting, original.to_account, 'recall');
+END
+$$;
+
+CREATE FUNCTION run_replays(operation text, slots int4multirange) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    replay record;
+    draft postings;
+BEGIN
+    -- In their original order, so that credits fund later debits. Whatever the clocks said, an original comes before its outcome.
+    FOR replay IN
+        SELECT *, kind IN ('recall_refund', 'recall_debit', 'payment_settled', 'payment_return') AS is_outcome FROM replays
+        ORDER BY max((body ->> 'created_at')::timestamptz) OVER (
+            PARTITION BY coalesce(body ->> 'reverses', body ->> 'peer_posting', key::text)
+            ORDER BY kind IN ('recall_refund', 'recall_debit', 'payment_settled', 'payment_return')), is_outcome
+    LOOP
+        IF replay.kind IN ('recall_refund', 'recall_debit') THEN
+            PERFORM replay_recall(operation, slots, replay.key, replay.kind = 'recall_refund', replay.body ->> 'text');
+            CONTINUE;
+        END IF;
+
+        draft := jsonb_populate_record(NULL::postings, replay.body);
+        IF draft.state = 'in_transit' AND replay.kind IN ('pending_transfer', 'payment_out') THEN
+            PERFORM reopen_account(draft.account);
+        END IF;
+        draft.kind := CASE replay.kind WHEN 'pending_transfer' THEN 'transfer_out' ELSE replay.kind END;
+        draft.state := CASE WHEN draft.kind IN ('transfer_out', 'payment_out') THEN 'in_transit' ELSE 'completed' END;
+
+        IF NOT EXISTS (SELECT FROM postings WHERE posting = draft.posting OR peer_posting = draft.peer_posting OR reverses = draft.reverses) THEN
+            UPDATE holds SET state = 'captured', capture = draft.posting
+            WHERE hold = (draft.details ->> 'hold')::uuid AND draft.kind = 'transfer_out' AND state = 'open';
+
+            PERFORM replay_posting(operation, draft, CASE draft.state WHEN 'in_transit' THEN -1 ELSE 1 END, CASE
+                WHEN draft.kind IN ('transfer_out', 'transfer_in') THEN 'in_transit'
+                WHEN draft.kind IN ('payment_out', 'payment_settled', 'payment_return') THEN 'clearing'
+                WHEN draft.kind = 'payment_in' THEN 'nostro'
+                ELSE 'bank' END, replay.body ->> 'counter_gl');
+        END IF;
+
+        IF replay.kind = 'transfer_out' THEN
+            UPDATE postings SET state = 'completed' WHERE posting = draft.posting AND state = 'in_transit';
+            PERFORM settle_message(draft.posting, draft.to_account, 'credit');
+        ELSIF replay.kind = 'payment_settled' THEN
+            UPDATE postings SET state = 'completed' WHERE posting = draft.peer_posting;
+        ELSIF replay.kind = 'payment_return' THEN
+            UPDATE postings SET reason = replay.body ->> 'return_reason' WHERE posting = draft.reverses;
+        END IF;
+    END LOOP;
+END
+$$;
+
+-- Queues the payments and messages whose outcome is open, and no others.
+CREATE FUNCTION resume_deliveries() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO payments_in SELECT payment.* FROM restore_facts AS fact, jsonb_populate_record(NULL::payments_in, body) AS payment
+    WHERE fact.kind = 'payments_in' AND EXISTS (SELECT FROM postings WHERE posting = payment.posting) ON CONFLICT DO NOTHING;
+    INSERT INTO payments_out SELECT payment.* FROM restore_facts, jsonb_populate_record(NULL::payments_out, body) AS payment
+    WHERE kind = 'payments_out' ON CONFLICT DO NOTHING;
+    UPDATE payments_out SET next_attempt = NULL FROM postings
+    WHERE next_attempt IS NOT NULL AND postings.posting = payments_out.posting AND state <> 'in_transit';
+
+    INSERT INTO recalls SELECT requested.* FROM restore_facts, jsonb_populate_record(NULL::recalls, body) AS requested
+    WHERE kind = 'recall' AND recall IN (SELECT message FROM resent)
+        AND EXISTS (SELECT FROM postings WHERE posting = requested.posting AND state = 'completed')
+    ON CONFLICT DO NOTHING;
+    PERFORM reopen_account(account) FROM recalls JOIN postings USING (posting) WHERE recalls.state = 'pending';
+
+    INSERT INTO dujiang_outbox (message, destination, kind, payload)
+    SELECT message, destination, kind, payload FROM resent WHERE is_own AND CASE kind
+        WHEN 'credit' THEN EXISTS (SELECT FROM postings WHERE posting = message AND state = 'in_transit')
+        WHEN 'recall' THEN EXISTS (SELECT FROM recalls WHERE recall = message AND state = 'pending')
+        ELSE true END
+    ON CONFLICT DO NOTHING;
+
+    -- A legacy number can lead to this unit.
+    DELETE FROM dujiang_inbox WHERE request_hash = '' AND key IN (SELECT message::text FROM resent);
+END
+$$;
+
+CREATE FUNCTION record_discarded(operation text) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    DELETE FROM discarded_postings USING postings WHERE postings.posting = discarded_postings.posting;
+    DELETE FROM discarded_postings USING postings WHERE postings.peer_posting = discarded_postings.peer_posting;
+    INSERT INTO discarded_records
+    SELECT operation, 'posting', posting::text, body FROM discarded_postings
+    UNION ALL
+    SELECT operation, kind, key, body FROM restore_facts AS fact WHERE is_own AND NOT CASE kind
+        WHEN 'hold' THEN EXISTS (SELECT FROM holds WHERE hold = key::uuid)
+        WHEN 'account' THEN EXISTS (SELECT FROM accounts WHERE account = key)
+        WHEN 'customer' THEN EXISTS (SELECT FROM customers WHERE customer = key)
+        WHEN 'payment_file' THEN EXISTS (SELECT FROM payment_files WHERE account = body ->> 'account' AND message_id = body ->> 'message_id')
+        WHEN 'closed_day' THEN EXISTS (SELECT FROM closed_days WHERE day = key::date)
+        WHEN 'action' THEN EXISTS (SELECT FROM journal WHERE number = key::bigint AND to_jsonb(digest) = body -> 'digest')
+    END;
+
+    -- The chain continues, so its numbers are not issued again and published checkpoints stay valid. The records emit no events.
+    INSERT INTO journal SELECT kept.* FROM discarded_records AS discarded, jsonb_populate_record(NULL::journal, record - 'event') AS kept
+    WHERE restore = operation AND discarded.kind = 'action' AND EXISTS (
+        SELECT FROM discarded_records LEFT JOIN (SELECT number, digest FROM journal ORDER BY number DESC LIMIT 1) AS head ON true
+        WHERE restore = operation AND kind = 'action' AND key = (coalesce(head.number, 0) + 1)::text
+            AND (head.number IS NULL OR record -> 'previous' = to_jsonb(head.digest)));
+
+    -- The keys of postings and holds never expire, and neither do their tombstones.
+    INSERT INTO dujiang_idempotency (key, request_hash, status, body, created_at)
+    SELECT DISTINCT record ->> 'idempotency_key', ''::bytea, 409, operation, timestamptz 'infinity' FROM discarded_records
+    WHERE restore = operation AND record ->> 'idempotency_key' IS NOT NULL
+    ON CONFLICT (key) DO UPDATE SET created_at = 'infinity' WHERE dujiang_idempotency.request_hash = '';
+
+    -- A request whose effect is there gets its original response.
+    CREATE TEMPORARY TABLE effective_keys ON COMMIT DROP AS
+    SELECT key FROM dujiang_idempotency WHERE request_hash = '' AND (
+        EXISTS (SELECT FROM postings WHERE idempotency_key = key) OR key IN (SELECT idempotency_key FROM recalls));
+    DELETE FROM dujiang_idempotency WHERE key IN (SELECT key FROM effective_keys);
+    INSERT INTO dujiang_idempotency
+    SELECT stored.* FROM restore_facts AS fact JOIN effective_keys USING (key), jsonb_populate_record(NULL::dujiang_idempotency, fact.body) AS stored
+    WHERE kind = 'dujiang.request' AND request_hash <> '';
+END
+$$;
+
+CREATE FUNCTION raise_discrepancies(operation text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    owed discrepancies;
+BEGIN
+    -- A discarded posting and its discarded reversal cancel out.
+    INSERT INTO discrepancies (discrepancy, restore, kind, account, amount_minor, currency, gl, posting)
+    SELECT posting, operation, 'cash', account, -(body ->> 'counter_minor')::bigint, currency, body ->> 'counter_gl', body
+    FROM discarded_postings AS moved
+    WHERE body ->> 'counter' = 'cash' AND state <> 'reversed' AND NOT EXISTS (SELECT FROM discarded_postings WHERE posting = moved.reverses)
+    UNION ALL
+    -- Those of earlier restores, unless this one has brought their postings back.
+    SELECT discrepancy, operation, earlier.kind, account, amount_minor, currency, gl, posting
+    FROM restore_facts AS fact, jsonb_populate_record(NULL::discrepancies, CASE fact.kind WHEN 'discrepancy' THEN body END) AS earlier
+    WHERE fact.kind = 'discrepancy' AND NOT EXISTS (SELECT FROM postings WHERE posting = discrepancy)
+    ON CONFLICT DO NOTHING;
+
+    -- The orders of courts and customers stay in force.
+    INSERT INTO account_blocks SELECT placed.* FROM restore_facts, jsonb_populate_record(NULL::account_blocks, body) AS placed
+    WHERE kind = 'block' AND reason <> 'bank' AND EXISTS (SELECT FROM accounts WHERE account = key)
+    ON CONFLICT DO NOTHING;
+
+    FOR owed IN
+        SELECT discrepancies.* FROM discrepancies JOIN accounts USING (account, currency)
+        WHERE restore = operation AND amount_minor < 0 AND state <> 'closed'
+    LOOP
+        INSERT INTO account_blocks (account, block, scope, reason, note, amount_minor, from_day)
+        SELECT owed.account, next_number(max(block)), 'debits', 'bank', 'discrepancy ' || owed.discrepancy, -owed.amount_minor, booking_day()
+        FROM account_blocks WHERE account = owed.account
+        RETURNING block INTO owed.block;
+        UPDATE discrepancies SET block = owed.block WHERE discrepancy = owed.discrepancy;
+    END LOOP;
+END
+$$;
+
+CREATE FUNCTION reconcile_restore(request jsonb) RETURNS TABLE (outcome text, kind text, count bigint) LANGUAGE plpgsql AS $$
+#variable_conflict use_column
+DECLARE
+    operation CONSTANT text := request ->> 'operation';
+    slots CONSTANT int4multirange := request ->> 'slots';
+    last_kept CONSTANT bigint := (SELECT coalesce(max(entry), 0) FROM entries);
+BEGIN
+    INSERT INTO restores (restore, restored_to, is_complete)
+    VALUES (operation, (request ->> 'to')::timestamptz, (request ->> 'is_complete')::boolean) ON CONFLICT DO NOTHING;
+
+    IF FOUND THEN
+        PERFORM require_reconcilable(request);
+        PERFORM merge_shared_data();
+        PERFORM plan_replays(slots, (request ->> 'live_slots')::int4multirange);
+        -- Most transfers of the overlap need nothing.
+        DELETE FROM replays USING postings WHERE replays.kind = 'transfer_out' AND posting = key AND state <> 'in_transit';
+        DELETE FROM replays USING postings WHERE replays.kind = 'transfer_in' AND peer_posting = key;
+        PERFORM run_replays(operation, slots);
+        PERFORM resume_deliveries();
+        PERFORM record_discarded(operation);
+        PERFORM raise_discrepancies(operation);
+
+        -- A pending order may have been executed since.
+        UPDATE officer_orders SET expires_at = now() WHERE state = 'pending' AND expires_at > now();
+
+        IF request ->> 'purpose' = 'clone' THEN
+            UPDATE payments_out SET next_attempt = NULL WHERE next_attempt IS NOT NULL;
+            DELETE FROM scheduled_files;
+        ELSIF request ->> 'purpose' = 'in-place' AND NOT (request ->> 'is_complete')::boolean THEN
+            INSERT INTO discrepancies (discrepancy, restore, kind) VALUES (gen_random_uuid(), operation, 'gap');
+        END IF;
+
+        UPDATE restores SET replayed = (
+            SELECT coalesce(jsonb_object_agg(kind, count), '{}') FROM (
+                SELECT kind, count(*) FROM entries JOIN postings USING (posting) WHERE entry > last_kept AND entry = first_entry GROUP BY kind
+            ) AS counted
+        ) WHERE restore = operation;
+    END IF;
+
+    RETURN QUERY SELECT 'replayed', key, value::bigint FROM restores, jsonb_each_text(replayed) WHERE restore = operation;
+    RETURN QUERY SELECT 'discarded', kind, count(*) FROM discarded_records WHERE restore = operation GROUP BY kind;
+END
+$$;

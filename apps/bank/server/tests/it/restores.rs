@@ -1,0 +1,324 @@
+//! Tests that a restore neither creates nor loses money, and issues no identifier twice.
+
+use jiff::civil::date;
+use serde_json::json;
+
+use crate::clearing::pay;
+use crate::end_of_day::{await_closed, cut_off};
+use crate::support::gateway::Faults;
+use crate::support::restore::Replaced;
+use crate::support::{ApiResponse, World, amount, fresh_key, invariants, wait_for};
+
+const DISCARDED: (u16, &str) = (409, "idempotency.discarded");
+
+/// Transfers, waits for the credit, and returns the posting.
+async fn send(world: &World, key: &str, from: &str, to: &str, minor: i64) -> String {
+    let posting = world.transfer(key, from, to, minor).await.text("posting");
+    world.await_state(from, &posting, "completed").await;
+    posting
+}
+
+async fn recall(world: &World, from: &str, posting: &str) {
+    let path = format!("/v1/accounts/{from}/postings/{posting}/reversal");
+    let requested = world
+        .post(&path, &fresh_key(), json!({"text": "twice"}))
+        .await;
+    assert_eq!(requested.status, 202, "{requested:?}");
+    world.await_state(from, posting, "reversed").await;
+}
+
+async fn deposit(world: &World, key: &str, account: &str, minor: i64) -> ApiResponse {
+    let path = format!("/v1/accounts/{account}/deposits");
+    world
+        .post(&path, key, json!({"amount": amount(minor)}))
+        .await
+}
+
+/// The first column of a query in the first unit.
+async fn column(world: &World, sql: &str) -> Vec<String> {
+    let admin = world.units[0].postgres.admin().await;
+    let rows = admin.query(sql, &[]).await.unwrap();
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
+/// The serial part of an account number.
+fn serial(account: &str) -> &str {
+    &account[5..17]
+}
+
+#[tokio::test]
+async fn one_unit_books_again_what_the_other_has_acted_on() {
+    let mut world = World::new(2).await;
+    let own = world.account(0, 1_000, 0).await;
+    let neighbour = world.account(0, 0, 0).await;
+    let remote = world.account(1, 500, 0).await;
+    let sent_before = send(&world, "sent-before", &own, &remote, 1).await;
+    let received_before = send(&world, "received-before", &remote, &own, 2).await;
+    let holds = format!("/v1/accounts/{own}/holds");
+    let body = json!({"amount": amount(50), "seconds": 3_600});
+    let hold = world.post(&holds, "hold", body).await.text("hold");
+    let time = world.back_up(0).await;
+
+    let sent = send(&world, "sent", &own, &remote, 300).await;
+    send(&world, "received", &remote, &own, 40).await;
+    recall(&world, &own, &sent_before).await;
+    recall(&world, &remote, &received_before).await;
+    let recalled = send(&world, "recalled", &own, &remote, 7).await;
+    recall(&world, &own, &recalled).await;
+
+    let capture = format!("{holds}/{hold}/capture");
+    let captured = world.post(&capture, "capture", json!({"to": remote})).await;
+    world
+        .await_state(&own, &captured.text("posting"), "completed")
+        .await;
+    send(&world, "local", &own, &neighbour, 100).await;
+    let mut newest = world.account(0, 0, 0).await;
+
+    for replaced in [Replaced::Kept, Replaced::Lost, Replaced::Lost] {
+        let report = world.restore(&[0], time, replaced).await.remove(0);
+        assert_eq!(report.replayed["transfer_out"], 3, "{report}");
+        assert_eq!(report.unresolved, u64::from(replaced == Replaced::Lost));
+
+        let retry = world.transfer("sent", &own, &remote, 300).await;
+        assert!(retry.replayed && retry.text("posting") == sent, "{retry:?}");
+        let second = world
+            .post(&capture, &fresh_key(), json!({"to": remote}))
+            .await;
+        assert_eq!(second.code(), "hold.ended");
+
+        if replaced == Replaced::Kept {
+            assert_eq!(report.discarded["posting"], 1, "{report}");
+            assert_eq!(report.discarded["account"], 1, "{report}");
+            let retry = world.transfer("local", &own, &neighbour, 100).await;
+            assert_eq!(retry.brief(), DISCARDED);
+            let retry = world.post(&capture, "capture", json!({"to": remote})).await;
+            assert_eq!(retry.body, captured.body);
+        }
+
+        assert_eq!(world.balance(&own).await, 690);
+        assert_eq!(world.balance(&remote).await, 810);
+        let audit = invariants::audit(&world).await;
+        assert_eq!((audit.in_transit, audit.customers), (0, 1_500));
+
+        let opened = world.account(0, 0, 0).await;
+        assert!(serial(&opened) > serial(&newest), "{opened} after {newest}");
+        newest = opened;
+    }
+
+    // End of day crosses the gap in the entry numbers, and the auditor accepts the replayed postings.
+    cut_off(&world, date(2026, 1, 5)).await;
+    await_closed(&world, date(2026, 1, 5)).await;
+    let (code, findings) = world.units[0].bank.audit().await;
+    assert_eq!(code, Some(0), "{findings}");
+}
+
+#[tokio::test]
+async fn discrepancies_block_only_their_accounts_until_corrected() {
+    let mut world = World::new(2).await;
+    let payer = world.account(0, 100, 0).await;
+    let bystander = world.account(0, 100, 0).await;
+    let remote = world.account(1, 0, 0).await;
+    let time = world.back_up(0).await;
+
+    assert_eq!(deposit(&world, "cash", &payer, 900).await.status, 201);
+    send(&world, "spent", &payer, &remote, 600).await;
+    let vanished = world.account(0, 0, 0).await;
+    send(&world, "to-vanished", &remote, &vanished, 30).await;
+
+    // The second restore inherits the discrepancies and the tombstones of the first.
+    for _ in 0..2 {
+        world.restore(&[0], time, Replaced::Kept).await;
+        let open = "SELECT kind || ' ' || amount_minor FROM discrepancies ORDER BY amount_minor";
+        let expected = ["unreconciled -600", "unreconciled 30", "cash 900"];
+        assert_eq!(column(&world, open).await, expected);
+        assert_eq!(
+            deposit(&world, "cash", &payer, 900).await.brief(),
+            DISCARDED
+        );
+    }
+
+    let blocked = world.transfer("blocked", &payer, &bystander, 1).await;
+    assert!(blocked.status >= 400, "{blocked:?}");
+    send(&world, "unaffected", &bystander, &remote, 1).await;
+    assert_eq!(invariants::audit(&world).await.unreconciled, -570);
+
+    let other_account = format!("'{bystander}'");
+    for (minor, to, expected) in [
+        (-600, "NULL", "account.insufficient_funds"),
+        (900, "NULL", "done"),
+        (900, "NULL", "posting.not_found"),
+        (-600, "NULL", "done"),
+        (30, "NULL", "account.not_found"),
+        (30, other_account.as_str(), "done"),
+    ] {
+        let book = format!(
+            "SELECT coalesce(resolve_discrepancy(discrepancy, 'book', {to}, 'li'), 'done') FROM discrepancies WHERE amount_minor = {minor}"
+        );
+        assert_eq!(column(&world, &book).await, [expected], "{minor}");
+    }
+
+    send(&world, "released", &payer, &bystander, 400).await;
+    let audit = invariants::audit(&world).await;
+    assert_eq!((audit.unreconciled, audit.customers), (0, 1_100));
+}
+
+#[tokio::test]
+async fn copies_of_different_instants_agree() {
+    let mut world = World::new(2).await;
+    let early = world.account(0, 1_000, 0).await;
+    let late = world.account(1, 1_000, 0).await;
+    let time = world.back_up(0).await;
+    send(&world, "out", &early, &late, 100).await;
+    send(&world, "in", &late, &early, 10).await;
+    world.back_up(1).await;
+
+    send(&world, "after-both", &early, &late, 1).await;
+    world.gateway.set_faults(Faults {
+        lose_message: 100,
+        ..Faults::default()
+    });
+    let pending = world.transfer("pending", &late, &early, 5).await;
+
+    world.restore(&[0, 1], time, Replaced::Kept).await;
+    world.gateway.set_faults(Faults::default());
+
+    let retry = world.transfer("after-both", &early, &late, 1).await;
+    assert_eq!(retry.brief(), DISCARDED);
+    let tombstones = "SELECT key FROM dujiang_inbox WHERE request_hash = ''";
+    assert_eq!(column(&world, tombstones).await, [pending.text("posting")]);
+
+    assert_eq!(world.balance(&early).await, 910);
+    assert_eq!(world.balance(&late).await, 1_090);
+    assert_eq!(invariants::audit(&world).await.in_transit, 0);
+}
+
+#[tokio::test]
+async fn messages_in_transit_arrive_once() {
+    let mut world = World::new(2).await;
+    let own = world.account(0, 1_000, 0).await;
+    let remote = world.account(1, 1_000, 0).await;
+    world.gateway.set_faults(Faults {
+        lose_response: 100,
+        ..Faults::default()
+    });
+    let mut sent = vec![(&own, world.transfer("before", &own, &remote, 1).await)];
+    let time = world.back_up(0).await;
+
+    sent.push((&own, world.transfer("out", &own, &remote, 10).await));
+    sent.push((&remote, world.transfer("in", &remote, &own, 100).await));
+    wait_for("the credits", || async {
+        (world.balance(&own).await + world.balance(&remote).await == 2_000).then_some(())
+    })
+    .await;
+
+    world.gateway.set_faults(Faults {
+        lose_message: 100,
+        ..Faults::default()
+    });
+    sent.push((&own, world.transfer("unsent", &own, &remote, 500).await));
+
+    world.restore(&[0], time, Replaced::Kept).await;
+    world.gateway.set_faults(Faults::default());
+    for (payer, response) in sent {
+        world
+            .await_state(payer, &response.text("posting"), "completed")
+            .await;
+    }
+
+    assert_eq!(world.balance(&own).await, 589);
+    assert_eq!(world.balance(&remote).await, 1_411);
+    assert_eq!(invariants::audit(&world).await.in_transit, 0);
+}
+
+#[tokio::test]
+async fn interbank_payments_are_neither_lost_nor_repeated() {
+    let mut world = World::with_clearing().await;
+    let payer = world.account(0, 10_000, 0).await;
+    let payee = world.account(0, 0, 0).await;
+    let time = world.back_up(0).await;
+
+    let refunded = format!("back-{payee}");
+    let mut payments = Vec::new();
+    for (to, state) in [
+        ("6222-0", "completed"),
+        ("6222-5", "reversed"),
+        ("6222-9", "in_transit"),
+        (refunded.as_str(), "completed"),
+    ] {
+        let posting = pay(&world, to, &payer, to, 100).await.text("posting");
+        world.await_state(&payer, &posting, state).await;
+        payments.push((to, posting));
+    }
+    wait_for("the refund", || async {
+        (world.balance(&payee).await == 100).then_some(())
+    })
+    .await;
+
+    let records = "
+        SELECT concat_ws(' ', posting, kind, state, reason) FROM postings
+        UNION ALL SELECT concat_ws(' ', posting, next_attempt IS NULL) FROM payments_out
+        UNION ALL SELECT payments_in::text FROM payments_in
+        UNION ALL SELECT payment_outcomes::text FROM payment_outcomes
+        UNION ALL SELECT concat_ws(' ', reference, namespace, slot, content) FROM payment_claims
+        UNION ALL SELECT concat_ws(' ', account, default_gl, sum(amount_minor)) FROM entries GROUP BY account, default_gl
+        ORDER BY 1";
+    let before = column(&world, records).await;
+    world.restore(&[0], time, Replaced::Kept).await;
+    assert_eq!(column(&world, records).await, before);
+
+    // Without any record, a retry has the `TxId` by which the clearing system recognizes it.
+    world.restore(&[0], time, Replaced::Lost).await;
+    for (to, posting) in payments {
+        assert_eq!(
+            pay(&world, to, &payer, to, 100).await.text("posting"),
+            posting
+        );
+    }
+}
+
+#[tokio::test]
+async fn shared_data_court_orders_and_the_journal_survive() {
+    let mut world = World::new(2).await;
+    let account = world.account(0, 100, 0).await;
+    world.account(1, 0, 0).await;
+    let time = world.back_up(0).await;
+
+    let blocks = format!("/v1/accounts/{account}/blocks");
+    for reason in ["authority", "bank"] {
+        let body =
+            json!({"scope": "debits", "reason": reason, "note": "order", "until": "2026-03-01"});
+        let placed = world.post(&blocks, reason, body).await;
+        assert!(placed.status < 300, "{placed:?}");
+    }
+
+    let broadcast = "
+        INSERT INTO announced_rates VALUES ('current', '2026-02-01', '0.1%', '2026-01-05');
+        UPDATE members SET name = 'Renamed', revision = 2 WHERE member = '0002'";
+    let other = world.units[1].postgres.admin().await;
+    other.batch_execute(broadcast).await.unwrap();
+
+    let journal = "SELECT concat(number, digest) FROM journal ORDER BY number";
+    let before = column(&world, journal).await;
+    let report = world.restore(&[0], time, Replaced::Kept).await.remove(0);
+    assert_eq!(report.discarded["action"], 2, "{report}");
+    assert_eq!(column(&world, journal).await, before);
+    world.units[0].bank.journal(&["verify"]).await.unwrap();
+
+    let kept = "
+        SELECT reason FROM account_blocks
+        UNION ALL SELECT rate FROM announced_rates WHERE first_day = '2026-02-01'
+        UNION ALL SELECT name FROM members WHERE member = '0002'
+        UNION ALL SELECT (next_number(1) > 2)::text";
+    assert_eq!(
+        column(&world, kept).await,
+        ["authority", "0.1%", "Renamed", "true"]
+    );
+
+    let slot = dujiang_routing::slot_of("汇款-1".as_bytes())
+        .get()
+        .to_string();
+    assert_eq!(
+        column(&world, "SELECT key_slot('汇款-1')::text").await,
+        [slot]
+    );
+}

@@ -1,0 +1,164 @@
+//! Tests of the platform's part of a reconciliation, and of the confinement of hooks.
+
+use dujiang_api::hooks::{HooksSpec, ReconcileHooks};
+use dujiang_api::protocol::Secret;
+use dujiang_database::command::Publisher;
+use dujiang_database::reconciliation::{Peer, PeerRole, Purpose, Reconciliation};
+use jiff::Timestamp;
+use tokio_postgres::Client;
+
+use crate::support::{Node, set, temp_dir};
+
+const AT_BACKUP: &str = concat!(
+    "CREATE SCHEMA outbox;",
+    include_str!("../../src/outbox.sql"),
+    include_str!("../../../../traffic/sdk/src/sql/001_baseline.sql"),
+    r#"CREATE SEQUENCE "it's 100%"; CREATE SEQUENCE descending INCREMENT -5; CREATE SEQUENCE restarted;
+    CREATE SEQUENCE narrow MAXVALUE 100; CREATE SEQUENCE cyclic MAXVALUE 10 CYCLE;
+    SELECT setval('restarted', 500), setval('cyclic', 9);
+    INSERT INTO outbox.messages (id, service, path) SELECT md5(path)::uuid, 'mail', path FROM unnest('{/delivered,/pending}'::text[]) AS path;"#
+);
+const SINCE_BACKUP: &str = r#"
+    SELECT setval('"it''s 100%"', 70), setval('descending', -21), setval('cyclic', 2);
+    ALTER SEQUENCE restarted RESTART;
+    DELETE FROM outbox.messages WHERE path = '/delivered';
+    INSERT INTO outbox.messages (service, path) VALUES ('mail', '/discarded');
+    INSERT INTO dujiang_idempotency VALUES ('executed', 'hash', 201, '{}'), ('rejected', 'hash', 422, '{}')"#;
+const HOOKS: &str = "
+    CREATE FUNCTION export(jsonb) RETURNS TABLE (kind text, key text, body jsonb) LANGUAGE sql AS $$ SELECT 'order', '1', jsonb '{}' $$;
+    CREATE FUNCTION apply(jsonb) RETURNS TABLE (outcome text, kind text, count bigint) LANGUAGE plpgsql AS $$ BEGIN
+        RETURN QUERY SELECT 'replayed', fact.kind, 1::bigint FROM restore_facts AS fact WHERE fact.kind = 'order';
+    END $$;
+    CREATE FUNCTION escalate(jsonb) RETURNS TABLE (a text, b text, c bigint) LANGUAGE plpgsql AS $$ BEGIN
+        RESET ROLE; PERFORM FROM pg_authid;
+    END $$;
+    CREATE FUNCTION violations(jsonb) RETURNS SETOF text LANGUAGE sql AS $$ SELECT 'confidential' $$;
+    CREATE FUNCTION unresolved() RETURNS bigint LANGUAGE sql AS $$ SELECT 3 $$";
+
+async fn application_session(node: &Node) -> Client {
+    node.replica.open_admission().await.unwrap();
+    let client = node.connect().await.unwrap();
+    client.batch_execute(AT_BACKUP).await.unwrap();
+    client.batch_execute(HOOKS).await.unwrap();
+    client
+}
+
+async fn text(client: &Client, sql: &str) -> String {
+    client.query_one(sql, &[]).await.unwrap().get(0)
+}
+
+fn replacing(node: &Node) -> Reconciliation {
+    let settings = node.replica.settings();
+    let publisher = Publisher {
+        unit: settings.unit.clone(),
+        dc: settings.dc.clone(),
+        address: settings.address,
+        replication_password: Secret(String::new()),
+        maintenance_password: Secret(
+            settings
+                .secret
+                .password(&settings.unit, "dujiang_maintenance"),
+        ),
+    };
+    let peer = Peer {
+        publisher,
+        slots: vec!["0-16383".parse().unwrap()],
+        role: PeerRole::Replaced,
+    };
+
+    Reconciliation {
+        copy: "copy".to_owned(),
+        operation: "restore-1".to_owned(),
+        to: Timestamp::now(),
+        slots: peer.slots.clone(),
+        purpose: Purpose::InPlace,
+        peers: vec![peer],
+    }
+}
+
+fn hooks(export: &str, apply: &str) -> HooksSpec {
+    HooksSpec {
+        reconcile: Some(ReconcileHooks {
+            export: export.to_owned(),
+            apply: apply.to_owned(),
+            check: "violations".to_owned(),
+            unresolved: "unresolved".to_owned(),
+        }),
+        ..HooksSpec::default()
+    }
+}
+
+#[tokio::test]
+async fn reconciles_sequences_keys_and_messages_without_privileges() {
+    let dir = temp_dir();
+    let copy = Node::primary(dir.path(), "a", &set(0, &[])).await;
+    let replaced = Node::primary(dir.path(), "b", &set(0, &[])).await;
+    let client = application_session(&copy).await;
+    let later = application_session(&replaced).await;
+    let mut plan = replacing(&replaced);
+    later.batch_execute(SINCE_BACKUP).await.unwrap();
+
+    let replica = &copy.replica;
+    for hostile in [hooks("escalate", "apply"), hooks("export", "escalate")] {
+        let error = replica
+            .reconcile(&plan, &hostile)
+            .await
+            .unwrap_err()
+            .chain();
+        assert!(error.contains("permission denied"), "{error}");
+    }
+
+    let declared = hooks("export", "apply");
+    let report = replica
+        .reconcile(&plan, &declared)
+        .await
+        .unwrap()
+        .to_string();
+    let expected = "discarded: message 1, request 1; replayed: order 1; unresolved: 3;";
+    assert!(report.starts_with(expected), "{report}");
+    assert_eq!(
+        replica
+            .unresolved(declared.reconcile.as_ref().unwrap())
+            .await,
+        Some(3)
+    );
+
+    let state = r#"
+        SELECT concat_ws(' ', nextval('"it''s 100%"'), nextval('descending'), nextval('restarted') > 1500, nextval('narrow'),
+            nextval('cyclic'), ARRAY(SELECT path FROM outbox.messages), ARRAY(SELECT status FROM dujiang_idempotency ORDER BY key))"#;
+    assert_eq!(
+        text(&client, state).await,
+        "71 -26 t 1 3 {/pending} {409,422}"
+    );
+
+    let error = replica
+        .check_restored(&plan, &declared)
+        .await
+        .unwrap_err()
+        .chain();
+    assert!(
+        error.contains("returned 1 rows") && !error.contains("confidential"),
+        "{error}"
+    );
+
+    // Without the replaced database, any value within the margin may have been issued.
+    let none = HooksSpec::default();
+    plan.peers.clear();
+    let report = replica.reconcile(&plan, &none).await.unwrap();
+    assert!(!report.is_complete);
+    assert_eq!(report.exhausted_sequences, ["public.narrow"]);
+    let skipped = "SELECT (nextval('descending') < -1000000)::text";
+    assert_eq!(text(&client, skipped).await, "true");
+
+    plan.purpose = Purpose::Clone;
+    replica.reconcile(&plan, &none).await.unwrap();
+    let due = "SELECT count(next_attempt_at)::text FROM outbox.messages";
+    assert_eq!(text(&client, due).await, "0");
+
+    let unreceived = r#"
+        INSERT INTO dujiang_outbox (message, destination, kind, payload, state, outcome)
+        VALUES (gen_random_uuid(), 'key', 'order', '{}', 'done', '{"outcome": "applied"}')"#;
+    client.batch_execute(unreceived).await.unwrap();
+    let error = replica.reconcile(&plan, &none).await.unwrap_err().chain();
+    assert!(error.contains("declare hooks.reconcile"), "{error}");
+}
